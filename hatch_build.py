@@ -1,8 +1,8 @@
-"""Builds the compiled part, `streamlog/_speedups*`, where there is a C compiler; without one the package is pure Python.
+"""Build the C extension, whose sources are in `streamlog/_native`. Without a C compiler, the package is pure Python.
 
-    python hatch_build.py        builds it in place, for work on the source
+    python hatch_build.py        build it in place, for development
 
-`pip install` calls the hook. STREAMLOG_PURE_PYTHON=1 leaves the compiled part out.
+`pip install` calls the build hook. Set STREAMLOG_PURE_PYTHON=1 to skip the extension.
 """
 
 from __future__ import annotations
@@ -14,38 +14,37 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
+SOURCES = HERE / "streamlog" / "_native"
 
 
-def compiled(place: Path) -> Path:
-    """Build the module in a folder. Raises whatever the compiler, or its absence, raises."""
+def build_extension(directory: Path) -> Path:
+    """Build the extension under `directory` and return its path. Raise if the compiler fails or is missing."""
     from setuptools import Distribution, Extension
 
-    sources = sorted((HERE / "streamlog").glob("_speedups*.c"))
+    sources = sorted(SOURCES.glob("*.c"))
     extension = Extension(
-        "streamlog._speedups",
+        "streamlog._native._speedups",
         list(map(os.path.relpath, sources)),
-        depends=[
-            *map(str, (HERE / "streamlog").glob("_speedups*.h"))
-        ],  # else a change of one alone builds nothing
+        depends=[*map(str, SOURCES.glob("*.h"))],  # so that changing only a header triggers a rebuild
         extra_compile_args=["-O3"],
     )
     command: Any = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
-    command.build_lib = str(place)
+    command.build_lib = str(directory)
     with tempfile.TemporaryDirectory() as scratch:
         command.build_temp = scratch
         command.ensure_finalized()
         command.run()
-    return Path(command.get_ext_fullpath("streamlog._speedups"))
+    return Path(command.get_ext_fullpath("streamlog._native._speedups"))
 
 
 def is_wanted() -> bool:
-    """A free-threaded interpreter has no lock that the compiled part could rely on."""
+    """Return whether to build the extension. It relies on the GIL, so free-threaded Python skips it."""
     return not os.environ.get("STREAMLOG_PURE_PYTHON") and getattr(sys, "_is_gil_enabled", lambda: True)()
 
 
 try:
     from hatchling.builders.hooks.plugin.interface import BuildHookInterface
-except ImportError:  # run by hand
+except ImportError:  # run as a script, without hatchling
     pass
 else:
 
@@ -54,19 +53,19 @@ else:
             if not is_wanted():
                 return
             try:
-                built = compiled(HERE if version == "editable" else Path(tempfile.mkdtemp()))
-            except BaseException as error:  # setuptools ends the process where a compiler fails
+                built = build_extension(HERE if version == "editable" else Path(tempfile.mkdtemp()))
+            except BaseException as error:  # setuptools may raise SystemExit if the compiler fails
                 if isinstance(error, KeyboardInterrupt):
                     raise
                 self.app.display_warning(
-                    f"streamlog is installed without its compiled part, and slower: {error}"
+                    f"could not build the C extension, so streamlog will use slower pure-Python code: {error}"
                 )
                 return
             if version != "editable":
-                build_data["force_include"][str(built)] = f"streamlog/{built.name}"
+                build_data["force_include"][str(built)] = f"streamlog/_native/{built.name}"
                 build_data["pure_python"] = False
                 build_data["infer_tag"] = True
 
 
 if __name__ == "__main__":
-    print(compiled(HERE))
+    print(build_extension(HERE))

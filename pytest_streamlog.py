@@ -1,9 +1,10 @@
-"""Fixtures of streamlog for pytest: a fresh cluster for each test, and an address for any Kafka client.
+"""The pytest plugin: a fresh cluster for each test, and a bootstrap address for any Kafka client.
 
     def test_orders(streamlog_cluster, kafka_bootstrap): ...
 
-pytest loads this module in every run, also where nobody uses streamlog: so it imports nothing of it before a test asks
-for a fixture. What the fixtures do stands in `streamlog.testing.fixtures`; docs/testing.md tells how to use them.
+pytest loads this module in every run, even in projects that do not use streamlog, so it does not import
+streamlog until a test requests a fixture. The fixtures are implemented in `streamlog.testing.fixtures`, and
+docs/testing.md explains how to use them.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
     from streamlog.testing import Faults, MovingClock
 
 MARKER = (
-    "streamlog(**options): how `streamlog_cluster` is opened: brokers=3, num_partitions=4, any option of the cluster; "
-    "leaks=False: consumers, clusters and threads may be left open"
+    "streamlog(**options): cluster options for the `streamlog_cluster` fixture, such as brokers=3 or num_partitions=4; "
+    "leaks=False allows the test to leave consumers and clusters open and threads running"
 )
 HAS_FAILED = pytest.StashKey[bool]()
 
@@ -32,49 +33,54 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--streamlog-seed",
         type=int,
         metavar="N",
-        help="the chance that streamlog draws in tests; a test that fails tells the one it had",
+        help="seed for streamlog's random choices in tests; a failed test reports the seed that it used",
     )
     group.addoption(
         "--streamlog-real",
         metavar="HOST:PORT",
-        help="run each test with `streamlog_cluster` on this Kafka, too, and tell where it went otherwise; it must be "
-        "empty, and is emptied after each test",
+        help="also run each test that uses `streamlog_cluster` on this Kafka cluster, and list the tests whose "
+        "outcomes differ; the cluster must be empty, and all its topics and groups are deleted after each test",
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
     if config.option.streamlog_seed is None:
-        of_all_workers = getattr(config, "workerinput", {}).get("streamlog_seed")
-        config.option.streamlog_seed = of_all_workers or int.from_bytes(os.urandom(4), "big")
+        shared_seed = getattr(config, "workerinput", {}).get("streamlog_seed")
+        config.option.streamlog_seed = shared_seed or int.from_bytes(os.urandom(4), "big")
     if config.option.streamlog_real and hasattr(config, "workerinput"):
         raise pytest.UsageError(
-            "--streamlog-real: its tests share one Kafka, so run them in one process (-n 0)"
+            "--streamlog-real cannot run tests in parallel, because they share one Kafka cluster; use -n 0"
         )
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
-    """pytest-xdist starts a worker: one seed for all of them."""
+    """Pass the seed to a new pytest-xdist worker, so that all workers use the same one."""
     node.workerinput["streamlog_seed"] = node.config.option.streamlog_seed
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """With --streamlog-real a test runs twice."""
+    """With `--streamlog-real`, run each test that uses the cluster twice: on streamlog and on Kafka."""
     if metafunc.config.option.streamlog_real and "streamlog_cluster" in metafunc.fixturenames:
-        worlds = ["on-streamlog", "on-kafka"]
-        metafunc.parametrize("streamlog_cluster", worlds, indirect=True, ids=worlds)
+        backends = ["on-streamlog", "on-kafka"]
+        metafunc.parametrize("streamlog_cluster", backends, indirect=True, ids=backends)
 
 
-def _real(request: pytest.FixtureRequest) -> str | None:
-    """The address of the Kafka that this test runs on; None: it has a cluster in memory."""
-    world = getattr(request.node, "callspec", None) and request.node.callspec.params.get("streamlog_cluster")
-    return request.config.option.streamlog_real if world == "on-kafka" else None
+def _kafka_servers(request: pytest.FixtureRequest) -> str | None:
+    """Return the address of the Kafka cluster that this test runs on, or None if it runs in memory."""
+    backend = getattr(request.node, "callspec", None) and request.node.callspec.params.get(
+        "streamlog_cluster"
+    )
+    return request.config.option.streamlog_real if backend == "on-kafka" else None
 
 
 @pytest.fixture
 def streamlog_seed(request: pytest.FixtureRequest) -> int:
-    """A seed for this test, say for `Simulation(seed=...)`: from --streamlog-seed and the test's name."""
+    """Return a seed for this test, for example for `Simulation(seed=...)`.
+
+    The seed is derived from `--streamlog-seed` and the test's node id.
+    """
     from streamlog.testing.fixtures import seed_of
 
     return seed_of(request.config.option.streamlog_seed, request.node.nodeid)
@@ -82,8 +88,8 @@ def streamlog_seed(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture
 def streamlog_clock(request: pytest.FixtureRequest) -> MovingClock:
-    """The clock of `streamlog_cluster`: `advance(seconds)` lets time pass at once."""
-    if _real(request):
+    """Return the clock of `streamlog_cluster`. Call `advance(seconds)` on it to skip ahead in time."""
+    if _kafka_servers(request):
         from streamlog.testing.real_kafka import KafkaClock
 
         return KafkaClock()
@@ -96,12 +102,16 @@ def streamlog_clock(request: pytest.FixtureRequest) -> MovingClock:
 def streamlog_cluster(
     request: pytest.FixtureRequest, streamlog_clock: MovingClock, streamlog_seed: int
 ) -> Iterator[Cluster]:
-    """A fresh cluster in memory, opened as `@pytest.mark.streamlog(...)` says. What the test leaves open fails it."""
+    """Provide a fresh in-memory cluster, opened with the options of `@pytest.mark.streamlog(...)`.
+
+    The test fails if it leaves a consumer or another cluster open, or a thread running. Pass `leaks=False` to
+    the marker to turn this check off.
+    """
     from streamlog.testing.fixtures import Leaks, fresh_cluster, marked_options
 
     options = marked_options(request.node)
     leaks = Leaks()
-    servers = _real(request)
+    servers = _kafka_servers(request)
     if servers:
         from streamlog.testing.real_kafka import real_cluster
 
@@ -110,17 +120,21 @@ def streamlog_cluster(
         opening = fresh_cluster(options, streamlog_clock, streamlog_seed)
     with opening as cluster:
         yield cluster
-        is_asked = options.get("leaks", True) and not request.node.stash.get(HAS_FAILED, False)
-        found = leaks.found(cluster) if is_asked else []
+        checks_leaks = options.get("leaks", True) and not request.node.stash.get(HAS_FAILED, False)
+        found = leaks.found(cluster) if checks_leaks else []
     if found:
         pytest.fail(
-            f"{request.node.name} leaves open:\n" + "\n".join(f"  {line}" for line in found), pytrace=False
+            f"{request.node.name} leaked resources:\n" + "\n".join(f"  {line}" for line in found),
+            pytrace=False,
         )
 
 
 @pytest.fixture
 def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Topic:
-    """A topic of that cluster, named after the test. Its partitions: `@pytest.mark.streamlog(num_partitions=4)`."""
+    """Create a topic in `streamlog_cluster`, named after the test.
+
+    The topic has one partition by default. Use `@pytest.mark.streamlog(num_partitions=4)` for more.
+    """
     from streamlog.testing.fixtures import marked_options, topic_name
 
     partitions = marked_options(request.node).get("num_partitions", 1)
@@ -129,8 +143,8 @@ def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: Cluster) 
 
 @pytest.fixture
 def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[str]:
-    """`bootstrap.servers` of that cluster, for any Kafka client on this machine."""
-    servers = _real(request)
+    """Provide the `bootstrap.servers` address of `streamlog_cluster` for any Kafka client on this machine."""
+    servers = _kafka_servers(request)
     if servers:
         yield servers
         return
@@ -140,62 +154,65 @@ def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) 
 
 @pytest.fixture
 def streamlog_faults(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[Faults]:
-    """The faults that clients of that cluster meet: `fail_next`, `drop_next`, `delay`. Idle ones are told."""
-    if _real(request):
-        pytest.skip("a real Kafka takes no faults")
+    """Provide fault injection for the clients of `streamlog_cluster`: `fail_next`, `drop_next`, `delay`.
+
+    A fault that has not matched any request by the end of the test causes a warning.
+    """
+    if _kafka_servers(request):
+        pytest.skip("cannot inject faults into a real Kafka cluster")
     from streamlog.testing import Faults
-    from streamlog.testing.fixtures import idle_faults
+    from streamlog.testing.fixtures import unused_fault_warnings
 
     faults = Faults(streamlog_cluster)
     yield faults
-    for told in idle_faults(faults, streamlog_cluster):
-        request.node.warn(pytest.PytestWarning(told))
+    for message in unused_fault_warnings(faults, streamlog_cluster):
+        request.node.warn(pytest.PytestWarning(message))
 
 
 @pytest.fixture
 def streamlog_aio_cluster(
     request: pytest.FixtureRequest, streamlog_cluster: Cluster
 ) -> Iterator[aio.Cluster]:
-    """The same cluster for asyncio. It belongs to the first loop that uses it, whoever runs that."""
+    """Provide `streamlog_cluster` with the asyncio API. It binds to the first event loop that uses it."""
     from streamlog.aio import Cluster as AioCluster
-    from streamlog.testing.aio import FirstLoop
+    from streamlog.testing.aio import LazyWorkers
 
-    workers = FirstLoop(is_remote=_real(request) is not None)
+    workers = LazyWorkers(is_remote=_kafka_servers(request) is not None)
     yield AioCluster(workers, streamlog_cluster)
     workers.close()
 
 
 @pytest.fixture
 def streamlog_aio_topic(streamlog_aio_cluster: aio.Cluster, streamlog_topic: Topic) -> aio.Topic:
-    """The same topic for asyncio."""
+    """Return `streamlog_topic` with the asyncio API."""
     return streamlog_aio_cluster.topic(streamlog_topic.name)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """A test that fails tells what was in its cluster."""
+    """Add the cluster's state and the seed to the report of a failed test."""
     report = yield
     cluster = getattr(item, "funcargs", {}).get("streamlog_cluster")
     if cluster is not None and report.when == "call" and report.failed:
-        from streamlog.testing.fixtures import told_state
+        from streamlog.testing.fixtures import describe_state
 
         item.stash[HAS_FAILED] = True
         seed = f"--streamlog-seed={item.config.option.streamlog_seed}"
-        report.sections.append(("streamlog", f"{told_state(cluster)}\n{seed}"))
+        report.sections.append(("streamlog", f"{describe_state(cluster)}\n{seed}"))
     return report
 
 
 def pytest_assertrepr_compare(op: str, left: Any, right: Any) -> list[str] | None:
-    """What differs between records, which pytest would print cut short."""
+    """Show the fields in which records differ, since pytest would truncate their reprs."""
     if op != "==" or "streamlog.record" not in sys.modules:
         return None
-    from streamlog.testing.fixtures import compared
+    from streamlog.testing.fixtures import compare_records
 
-    return compared(left, right)
+    return compare_records(left, right)
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """After --streamlog-real: where tests went otherwise on Kafka."""
+    """After a run with `--streamlog-real`, list the tests that had a different outcome on Kafka."""
     if not config.option.streamlog_real:
         return
     from streamlog.testing.real_kafka import parity

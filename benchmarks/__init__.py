@@ -1,1 +1,1 @@
-"""How fast streamlog is, beside what people would use instead: `python -m benchmarks all`."""
+"""Benchmarks that compare streamlog with its alternatives. Run them with `python -m benchmarks all`."""

@@ -1,4 +1,4 @@
-"""`python -m benchmarks [group or part of a name ...]`: measure, print Markdown, keep JSON."""
+"""The `python -m benchmarks [GROUP or NAME ...]` command: run benchmarks and report in Markdown and JSON."""
 
 from __future__ import annotations
 
@@ -9,32 +9,51 @@ import tempfile
 from pathlib import Path
 from shutil import rmtree
 
-from benchmarks import report
+from benchmarks import headline, report
 from benchmarks.harness import BenchResult, Options, run_bench
 from benchmarks.suite import BENCHES, GROUPS, select
 
 
 def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks", description="streamlog beside its rivals")
-    parser.add_argument(
-        "what", nargs="*", help=f"groups ({', '.join(GROUPS)}), parts of a bench's name, or all"
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks", description="Benchmark streamlog against its alternatives."
     )
     parser.add_argument(
-        "--quick", action="store_true", help="a tenth of the work: does it run, roughly how fast"
-    )
-    parser.add_argument("--repeats", type=int, default=None, help="interleaved repeats (5, quick: 2)")
-    parser.add_argument(
-        "--only", action="append", default=[], metavar="CONTESTANT", help="only these contestants"
+        "what", nargs="*", help=f"a group ({', '.join(GROUPS)}), part of a benchmark's name, or 'all'"
     )
     parser.add_argument(
-        "--scratch", type=Path, default=None, help="where stores are written (default: temporary directory)"
+        "--quick",
+        action="store_true",
+        help="do about a tenth of the work, for a smoke test or a rough figure",
     )
-    parser.add_argument("--seed", type=int, default=0, help="of the order of contestants")
-    parser.add_argument("--json", type=Path, default=None, metavar="FILE", help="write everything measured")
     parser.add_argument(
-        "--markdown", type=Path, default=None, metavar="FILE", help="write the tables (else they are printed)"
+        "--repeats", type=int, default=None, help="number of repeats (default: 5, or 2 with --quick)"
     )
-    parser.add_argument("--list", action="store_true", help="list benches and contestants")
+    parser.add_argument(
+        "--only",
+        action="append",
+        default=[],
+        metavar="CONTESTANT",
+        help="run only this contestant; can be repeated",
+    )
+    parser.add_argument(
+        "--scratch",
+        type=Path,
+        default=None,
+        help="directory for benchmark data (default: a temporary directory)",
+    )
+    parser.add_argument("--seed", type=int, default=0, help="random seed for the order of contestants")
+    parser.add_argument(
+        "--json", type=Path, default=None, metavar="FILE", help="write all measurements to FILE as JSON"
+    )
+    parser.add_argument(
+        "--markdown",
+        type=Path,
+        default=None,
+        metavar="FILE",
+        help="write the report to FILE instead of printing it",
+    )
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and their contestants")
     options = parser.parse_args(arguments)
     try:
         benches = select(options.what)
@@ -47,35 +66,35 @@ def main(arguments: list[str]) -> int:
     known = {one.name for bench in BENCHES for one in bench.contestants}
     for name in options.only:
         if name not in known:
-            parser.error(f"no contestant {name!r}; there are: {', '.join(sorted(known))}")
+            parser.error(f"unknown contestant {name!r}; valid contestants: {', '.join(sorted(known))}")
 
-    def say(line: str) -> None:
+    def log(line: str) -> None:
         print(line, file=sys.stderr, flush=True)
 
-    run = Options(
+    run_options = Options(
         repeats=options.repeats or (2 if options.quick else 5),
         quick=options.quick,
         only=options.only,
         seed=options.seed,
-        say=say,
+        log=log,
     )
     scratch = Path(tempfile.mkdtemp(prefix="streamlog-bench-", dir=options.scratch))
-    about = report.machine(scratch)
-    if about["filesystem"] == "tmpfs":
-        say(f"warning: {scratch} is a tmpfs: nothing is flushed there; pass --scratch with one on disk")
+    machine = report.machine(scratch, headline.has_c_extension())
+    if machine["filesystem"] == "tmpfs":
+        log(f"warning: {scratch} is on a tmpfs, where fsync does nothing; use --scratch to choose a disk")
     results: list[BenchResult] = []
     is_interrupted = False
     try:
         for bench in benches:
-            results.append(run_bench(bench, run, scratch))
+            results.append(run_bench(bench, run_options, scratch))
     except KeyboardInterrupt:
         is_interrupted = True
-        say("interrupted: reporting what was measured")
+        log("interrupted; reporting the benchmarks that finished")
     finally:
         rmtree(scratch, ignore_errors=True)
     if options.json:
-        options.json.write_text(json.dumps(report.as_json(results, about), indent=1) + "\n")
-    text = report.markdown(results, about)
+        options.json.write_text(json.dumps(report.as_json(results, machine), indent=1) + "\n")
+    text = report.markdown(results, machine, headline.table(results))
     if options.markdown:
         options.markdown.write_text(text)
     else:

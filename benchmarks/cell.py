@@ -1,4 +1,4 @@
-"""The child process of one cell: `python -m benchmarks.cell '{"bench": ..., "contestant": ...}'`."""
+"""The child process that runs one cell: `python -m benchmarks.cell '{"bench": ..., "contestant": ...}'`."""
 
 from __future__ import annotations
 
@@ -13,22 +13,28 @@ from benchmarks.suite import find_bench
 
 
 def main(argument: str) -> None:
-    """Run the ordered cell and write its metrics as the last line."""
-    order = json.loads(argument)
-    bench = find_bench(order["bench"])
-    cell = Cell(Path(order["directory"]), order["quick"], bench.params, Path(order["shared_directory"]))
-    answer: dict[str, object]
+    """Run the requested cell and write its result as the last line of output."""
+    request = json.loads(argument)
+    bench = find_bench(request["bench"])
+    cell = Cell(
+        Path(request["directory"]),
+        request["quick"],
+        bench.params,
+        Path(request["shared_directory"]),
+        bench.sync,
+    )
+    result: dict[str, object]
     try:
-        answer = {"metrics": bench.contestant(order["contestant"]).run(cell)}
+        result = {"metrics": bench.contestant(request["contestant"]).run(cell)}
     except UnavailableError as error:
-        answer = {"unavailable": str(error)}
+        result = {"unavailable": str(error)}
     except Exception as error:
         traceback.print_exc()
         frame = traceback.extract_tb(error.__traceback__)[-1]
-        answer = {"failed": f"{type(error).__name__}: {error} ({Path(frame.filename).name}:{frame.lineno})"}
-    sys.stdout.write(f"\n{RESULT_MARK}{json.dumps(answer)}\n")
+        result = {"failed": f"{type(error).__name__}: {error} ({Path(frame.filename).name}:{frame.lineno})"}
+    sys.stdout.write(f"\n{RESULT_MARK}{json.dumps(result)}\n")
     sys.stdout.flush()
-    # A contestant's stuck background thread must not hold the run up.
+    # Exit without waiting for threads, because a contestant may have left one stuck.
     os._exit(0)
 
 

@@ -1,10 +1,10 @@
-"""Connectors to databases: rows into a real PostgreSQL, beside what everybody writes first.
+"""Database connectors on a real PostgreSQL server, compared with plain SQLAlchemy inserts.
 
-Back of the envelope: a row is decoded and copied, three microseconds of Python; PostgreSQL takes most of a million copied
-rows a second. SQLAlchemy binds and sends each value by itself, and the server runs a statement for each row. Rows with
-keys are copied beside the table, and upserted from there: the server's index is what they cost.
+Estimate: decoding and copying a row takes 3 us in Python, and PostgreSQL can COPY almost a million rows per
+second. SQLAlchemy binds and sends each value separately, and the server runs one statement per row. Rows with
+keys are copied into a staging table and upserted from there, so the server's index dominates their cost.
 
-`processor_us` is this process alone; the server's time is in `rows_per_s`.
+`processor_us` covers only this process. The server's time is included in `rows_per_s`.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from benchmarks import ours
+from benchmarks import common, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
 
 ROWS = 200_000
 BATCH_ROWS = 5_000
-WARM, ORDERS = "warm", "orders"
+WARM_UP_TABLE, ORDERS = "warm", "orders"
 
 
 @contextmanager
 def database(has_keys: bool) -> Iterator[tuple[Any, Any, str]]:
-    """SQLAlchemy, a connection, and the URL of a server of our own."""
+    """Start a PostgreSQL server, and yield the SQLAlchemy module, a connection and the server's URL."""
     try:
         import psycopg
         import sqlalchemy
@@ -35,10 +35,10 @@ def database(has_keys: bool) -> Iterator[tuple[Any, Any, str]]:
     except ImportError as error:
         raise UnavailableError(f"{error.name} is missing: pip install -e '.[test]'") from error
     if programs() is None:
-        raise UnavailableError("there is no PostgreSQL server: apt-get install postgresql")
+        raise UnavailableError("PostgreSQL is missing: apt-get install postgresql")
     for url in served(wal_level="logical"):
         with psycopg.connect(url, autocommit=True) as connection:
-            for name in (WARM, ORDERS):
+            for name in (WARM_UP_TABLE, ORDERS):
                 key = "PRIMARY KEY" * has_keys
                 connection.execute(f"CREATE TABLE {name} (id INT {key}, who TEXT, amount FLOAT)")
             yield sqlalchemy, connection, url
@@ -48,41 +48,41 @@ def row(number: int) -> dict[str, Any]:
     return {"id": number, "who": f"customer {number % 1_000}", "amount": number / 8}
 
 
-def measured(count: int, work: Callable[[], None]) -> Metrics:
-    begun, processor_begun = time.perf_counter(), time.process_time()
+def measure(count: int, work: Callable[[], None]) -> Metrics:
+    started, cpu_started = time.perf_counter(), time.process_time()
     work()
-    seconds = time.perf_counter() - begun
+    seconds = time.perf_counter() - started
     return {
         "rows_per_s": count / seconds,
-        "processor_us": (time.process_time() - processor_begun) / count * 1e6,
+        "processor_us": (time.process_time() - cpu_started) / count * 1e6,
     }
 
 
 def into_table(cell: Cell, has_keys: bool) -> Metrics:
-    """A topic into a table: reading, writing and the positions, exactly once."""
+    """Copy a topic into a table exactly once, including reading, writing and storing the offsets."""
     from streamlog import connectors
 
     count = cell.scaled(ROWS)
-    with database(has_keys) as (_, _, url), ours.opened(cell.directory) as cluster:
-        for topic, some in ((WARM, BATCH_ROWS), (ORDERS, count)):
+    with database(has_keys) as (_, _, url), common.open_cluster(cell) as cluster:
+        for topic, size in ((WARM_UP_TABLE, BATCH_ROWS), (ORDERS, count)):
             cluster.create_topic(topic)
             records = [
                 (b"%d" % number if has_keys else None, json.dumps(row(number)).encode())
-                for number in range(some)
+                for number in range(size)
             ]
-            ours.fill(cluster, records, topic)
+            common.fill(cluster, records, topic)
 
         def copy(topic: str) -> None:
             with connectors.Worker(cluster) as worker:
                 worker.sink(topic, connectors.sql(url), topic, max_poll_records=BATCH_ROWS)
                 worker.run(stop_at_end=True)
 
-        copy(WARM)
-        return measured(count, partial(copy, ORDERS))
+        copy(WARM_UP_TABLE)
+        return measure(count, partial(copy, ORDERS))
 
 
 def by_sqlalchemy(cell: Cell, has_keys: bool) -> Metrics:
-    """SQLAlchemy's `insert`, of rows that are there already as dicts, a transaction for each batch."""
+    """Insert prebuilt dicts with SQLAlchemy's `insert`, using one transaction per batch."""
     count = cell.scaled(ROWS)
     with database(has_keys) as (sa, _, url):
         from sqlalchemy.dialects.postgresql import insert
@@ -90,25 +90,25 @@ def by_sqlalchemy(cell: Cell, has_keys: bool) -> Metrics:
         engine = sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
         rows = [row(number) for number in range(count)]
 
-        def write(name: str, some: list[dict[str, Any]]) -> None:
+        def write(name: str, selected_rows: list[dict[str, Any]]) -> None:
             statement = insert(sa.Table(name, sa.MetaData(), autoload_with=engine))
             if has_keys:
                 new = {column: statement.excluded[column] for column in ("who", "amount")}
                 statement = statement.on_conflict_do_update(index_elements=["id"], set_=new)
-            for start in range(0, len(some), BATCH_ROWS):
+            for start in range(0, len(selected_rows), BATCH_ROWS):
                 with engine.begin() as connection:
-                    connection.execute(statement, some[start : start + BATCH_ROWS])
+                    connection.execute(statement, selected_rows[start : start + BATCH_ROWS])
 
-        write(WARM, rows[:BATCH_ROWS])
-        return measured(count, partial(write, ORDERS, rows))
+        write(WARM_UP_TABLE, rows[:BATCH_ROWS])
+        return measure(count, partial(write, ORDERS, rows))
 
 
-def from_log(cell: Cell) -> Metrics:
-    """One transaction of all rows, from the change log into a topic."""
+def capture_changes(cell: Cell) -> Metrics:
+    """Capture one transaction that inserts all rows from the change log into a topic."""
     from streamlog import connectors
 
     count = cell.scaled(ROWS)
-    with database(has_keys=True) as (_, connection, url), ours.opened(cell.directory) as cluster:
+    with database(has_keys=True) as (_, connection, url), common.open_cluster(cell) as cluster:
 
         def copy() -> None:
             with connectors.Worker(cluster) as worker:
@@ -119,22 +119,22 @@ def from_log(cell: Cell) -> Metrics:
         connection.execute(
             f"INSERT INTO orders SELECT i, 'customer', i / 8.0 FROM generate_series(1, {count}) i"
         )
-        return measured(count, copy)
+        return measure(count, copy)
 
 
-OURS, SQLALCHEMY = "topic to table", "SQLAlchemy"
+STREAMLOG, SQLALCHEMY = "topic to table", "SQLAlchemy"
 BENCHES = [
     Bench(
         name,
         "connectors",
         [
-            Contestant(OURS, partial(into_table, has_keys=has_keys)),
-            Contestant(SQLALCHEMY, partial(by_sqlalchemy, has_keys=has_keys)),
+            Contestant(STREAMLOG, partial(into_table, has_keys=has_keys), stores.POSTGRESQL),
+            Contestant(SQLALCHEMY, partial(by_sqlalchemy, has_keys=has_keys), stores.POSTGRESQL),
         ],
-        [Goal("rows_per_s", OURS, at_least=goal, of=SQLALCHEMY)],
+        [Goal("rows_per_s", STREAMLOG, at_least=goal, of=SQLALCHEMY)],
     )
     for name, has_keys, goal in (
         ("new rows into PostgreSQL", False, 5),
         ("rows by key into PostgreSQL", True, 2),
     )
-] + [Bench("PostgreSQL's change log", "connectors", [Contestant("into a topic", from_log)])]
+] + [Bench("PostgreSQL's change log", "connectors", [Contestant("into a topic", capture_changes)])]

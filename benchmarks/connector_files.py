@@ -1,10 +1,11 @@
-"""Connectors to files: the lines of a log into a topic, beside Kafka Connect's FileStreamSource.
+"""Copy a log file into a topic with the file connector and with Kafka Connect's FileStreamSource.
 
-Back of the envelope: a line is cut out, becomes a `Record` and goes into a column, a microsecond or two of Python; its
-position is a record for each megabyte. Kafka Connect makes a SourceRecord of each line, converts and sends it, and sends
-them over the wire to our listener: at least once, while ours is exactly once.
+Estimate: splitting off a line, creating a `Record` and adding it to a column takes 1 to 2 us in Python. The
+source position adds one record per megabyte. Kafka Connect creates and converts a SourceRecord for each line
+and sends it over the network to streamlog's listener. It delivers at least once, whereas streamlog delivers
+exactly once.
 
-Kafka Connect counts from its first record to its last: Java's start belongs to nobody's lines.
+Kafka Connect is timed from its first record to its last, which excludes JVM startup.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks import jars, ours
+from benchmarks import common, jars, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.kafka_brokers import free_ports
 
 LINES = 1_000_000
 CONNECT_LINES = 400_000
 START_SECONDS = 120
-SILENCE_SECONDS = 60
+STALL_SECONDS = 60
 WORKER = """bootstrap.servers={bootstrap}
 key.converter=org.apache.kafka.connect.storage.StringConverter
 value.converter=org.apache.kafka.connect.storage.StringConverter
@@ -42,7 +43,7 @@ batch.size=2000
 
 
 def log_file(cell: Cell, count: int) -> Path:
-    """Lines of about 100 bytes."""
+    """Write a log file with `count` lines of about 100 bytes, and return its path."""
     path = cell.directory / "app.log"
     with path.open("w") as file:
         for number in range(count):
@@ -54,26 +55,26 @@ def log_file(cell: Cell, count: int) -> Path:
 
 
 def into_a_topic(cell: Cell) -> Metrics:
-    """From the worker's start to its end. A small file goes first."""
+    """Time a worker from start to finish, after warming up with a small file."""
     count = cell.scaled(LINES)
     log = log_file(cell, count)
     (cell.directory / "warm.log").write_text("a line\n" * 1_000)
     from streamlog import connectors
 
-    with ours.opened(cell.directory) as cluster:
-        for name, path in (("warm", cell.directory / "warm.log"), (ours.TOPIC, log)):
-            begun, processor_begun = time.perf_counter(), time.process_time()
+    with common.open_cluster(cell) as cluster:
+        for name, path in (("warm", cell.directory / "warm.log"), (common.TOPIC, log)):
+            started, cpu_started = time.perf_counter(), time.process_time()
             with connectors.Worker(cluster) as worker:
                 worker.source(name, connectors.files(path), to=name)
                 worker.run(stop_at_end=True)
-            seconds, processor = time.perf_counter() - begun, time.process_time() - processor_begun
+            seconds, cpu_seconds = time.perf_counter() - started, time.process_time() - cpu_started
         assert sum(one.records for one in worker.status()) == count
-    return {"lines_per_s": count / seconds, "processor_us": processor / count * 1e6}
+    return {"lines_per_s": count / seconds, "processor_us": cpu_seconds / count * 1e6}
 
 
 def by_kafka_connect(cell: Cell) -> Metrics:
-    """A worker of its own (standalone), writing to our listener."""
-    jars.need_java()
+    """Measure a standalone Kafka Connect worker that writes to streamlog's listener."""
+    jars.require_java()
     runtime, connector = jars.fetched("connect-runtime"), jars.fetched("connect-file")
     count = cell.scaled(CONNECT_LINES)
     plugins = cell.directory / "plugins"
@@ -81,8 +82,8 @@ def by_kafka_connect(cell: Cell) -> Metrics:
     for jar in connector.glob("connect-file-*.jar"):
         shutil.copy(jar, plugins)
     log = log_file(cell, count)
-    with ours.opened(cell.directory) as cluster:
-        topic = cluster.create_topic(ours.TOPIC)
+    with common.open_cluster(cell) as cluster:
+        topic = cluster.create_topic(common.TOPIC)
         with cluster.listen() as listener:
             worker, source = cell.directory / "worker.properties", cell.directory / "source.properties"
             worker.write_text(
@@ -93,7 +94,7 @@ def by_kafka_connect(cell: Cell) -> Metrics:
                     offsets=cell.directory / "offsets",
                 )
             )
-            source.write_text(SOURCE.format(log=log, topic=ours.TOPIC))
+            source.write_text(SOURCE.format(log=log, topic=common.TOPIC))
             java = [
                 "java",
                 "-Xmx512m",
@@ -101,38 +102,38 @@ def by_kafka_connect(cell: Cell) -> Metrics:
                 f"{runtime}/*",
                 "org.apache.kafka.connect.cli.ConnectStandalone",
             ]
-            with (cell.directory / "connect.log").open("wb") as told:
-                process = subprocess.Popen([*java, str(worker), str(source)], stdout=told, stderr=told)
+            with (cell.directory / "connect.log").open("wb") as output:
+                process = subprocess.Popen([*java, str(worker), str(source)], stdout=output, stderr=output)
                 try:
-                    return _watched(process, lambda: int(topic[0].log_end_offset), count)
+                    return _measure_process(process, lambda: int(topic[0].log_end_offset), count)
                 finally:
                     process.kill()
                     process.wait()
 
 
-def _watched(process: subprocess.Popen[bytes], copied: Callable[[], int], count: int) -> Metrics:
-    """How fast a process copies, from its first lines to its last."""
+def _measure_process(process: subprocess.Popen[bytes], copied: Callable[[], int], count: int) -> Metrics:
+    """Measure the copy rate and CPU time of a process, from its first lines to its last."""
     first = last = 0
-    begun = processor_begun = 0.0
-    until = time.perf_counter() + START_SECONDS
+    started = cpu_started = 0.0
+    deadline = time.perf_counter() + START_SECONDS
     while last < count:
         time.sleep(0.01)
         now = time.perf_counter()
         if (found := copied()) > last:
-            last, until = found, now + SILENCE_SECONDS
+            last, deadline = found, now + STALL_SECONDS
             if not first:
-                first, begun, processor_begun = found, now, _processor_s(process.pid)
-        if process.poll() is not None or now > until:
-            raise RuntimeError(f"Kafka Connect has copied {last} of {count} lines")
-    seconds = time.perf_counter() - begun
+                first, started, cpu_started = found, now, _cpu_seconds(process.pid)
+        if process.poll() is not None or now > deadline:
+            raise RuntimeError(f"Kafka Connect exited or stalled after copying {last} of {count} lines")
+    seconds = time.perf_counter() - started
     return {
         "lines_per_s": (last - first) / seconds,
-        "processor_us": (_processor_s(process.pid) - processor_begun) / (last - first) * 1e6,
+        "processor_us": (_cpu_seconds(process.pid) - cpu_started) / (last - first) * 1e6,
     }
 
 
-def _processor_s(pid: int) -> float:
-    """The processor time of another process, as Linux tells it."""
+def _cpu_seconds(pid: int) -> float:
+    """Return the CPU time of another process in seconds, from Linux's /proc."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
@@ -143,7 +144,7 @@ BENCHES = [
         "connectors",
         [
             Contestant("streamlog", into_a_topic),
-            Contestant("Kafka Connect", by_kafka_connect),
+            Contestant("Kafka Connect", by_kafka_connect, stores.STREAMLOG_BROKER),
         ],
         [Goal("lines_per_s", "streamlog", at_least=2, of="Kafka Connect")],
     )

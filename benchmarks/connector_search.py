@@ -1,10 +1,11 @@
-"""Connectors to search engines: a topic into a real OpenSearch, beside opensearch-py's `helpers.bulk`.
+"""Index a topic in a real OpenSearch server with the search connector and with opensearch-py.
 
-Back of the envelope: a document that stays bytes is checked, copied and sent, one to two microseconds. opensearch-py gets
-Python's objects, and makes them into JSON again: ten times that. The server takes some thousand documents a second on two
-cores whoever sends them.
+Estimate: validating, copying and sending a document as bytes takes 1 to 2 us. opensearch-py takes Python
+objects and serializes them back to JSON, which costs ten times as much. On two cores, the server indexes a
+few thousand documents per second with either client.
 
-Both send the same records in turn, to one server: one that has just started becomes faster for minutes.
+The clients alternate in sending the same records to one server, because a new server keeps getting faster for
+several minutes.
 """
 
 from __future__ import annotations
@@ -15,12 +16,25 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from benchmarks import ours
+from benchmarks import common
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
 
 DOCUMENTS = 40_000
 BATCH_DOCUMENTS = 5_000
-WORDS = "error timeout connection reset user login payment retry cache miss shard commit".split()
+WORDS = (
+    "error",
+    "timeout",
+    "connection",
+    "reset",
+    "user",
+    "login",
+    "payment",
+    "retry",
+    "cache",
+    "miss",
+    "shard",
+    "commit",
+)
 
 
 def value(number: int) -> bytes:
@@ -30,7 +44,7 @@ def value(number: int) -> bytes:
 
 
 def into_opensearch(cell: Cell) -> Metrics:
-    """What each takes for a batch of records, from having them to the server's answer."""
+    """Time both clients on each batch, from having the records until the server responds."""
     try:
         from opensearchpy import OpenSearch, helpers
 
@@ -39,40 +53,44 @@ def into_opensearch(cell: Cell) -> Metrics:
     except ImportError as error:
         raise UnavailableError(f"{error.name} is missing: pip install -e '.[test]' opensearch-py") from error
     if home() is None:
-        raise UnavailableError("opensearch is not installed: .ci/systems DIR, and DIR/bin into PATH")
-    with served() as url, ours.opened(cell.directory) as cluster:
+        raise UnavailableError("OpenSearch is missing: run `.ci/systems DIR` and add DIR/bin to PATH")
+    with served() as url, common.open_cluster(cell) as cluster:
         cluster.create_topic("lines")
-        ours.fill(cluster, [(None, value(number)) for number in range(cell.scaled(DOCUMENTS))], "lines")
-        sink = connectors.search(f"{url}/ours")
+        common.fill(cluster, [(None, value(number)) for number in range(cell.scaled(DOCUMENTS))], "lines")
+        sink = connectors.search(f"{url}/streamlog")
         client = OpenSearch(url, timeout=60)
 
-        def theirs(records: list[Any]) -> None:
+        def bulk_index(records: list[Any]) -> None:
             documents = (
-                {"_index": "theirs", "_id": f"{one.partition}-{one.offset}", "_source": json.loads(one.value)}
+                {
+                    "_index": "baseline",
+                    "_id": f"{one.partition}-{one.offset}",
+                    "_source": json.loads(one.value),
+                }
                 for one in records
             )
             helpers.bulk(client, documents, chunk_size=BATCH_DOCUMENTS)
 
         spent = {"": [0.0, 0.0], "opensearch_py_": [0.0, 0.0]}
         count = 0
-        with ours.reader(cluster, topic="lines") as reader:
+        with common.reader(cluster, topic="lines") as reader:
             while records := reader.poll(1, max_records=BATCH_DOCUMENTS):
-                turns = [("", partial(sink, records)), ("opensearch_py_", partial(theirs, records))]
-                for name, work in turns if count % 2 else reversed(turns):
+                clients = [("", partial(sink, records)), ("opensearch_py_", partial(bulk_index, records))]
+                for name, work in clients if count % 2 else reversed(clients):
                     spent[name] = [sum(pair) for pair in zip(spent[name], timed(work), strict=True)]
                 count += len(records)
     found = {}
-    for name, (seconds, processor_seconds) in spent.items():
+    for name, (seconds, cpu_seconds) in spent.items():
         found[f"{name}documents_per_s"] = count / seconds
-        found[f"{name}processor_us"] = processor_seconds / count * 1e6
+        found[f"{name}processor_us"] = cpu_seconds / count * 1e6
     return found
 
 
 def timed(work: Callable[[], object]) -> tuple[float, float]:
-    """Seconds, and seconds of this process's processor time."""
-    begun, processor_begun = time.perf_counter(), time.process_time()
+    """Call `work`, and return the elapsed time and this process's CPU time in seconds."""
+    started, cpu_started = time.perf_counter(), time.process_time()
     work()
-    return time.perf_counter() - begun, time.process_time() - processor_begun
+    return time.perf_counter() - started, time.process_time() - cpu_started
 
 
 SEARCH = "streamlog"
@@ -86,5 +104,6 @@ BENCHES = [
             Goal("documents_per_s", SEARCH, at_least=1, of_metric="opensearch_py_documents_per_s"),
         ],
         repeats_max=3,
+        note="Both clients write to the same OpenSearch server with the same index settings.",
     )
 ]

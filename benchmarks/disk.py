@@ -1,22 +1,22 @@
-"""How many bytes a record takes, beyond its key and value, and what zstd makes of a real log file."""
+"""Disk usage: the overhead per record, and the zstd compression ratio for a real log file."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
 
-from benchmarks import ours
+from benchmarks import common, stores
+from benchmarks.baselines import SQLITE_INSERT, RawLmdb, open_sqlite
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
 from benchmarks.payload import KEY_BYTES, chunks, pack_blob, pairs, records_in_blob
-from benchmarks.rivals import SQLITE_INSERT, RawLmdb, open_sqlite
 from benchmarks.scale import disk_bytes
 
 VALUE_BYTES = 100
-LOG_FILE_TIMES = 20
-LOG_FILE_PLACES = ("shared/data/Apache_2k.log", "../shared/data/Apache_2k.log")
+LOG_FILE_COPIES = 20
+LOG_FILE_PATHS = ("shared/data/Apache_2k.log", "../shared/data/Apache_2k.log")
 
 
-def _beyond(used_bytes: int, count: int) -> Metrics:
+def _size_metrics(used_bytes: int, count: int) -> Metrics:
     return {
         "bytes_per_record": used_bytes / count,
         "overhead_bytes_per_record": used_bytes / count - KEY_BYTES - VALUE_BYTES,
@@ -24,67 +24,70 @@ def _beyond(used_bytes: int, count: int) -> Metrics:
 
 
 def overhead(cell: Cell) -> Metrics:
-    """Batches of exactly 1,000 records; what an empty topic takes already is subtracted."""
+    """Measure disk usage with batches of exactly 1,000 records, excluding the size of an empty topic."""
     count = cell.scaled(1_000_000)
     items = pairs(1_000, VALUE_BYTES)
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
     empty_bytes = disk_bytes(cell.directory)
-    with ours.opened(cell.directory) as cluster, cluster.producer(batch_size=1 << 18) as producer:
+    with common.open_cluster(cell) as cluster, cluster.producer(batch_size=1 << 18) as producer:
         for _ in range(count // len(items)):
-            producer.send_many(ours.TOPIC, items)
+            producer.send_many(common.TOPIC, items)
             producer.flush()
-    return _beyond(disk_bytes(cell.directory) - empty_bytes, count)
+    return _size_metrics(disk_bytes(cell.directory) - empty_bytes, count)
 
 
 def overhead_lmdb(cell: Cell) -> Metrics:
     count = cell.scaled(1_000_000)
-    store = RawLmdb(cell.directory)
+    store = RawLmdb(cell.directory, cell.sync)
     for chunk in chunks(pairs(count, VALUE_BYTES), records_in_blob(VALUE_BYTES)):
         store.put(pack_blob(chunk))
     store.close()
-    return _beyond(disk_bytes(cell.directory), count)
+    return _size_metrics(disk_bytes(cell.directory), count)
 
 
 def overhead_sqlite(cell: Cell) -> Metrics:
     count = cell.scaled(1_000_000)
-    connection = open_sqlite(cell.directory)
+    connection = open_sqlite(cell.directory, cell.sync)
     connection.execute("BEGIN")
     connection.executemany(SQLITE_INSERT, pairs(count, VALUE_BYTES))
     connection.execute("COMMIT")
     connection.close()
-    return _beyond(disk_bytes(cell.directory), count)
+    return _size_metrics(disk_bytes(cell.directory), count)
 
 
 def log_file() -> Path:
-    """Apache_2k.log: given by STREAMLOG_BENCH_LOG, else beside the repository."""
+    """Return the path of Apache_2k.log, from STREAMLOG_BENCH_LOG or else from a `shared/data` directory."""
     given = os.environ.get("STREAMLOG_BENCH_LOG")
     root = Path(__file__).resolve().parent.parent
-    for path in [Path(given)] if given else [root / place for place in LOG_FILE_PLACES]:
+    for path in [Path(given)] if given else [root / relative_path for relative_path in LOG_FILE_PATHS]:
         if path.is_file():
             return path
-    raise UnavailableError("Apache_2k.log is not here: set STREAMLOG_BENCH_LOG to its path")
+    raise UnavailableError("Apache_2k.log was not found; set STREAMLOG_BENCH_LOG to its path")
 
 
 def log_file_zstd(cell: Cell) -> Metrics:
-    """The file's lines, twenty times over and flushed each time: pages are counted, fixed costs are not."""
+    """Measure the growth on disk per copy of the file, which includes page overhead but not fixed costs.
+
+    The file's lines are written twenty times, with a flush after each copy.
+    """
     data = log_file().read_bytes()
     items = [(None, line) for line in data.splitlines(keepends=True)]
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
         with cluster.producer(compression="zstd") as producer:
-            producer.send_many(ours.TOPIC, items)
-    one_bytes = disk_bytes(cell.directory)
-    with ours.opened(cell.directory) as cluster, cluster.producer(compression="zstd") as producer:
-        for _ in range(LOG_FILE_TIMES):
-            producer.send_many(ours.TOPIC, items)
+            producer.send_many(common.TOPIC, items)
+    first_copy_bytes = disk_bytes(cell.directory)
+    with common.open_cluster(cell) as cluster, cluster.producer(compression="zstd") as producer:
+        for _ in range(LOG_FILE_COPIES):
+            producer.send_many(common.TOPIC, items)
             producer.flush()
-    stored_bytes = (disk_bytes(cell.directory) - one_bytes) / LOG_FILE_TIMES
+    stored_bytes = (disk_bytes(cell.directory) - first_copy_bytes) / LOG_FILE_COPIES
     return {"stored_bytes": stored_bytes, "part_of_size": stored_bytes / len(data)}
 
 
 def log_file_zstd_alone(cell: Cell) -> Metrics:
-    """The whole file through zstd at its default level, without records."""
+    """Compress the whole file with zstd at its default level, without splitting it into records."""
     import zstandard
 
     data = log_file().read_bytes()
@@ -98,8 +101,8 @@ BENCHES = [
         "disk",
         [
             Contestant("streamlog", overhead),
-            Contestant("raw LMDB", overhead_lmdb),
-            Contestant("SQLite", overhead_sqlite),
+            Contestant("raw LMDB", overhead_lmdb, stores.LMDB),
+            Contestant("SQLite", overhead_sqlite, stores.SQLITE),
         ],
         [Goal("overhead_bytes_per_record", "streamlog", at_most=8)],
         repeats_max=2,
@@ -107,7 +110,10 @@ BENCHES = [
     Bench(
         "Apache_2k.log with zstd",
         "disk",
-        [Contestant("streamlog", log_file_zstd), Contestant("zstd alone", log_file_zstd_alone)],
+        [
+            Contestant("streamlog", log_file_zstd),
+            Contestant("zstd alone", log_file_zstd_alone, stores.MEMORY),
+        ],
         [Goal("part_of_size", "streamlog", at_most=1 / 6)],
         repeats_max=2,
     ),

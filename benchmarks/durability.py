@@ -1,8 +1,9 @@
-"""What power-loss safety costs: `sync="full"`, every ack after its flush.
+"""The cost of `sync="full"`, where every acknowledgement waits for a sync.
 
-Disks change their mode from minute to minute, so only ratios inside one repeat mean anything. Back of the
-envelope: an LMDB commit is two flushes, 0.4-0.9 ms here; 32 threads that ride in one transaction should make
-ten times one thread.
+Disk speed changes from minute to minute, so only ratios within a repeat are meaningful.
+
+Estimate: an LMDB commit takes two syncs, or 0.4 to 0.9 ms. With 32 threads sharing each transaction,
+throughput should be ten times that of one thread.
 """
 
 from __future__ import annotations
@@ -12,71 +13,71 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks import ours
+from benchmarks import common, stores
+from benchmarks.baselines import SQLITE_INSERT, RawLmdb, open_sqlite, warm_up_sqlite
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.payload import chunks, latency_metrics, pack_blob, pairs, records_in_blob
-from benchmarks.rivals import SQLITE_INSERT, RawLmdb, open_sqlite
 
 VALUE_BYTES = 100
 
 
 def send_many_synced(cell: Cell) -> Metrics:
-    """Lists of 1,000, the producer batches as it likes; flushed at the end."""
+    """Send lists of 1,000 records and flush once at the end, leaving batching to the producer."""
     items = pairs(cell.scaled(500_000), VALUE_BYTES)
-    with ours.opened(cell.directory, sync="full") as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
         with cluster.producer() as producer:
             started = time.perf_counter()
-            for chunk in chunks(items, ours.CALL_RECORDS):
-                producer.send_many(ours.TOPIC, chunk)
+            for chunk in chunks(items, common.CALL_RECORDS):
+                producer.send_many(common.TOPIC, chunk)
             producer.flush()
             return {"records_per_s": len(items) / (time.perf_counter() - started)}
 
 
 def send_many_each_acknowledged(cell: Cell) -> Metrics:
-    """As many records as the rival's blob holds, acknowledged before the next: the same work a flush."""
+    """Flush after as many records as one raw LMDB blob holds, so that both sides do the same work per sync."""
     items = pairs(cell.scaled(500_000), VALUE_BYTES)
-    with ours.opened(cell.directory, sync="full") as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
         with cluster.producer() as producer:
             started = time.perf_counter()
             for chunk in chunks(items, records_in_blob(VALUE_BYTES)):
-                producer.send_many(ours.TOPIC, chunk)
+                producer.send_many(common.TOPIC, chunk)
                 producer.flush()
             return {"records_per_s": len(items) / (time.perf_counter() - started)}
 
 
 def raw_lmdb_synced(cell: Cell) -> Metrics:
-    """64 KiB blobs, each transaction flushed."""
+    """Write 64 KiB blobs, with one synced transaction each."""
     items = pairs(cell.scaled(500_000), VALUE_BYTES)
-    store = RawLmdb(cell.directory, sync=True)
+    store = RawLmdb(cell.directory, cell.sync)
     started = time.perf_counter()
     for chunk in chunks(items, records_in_blob(VALUE_BYTES)):
         store.put(pack_blob(chunk))
     return {"records_per_s": len(items) / (time.perf_counter() - started)}
 
 
-def _acked_by_threads(threads: int, seconds: float, one: Callable[[bytes, bytes], object]) -> Metrics:
-    """Each thread calls `one` and waits for it, again and again."""
+def _acked_by_threads(threads: int, seconds: float, operation: Callable[[bytes, bytes], object]) -> Metrics:
+    """Call the blocking function `operation` in a loop from each thread, and measure rate and latency."""
     key, value = pairs(1, VALUE_BYTES)[0]
-    taken: list[list[float]] = [[] for _ in range(threads)]
+    latencies_by_thread: list[list[float]] = [[] for _ in range(threads)]
     failures: list[BaseException] = []
     barrier = threading.Barrier(threads + 1)
 
-    def work(mine: list[float]) -> None:
+    def work(latencies: list[float]) -> None:
         barrier.wait()
         before = time.perf_counter()
         stop_at = before + seconds
         try:
             while before < stop_at:
-                one(key, value)
+                operation(key, value)
                 now = time.perf_counter()
-                mine.append(now - before)
+                latencies.append(now - before)
                 before = now
         except BaseException as error:
             failures.append(error)
 
-    workers = [threading.Thread(target=work, args=(mine,)) for mine in taken]
+    workers = [threading.Thread(target=work, args=(latencies,)) for latencies in latencies_by_thread]
     for worker in workers:
         worker.start()
     barrier.wait()
@@ -86,8 +87,8 @@ def _acked_by_threads(threads: int, seconds: float, one: Callable[[bytes, bytes]
     elapsed = time.perf_counter() - started
     if failures:
         raise failures[0]
-    everything = [each for mine in taken for each in mine]
-    return {"records_per_s": len(everything) / elapsed, **latency_metrics(everything)}
+    all_latencies = [latency for latencies in latencies_by_thread for latency in latencies]
+    return {"records_per_s": len(all_latencies) / elapsed, **latency_metrics(all_latencies)}
 
 
 def _seconds(cell: Cell) -> float:
@@ -95,41 +96,44 @@ def _seconds(cell: Cell) -> float:
 
 
 def send_result_synced(cell: Cell, threads: int) -> Metrics:
-    """`send().result()` from one producer shared by all threads."""
-    with ours.opened(cell.directory, sync="full") as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    """Call `send().result()` from all threads on one shared producer."""
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
         with cluster.producer() as producer:
 
-            def one(key: bytes, value: bytes) -> None:
-                producer.send(ours.TOPIC, value, key=key).result()
+            def operation(key: bytes, value: bytes) -> None:
+                producer.send(common.TOPIC, value, key=key).result()
 
-            return _acked_by_threads(threads, _seconds(cell), one)
+            return _acked_by_threads(threads, _seconds(cell), operation)
 
 
 def raw_lmdb_put_synced(cell: Cell, threads: int) -> Metrics:
-    """One put and one flushed commit a record, no group commit: threads take turns by a lock."""
-    store = RawLmdb(cell.directory, sync=True)
+    """Put and commit one record at a time under a lock, without group commit."""
+    store = RawLmdb(cell.directory, cell.sync)
     lock = threading.Lock()
 
-    def one(key: bytes, value: bytes) -> None:
+    def operation(key: bytes, value: bytes) -> None:
         with lock:
             store.put(pack_blob([(key, value)]))
 
-    return _acked_by_threads(threads, _seconds(cell), one)
+    return _acked_by_threads(threads, _seconds(cell), operation)
 
 
 def sqlite_full(cell: Cell, threads: int) -> Metrics:
-    """SQLite WAL with synchronous=FULL, one connection a thread."""
+    """Insert single rows into SQLite in WAL mode with full syncing, using one connection per thread."""
     local = threading.local()
-    open_sqlite(cell.directory).close()
+    # This connection stays open, because SQLite deletes the WAL when the last one closes.
+    first = open_sqlite(cell.directory, cell.sync)
+    (row,) = pairs(1, VALUE_BYTES)
+    warm_up_sqlite(cell.directory, lambda: first.execute(SQLITE_INSERT, row))
 
-    def one(key: bytes, value: bytes) -> None:
+    def operation(key: bytes, value: bytes) -> None:
         if not hasattr(local, "connection"):
-            local.connection = open_sqlite(cell.directory, "FULL")
+            local.connection = open_sqlite(cell.directory, cell.sync)
             local.connection.execute("PRAGMA busy_timeout=10000")
         local.connection.execute(SQLITE_INSERT, (key, value))
 
-    return _acked_by_threads(threads, _seconds(cell), one)
+    return _acked_by_threads(threads, _seconds(cell), operation)
 
 
 BENCHES = [
@@ -139,12 +143,13 @@ BENCHES = [
         [
             Contestant("streamlog", send_many_synced),
             Contestant("streamlog, each batch acknowledged", send_many_each_acknowledged),
-            Contestant("raw LMDB", raw_lmdb_synced),
+            Contestant("raw LMDB", raw_lmdb_synced, stores.LMDB),
         ],
         [
             Goal("records_per_s", "streamlog", at_least=0.8, of="raw LMDB"),
             Goal("records_per_s", "streamlog, each batch acknowledged", at_least=0.8, of="raw LMDB"),
         ],
+        sync="full",
     ),
     Bench(
         "synced single records",
@@ -152,14 +157,15 @@ BENCHES = [
         [
             Contestant("streamlog, 1 thread", partial(send_result_synced, threads=1)),
             Contestant("streamlog, 32 threads", partial(send_result_synced, threads=32)),
-            Contestant("raw LMDB, 1 thread", partial(raw_lmdb_put_synced, threads=1)),
-            Contestant("raw LMDB, 32 threads", partial(raw_lmdb_put_synced, threads=32)),
-            Contestant("SQLite FULL, 1 thread", partial(sqlite_full, threads=1)),
-            Contestant("SQLite FULL, 32 threads", partial(sqlite_full, threads=32)),
+            Contestant("raw LMDB, 1 thread", partial(raw_lmdb_put_synced, threads=1), stores.LMDB),
+            Contestant("raw LMDB, 32 threads", partial(raw_lmdb_put_synced, threads=32), stores.LMDB),
+            Contestant("SQLite FULL, 1 thread", partial(sqlite_full, threads=1), stores.SQLITE),
+            Contestant("SQLite FULL, 32 threads", partial(sqlite_full, threads=32), stores.SQLITE),
         ],
         [
             Goal("records_per_s", "streamlog, 1 thread", at_least=0.8, of="raw LMDB, 1 thread"),
             Goal("records_per_s", "streamlog, 32 threads", at_least=4.0, of="streamlog, 1 thread"),
         ],
+        sync="full",
     ),
 ]

@@ -1,19 +1,21 @@
-"""The measuring harness: every number is taken beside its rival, in the same run, many times, in turn.
+"""The benchmark harness, which measures competing systems in interleaved repeats of the same run.
 
-    repeat 1:  [streamlog] [raw LMDB] [confluent]      each box is a *cell*: one contestant, once,
-    repeat 2:  [confluent] [streamlog] [raw LMDB]      in a fresh process and a fresh directory,
-    repeat 3:  [raw LMDB] [confluent] [streamlog]      order shuffled in every repeat
+    repeat 1:  [streamlog] [raw LMDB] [confluent]      Each box is a *cell*: one run of one contestant,
+    repeat 2:  [confluent] [streamlog] [raw LMDB]      in a new process and an empty directory.
+    repeat 3:  [raw LMDB] [confluent] [streamlog]      The order is shuffled in every repeat.
 
-Machines drift (a neighbour wakes up, a disk changes its mode), so absolute numbers of different minutes
-cannot be compared. Hence:
- 1. A ratio is taken inside one repeat; what is reported is the median of those ratios and their range.
- 2. A metric is reported as median (min-max) over the repeats.
- 3. A contestant that is missing on this machine is skipped with its reason, never silently.
- 4. A contestant that fails in one repeat keeps its other repeats, and the failure is reported.
+A machine's speed drifts with noisy neighbors and the state of its disk, so absolute numbers taken minutes
+apart are not comparable. The harness therefore follows these rules:
 
-A contestant is a function `(Cell) -> {metric: value}`. Metric names end in their unit: `records_per_s`,
-`p99_us`, `open_ms`, `file_bytes`. What is timed and what is preparation is the function's business and stands
-in its docstring.
+ 1. Ratios are computed within each repeat, and reported as the median and range of those ratios.
+ 2. Metrics are reported as the median (min - max) over all repeats.
+ 3. A contestant that cannot run on this machine is skipped, and the report gives the reason.
+ 4. If a contestant fails in one repeat, the failure is reported and its other repeats are kept.
+ 5. A benchmark runs in one sync mode, and every contestant must provide that durability (see `stores`).
+
+A contestant is a function `(Cell) -> {metric: value}`. Metric names end with their unit, as in
+`records_per_s`, `p99_us`, `open_ms` and `file_bytes`. Each function decides what is timed and what is setup,
+and documents that in its docstring.
 """
 
 from __future__ import annotations
@@ -29,10 +31,12 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shutil import rmtree
 from typing import Any
+
+from benchmarks.stores import STREAMLOG, SYNC_MODES, Store, Sync
 
 Metrics = dict[str, float]
 CELL_TIMEOUT_S = 900
@@ -40,26 +44,28 @@ RESULT_MARK = "BENCHMARK-RESULT "
 
 
 class UnavailableError(Exception):
-    """This contestant cannot run here; the text says what is missing and how to get it."""
+    """A contestant cannot run on this machine. The message explains what is missing and how to install it."""
 
 
 @dataclass(frozen=True)
 class Cell:
-    """One contestant, once: where it may write, and how much it is to do."""
+    """One run of one contestant, with its working directory and the size of its workload."""
 
     directory: Path
     quick: bool
     params: Mapping[str, Any]
     shared_directory: Path
+    sync: Sync
+    """The durability that the contestant must provide."""
 
     def scaled(self, count: int, quick_count: int | None = None) -> int:
-        """`count`, or about a tenth of it in a quick run."""
+        """Return `count`. In a quick run, return `quick_count`, which defaults to a tenth of `count`."""
         if not self.quick:
             return count
         return quick_count if quick_count is not None else max(1, count // 10)
 
     def shared(self, name: str, build: Callable[[Path], None]) -> Path:
-        """A directory that is built once a run and then reused, for stores that take long to fill."""
+        """Return a directory that is built once per run and then reused, for stores that are slow to fill."""
         path = self.shared_directory / (f"{name}-quick" if self.quick else name)
         done = path / "BUILT"
         if not done.exists():
@@ -74,13 +80,18 @@ class Cell:
 class Contestant:
     name: str
     run: Callable[[Cell], Metrics]
+    store: Store = field(default_factory=lambda: STREAMLOG)
+    """The system that holds the data, which determines the sync modes the contestant can run in."""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    """Additional environment variables for the contestant's process."""
 
 
 @dataclass(frozen=True)
 class Goal:
-    """`metric` of `name`, alone or divided by `of_metric` of `of`, held against one bound.
+    """A lower or upper bound on `metric` of the contestant `name`.
 
-    The quotient is taken inside each repeat and its median judged.
+    If `of` or `of_metric` is set, the bound applies to a ratio whose denominator is that contestant or
+    metric. The ratio is computed within each repeat, and its median is compared with the bound.
     """
 
     metric: str
@@ -94,18 +105,18 @@ class Goal:
     def title(self) -> str:
         if self.of is None and self.of_metric is None:
             return f"{self.name}: {self.metric}"
-        below = self.of or self.name
+        denominator = self.of or self.name
         of_metric = self.of_metric or self.metric
         if of_metric == self.metric:
-            return f"{self.metric}: {self.name} / {below}"
-        return f"{self.name} {self.metric} / {below} {of_metric}"
+            return f"{self.metric}: {self.name} / {denominator}"
+        return f"{self.name} {self.metric} / {denominator} {of_metric}"
 
     @property
     def bound(self) -> str:
         return f">= {self.at_least:g}" if self.at_least is not None else f"<= {self.at_most:g}"
 
     def values(self, repeats: Sequence[Mapping[str, Metrics]]) -> list[float]:
-        """The quotient of every repeat in which both sides were measured."""
+        """Return the value or ratio from each repeat that has the required measurements."""
         found = []
         for repeat in repeats:
             value = repeat.get(self.name, {}).get(self.metric)
@@ -124,7 +135,7 @@ class Goal:
 
 @dataclass(frozen=True)
 class Bench:
-    """One question: its contestants, and the goals their numbers are held against."""
+    """A benchmark, consisting of contestants and the goals for their results."""
 
     name: str
     group: str
@@ -132,11 +143,43 @@ class Bench:
     goals: Sequence[Goal] = ()
     params: Mapping[str, Any] = field(default_factory=dict)
     repeats_max: int = 1_000
-    """For runs of minutes, where the question is yes or no rather than how much."""
+    """The limit on repeats, for benchmarks that take minutes and check a condition rather than a speed."""
     note: str = ""
+    sync: Sync = "off"
+    """The durability of all contestants. With "off", the code is measured and not the disk."""
+
+    def __post_init__(self) -> None:
+        for contestant in self.contestants:
+            if self.sync not in contestant.store:
+                raise ValueError(
+                    f"{self.name} compares unequal durability: {contestant.name} has no setting that matches "
+                    f"sync={self.sync!r}, only {', '.join(map(repr, contestant.store))}"
+                )
 
     def contestant(self, name: str) -> Contestant:
         return next(contestant for contestant in self.contestants if contestant.name == name)
+
+
+def in_modes(
+    name: str,
+    group: str,
+    contestants: Sequence[Contestant],
+    goals: Mapping[Sync, Sequence[Goal]],
+    modes: Sequence[Sync] = SYNC_MODES,
+    **options: Any,
+) -> list[Bench]:
+    """Return one benchmark per sync mode, with that mode's goals and the contestants that can match it."""
+    bench = Bench(name, group, (), **options)
+    return [
+        replace(
+            bench,
+            name=f"{name}, sync={sync}",
+            contestants=[one for one in contestants if sync in one.store],
+            goals=goals.get(sync, ()),
+            sync=sync,
+        )
+        for sync in modes
+    ]
 
 
 @dataclass
@@ -164,7 +207,7 @@ class Options:
     only: Sequence[str] = ()
     scratch: Path | None = None
     seed: int = 0
-    say: Callable[[str], None] = lambda line: None
+    log: Callable[[str], None] = lambda line: None
 
 
 CellRunner = Callable[[Bench, Contestant, Cell], Metrics]
@@ -173,39 +216,39 @@ CellRunner = Callable[[Bench, Contestant, Cell], Metrics]
 def run_bench(
     bench: Bench, options: Options, shared_directory: Path, run_cell: CellRunner | None = None
 ) -> BenchResult:
-    """Measure all contestants of a bench, interleaved.
+    """Measure all contestants of a benchmark in interleaved repeats.
 
-    run_cell:  measures one cell; by default in a process of its own.
+    `run_cell` measures one cell. By default, each cell runs in a subprocess.
     """
-    run_cell = run_cell or run_cell_in_process_of_its_own
+    run_cell = run_cell or run_cell_in_subprocess
     result = BenchResult(bench)
-    chance = random.Random(options.seed)
+    rng = random.Random(options.seed)
     repeats = min(options.repeats, bench.repeats_max)
     for number in range(1, repeats + 1):
         order = [one for one in bench.contestants if not options.only or one.name in options.only]
-        chance.shuffle(order)
+        rng.shuffle(order)
         measured: dict[str, Metrics] = {}
         result.probes.append(probe_machine(shared_directory))
         for contestant in order:
             if contestant.name in result.skipped:
                 continue
-            where = f"{bench.name} [{contestant.name}] {number}/{repeats}"
+            label = f"{bench.name} [{contestant.name}] {number}/{repeats}"
             with fresh_directory(shared_directory) as directory:
-                cell = Cell(directory, options.quick, bench.params, shared_directory)
+                cell = Cell(directory, options.quick, bench.params, shared_directory, bench.sync)
                 try:
                     measured[contestant.name] = run_cell(bench, contestant, cell)
-                    options.say(f"{where}: {shown_metrics(measured[contestant.name])}")
+                    options.log(f"{label}: {format_metrics(measured[contestant.name])}")
                 except UnavailableError as error:
                     result.skipped[contestant.name] = str(error)
-                    options.say(f"{where}: skipped: {error}")
+                    options.log(f"{label}: skipped: {error}")
                 except CellFailedError as error:
-                    result.failures.append(f"{where}: {error}")
-                    options.say(f"{where}: FAILED: {error}")
+                    result.failures.append(f"{label}: {error}")
+                    options.log(f"{label}: FAILED: {error}")
         result.repeats.append(measured)
     return result
 
 
-def shown_metrics(metrics: Metrics) -> str:
+def format_metrics(metrics: Metrics) -> str:
     return "  ".join(
         f"{name}={value:,.4g}" if value < 1000 else f"{name}={value:,.0f}" for name, value in metrics.items()
     )
@@ -221,7 +264,7 @@ def fresh_directory(parent: Path) -> Iterator[Path]:
 
 
 def probe_machine(directory: Path) -> Metrics:
-    """How fast the machine is right now; without it a slow minute looks like a slow library."""
+    """Measure the current CPU and disk speed, to distinguish a slow machine from a slow library."""
     started = time.perf_counter()
     for _ in range(200_000):
         pass
@@ -238,16 +281,16 @@ def probe_machine(directory: Path) -> Metrics:
     return {"loop_ns": loop_ns, "fdatasync_us": statistics.median(syncs_us)}
 
 
-# ---------------------------------------------------------------- one cell, one process
+# ---------------------------------------------------------------- running a cell
 
 
 class CellFailedError(Exception):
-    """The cell's process failed; the text is the end of its error output."""
+    """A cell's process failed. The message is its exception or the last line of its error output."""
 
 
-def run_cell_in_process_of_its_own(bench: Bench, contestant: Contestant, cell: Cell) -> Metrics:
-    """Run a cell with a fresh interpreter: no warm allocator, no threads or caches of the one before."""
-    order = {
+def run_cell_in_subprocess(bench: Bench, contestant: Contestant, cell: Cell) -> Metrics:
+    """Run a cell in a new interpreter, so that it inherits no warm allocator, threads or caches."""
+    request = {
         "bench": bench.name,
         "contestant": contestant.name,
         "directory": str(cell.directory),
@@ -255,17 +298,18 @@ def run_cell_in_process_of_its_own(bench: Bench, contestant: Contestant, cell: C
         "quick": cell.quick,
     }
     process = subprocess.Popen(
-        [sys.executable, "-m", "benchmarks.cell", json.dumps(order)],
+        [sys.executable, "-m", "benchmarks.cell", json.dumps(request)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
         cwd=Path(__file__).resolve().parent.parent,
+        env={**os.environ, **contestant.environment},
         start_new_session=True,
     )
     try:
         output, errors = process.communicate(timeout=CELL_TIMEOUT_S)
     except BaseException as error:
-        # The cell's own children (a Redis server) live in its session and go with it.
+        # Kill the whole process group, which includes the cell's children, such as a Redis server.
         os.killpg(process.pid, signal.SIGKILL)
         process.communicate()
         if isinstance(error, subprocess.TimeoutExpired):
@@ -273,20 +317,20 @@ def run_cell_in_process_of_its_own(bench: Bench, contestant: Contestant, cell: C
         raise
     for line in reversed(output.splitlines()):
         if line.startswith(RESULT_MARK):
-            return _result_of(json.loads(line[len(RESULT_MARK) :]))
+            return _parse_result(json.loads(line[len(RESULT_MARK) :]))
     tail = errors.strip().splitlines()[-1:] or [f"exit code {process.returncode}"]
     raise CellFailedError(tail[0])
 
 
-def _result_of(answer: Mapping[str, Any]) -> Metrics:
-    if "unavailable" in answer:
-        raise UnavailableError(answer["unavailable"])
-    if "failed" in answer:
-        raise CellFailedError(answer["failed"])
-    metrics: Metrics = answer["metrics"]
+def _parse_result(result: Mapping[str, Any]) -> Metrics:
+    if "unavailable" in result:
+        raise UnavailableError(result["unavailable"])
+    if "failed" in result:
+        raise CellFailedError(result["failed"])
+    metrics: Metrics = result["metrics"]
     return metrics
 
 
-def run_cell_here(bench: Bench, contestant: Contestant, cell: Cell) -> Metrics:
-    """Run a cell in this process (tests, profilers, pytest-benchmark)."""
+def run_cell_in_process(bench: Bench, contestant: Contestant, cell: Cell) -> Metrics:
+    """Run a cell in the current process, for tests, profilers and pytest-benchmark."""
     return contestant.run(cell)

@@ -1,6 +1,7 @@
-"""Java's libraries: an artifact of Apache Kafka and all it needs, fetched from Maven Central by `mvn`.
+"""Download Apache Kafka artifacts and their dependencies from Maven Central, using `mvn`.
 
-Once, into a directory of the user's cache. Where Java, Maven or the network is missing whoever asks is told the reason.
+Each artifact is downloaded once, into the user's cache directory. If Java, Maven or the network is
+unavailable, the functions raise UnavailableError with the reason.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 
 
 def cache() -> Path:
-    """Where the benchmarks keep what they have fetched."""
+    """Return the directory where the benchmarks cache their downloads."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "streamlog-benchmarks"
 
 
@@ -33,28 +34,28 @@ def _directory(artifact: str) -> Path:
 
 
 def are_fetched(artifact: str) -> bool:
-    """Whether they are here already."""
+    """Return whether the artifact's jars are already cached."""
     return (_directory(artifact) / "FETCHED").exists()
 
 
-def need_java(command: str = "java") -> None:
-    """command: `javac` for who compiles, too. Raises UnavailableError."""
+def require_java(command: str = "java") -> None:
+    """Raise UnavailableError unless `command` is installed. Pass "javac" to require a compiler."""
     if shutil.which(command) is None:
         kind = "jdk" if command == "javac" else "jre"
         raise UnavailableError(
-            f"{command} is missing (Kafka needs 17): apt-get install openjdk-17-{kind}-headless"
+            f"{command} is missing (Kafka requires Java 17): apt-get install openjdk-17-{kind}-headless"
         )
 
 
 def fetched(artifact: str) -> Path:
-    """The directory with the jars of an artifact; fetched at the first use."""
+    """Return the directory that contains an artifact's jars, downloading them on first use."""
     path = _directory(artifact)
     if not are_fetched(artifact):
         if shutil.which("mvn") is None:
             raise UnavailableError("mvn is missing: apt-get install maven")
         path.mkdir(parents=True, exist_ok=True)
         (path / "pom.xml").write_text(_POM.format(artifact=artifact, version=KAFKA_VERSION))
-        ran = subprocess.run(
+        result = subprocess.run(
             ["mvn", "-q", "-B", "dependency:copy-dependencies", f"-DoutputDirectory={path / 'libs'}"],
             cwd=path,
             capture_output=True,
@@ -62,7 +63,7 @@ def fetched(artifact: str) -> Path:
             timeout=FETCH_SECONDS,
             check=False,
         )
-        if ran.returncode:
-            raise UnavailableError(f"mvn cannot fetch {artifact}: {ran.stdout.strip()[-200:]}")
+        if result.returncode:
+            raise UnavailableError(f"mvn cannot fetch {artifact}: {result.stdout.strip()[-200:]}")
         (path / "FETCHED").touch()
     return path / "libs"

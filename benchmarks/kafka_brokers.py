@@ -1,7 +1,8 @@
-"""Apache Kafka itself: brokers on this machine, each a process that is broker and controller (KRaft).
+"""Run Apache Kafka brokers on this machine. Each process is both a broker and a KRaft controller.
 
-The benchmarks run three, the integration tests one (`tests/integration/kafka/`). STREAMLOG_KAFKA_LIBS names a directory
-with Kafka's jars; else [they are fetched](jars.py). Do that beforehand with `python -m benchmarks.kafka_brokers`.
+The benchmarks start up to three brokers, and most tests in `tests/integration/kafka/` use one. Kafka's jars
+are taken from the directory in STREAMLOG_KAFKA_LIBS, or else downloaded by `benchmarks.jars`. To download
+them in advance, run `python -m benchmarks.kafka_brokers`.
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ START_SECONDS = 90
 
 
 def is_fetched() -> bool:
-    """Whether Kafka's jars are here already."""
+    """Return whether Kafka's jars are available without a download."""
     return "STREAMLOG_KAFKA_LIBS" in os.environ or jars.are_fetched(ARTIFACT)
 
 
 def kafka_libraries() -> Path:
-    """The directory with Kafka's jars; fetched at the first use."""
-    if importlib.util.find_spec("confluent_kafka") is None:  # before anything is fetched or started
+    """Return the directory that contains Kafka's jars, downloading them on first use."""
+    if importlib.util.find_spec("confluent_kafka") is None:  # Check before downloading or starting anything.
         raise UnavailableError("confluent_kafka is missing: pip install confluent-kafka")
-    jars.need_java()
-    named = os.environ.get("STREAMLOG_KAFKA_LIBS")
-    return Path(named) if named else jars.fetched(ARTIFACT)
+    jars.require_java()
+    configured = os.environ.get("STREAMLOG_KAFKA_LIBS")
+    return Path(configured) if configured else jars.fetched(ARTIFACT)
 
 
 def free_ports(count: int) -> list[int]:
@@ -54,15 +55,16 @@ def free_ports(count: int) -> list[int]:
 def kafka_brokers(
     directory: Path, count: int = BROKERS, options: Mapping[str, object] | None = None
 ) -> Iterator[str]:
-    """So many brokers with Kafka's defaults but for `options`, and 512 MB each; yields their `bootstrap.servers`.
+    """Start `count` brokers with a 512 MB heap each, and yield their `bootstrap.servers`.
 
-    options: in text, {port} and {controller} stand for the ports of a broker.
+    `options` override Kafka's defaults. In their values, `{port}` and `{controller}` are replaced by each
+    broker's ports.
     """
     libraries = kafka_libraries()
     cluster_id = base64.urlsafe_b64encode(b"streamlog" + os.urandom(7)).decode().rstrip("=")
     free = free_ports(2 * count)
     ports, controllers = free[:count], free[count:]
-    others = "".join(f"{name}={value}\n" for name, value in (options or {}).items())
+    overrides = "".join(f"{name}={value}\n" for name, value in (options or {}).items())
     voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(controllers, 1))
     java = ["java", "-Xmx512m", "-XX:+UseG1GC", "-cp", f"{libraries}/*"]
     servers: list[subprocess.Popen[bytes]] = []
@@ -75,9 +77,10 @@ def kafka_brokers(
                 f"advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n"
                 "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n"
                 f"controller.quorum.voters={voters}\nlog.dirs={directory / f'kafka-{number}'}\n"
-                f"offsets.topic.replication.factor={min(count, 3)}\n"  # 3: groups would wait for brokers that never come
+                # With the default of 3, groups would wait forever on a smaller cluster.
+                f"offsets.topic.replication.factor={min(count, 3)}\n"
                 f"transaction.state.log.replication.factor={min(count, 3)}\ntransaction.state.log.min.isr=1\n"
-                + others.format(port=port, controller=controller)
+                + overrides.format(port=port, controller=controller)
             )
             subprocess.run(
                 [*java, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", str(properties)],
@@ -113,7 +116,7 @@ def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) ->
             if len(admin.list_topics(timeout=2).brokers) == len(servers):
                 return
         except KafkaException:
-            pass  # not up yet
+            pass  # The brokers are still starting.
         if time.monotonic() > deadline or any(server.poll() is not None for server in servers):
             raise RuntimeError(f"Kafka did not start within {START_SECONDS} s")
         time.sleep(0.2)
@@ -123,7 +126,7 @@ def create_kafka_topic(bootstrap: str, name: str, partitions: int = 1, factor: i
     from confluent_kafka import admin as administration
 
     admin = administration.AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
-    new_topic: Any = vars(administration)["NewTopic"]  # it is there, only its stubs do not say so
+    new_topic: Any = vars(administration)["NewTopic"]  # The type stubs do not export NewTopic.
     created = admin.create_topics([new_topic(name, partitions, factor, config={"min.insync.replicas": "2"})])
     created[name].result(30)
 

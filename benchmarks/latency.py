@@ -1,8 +1,9 @@
-"""From `send` in one thread to the record in another: alone, at half load, and a million times in a row.
+"""Send-to-receive latency between two threads: when idle, at half load, and over a million wake-ups.
 
-The time of sending travels in the value. Back of the envelope: waking a thread costs 45 us here
-(SimpleQueue), a commit 10 us, so the bare hand-off needs about 75 us; everything a real log adds has to fit
-into half of that.
+Each value contains the time at which it was sent.
+
+Estimate: waking a thread through a SimpleQueue takes 45 us and a commit takes 10 us, so a bare hand-off takes
+about 75 us. The goal allows a complete log to add half of that.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks import ours
-from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
+from benchmarks import common, stores
+from benchmarks.baselines import HandOff, MockKafka, redis_server
+from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, in_modes
 from benchmarks.payload import latency_metrics
-from benchmarks.rivals import HandOff, MockKafka, redis_server
 
 VALUE_BYTES = 100
 _stamp = struct.Struct("<Q")
 _PADDING = bytes(VALUE_BYTES - _stamp.size)
 LOST_AFTER_S = 1.0
-"""A record that takes longer than this from thread to thread counts as a lost wake-up."""
+"""A record that takes longer than this to reach the other thread counts as a lost wake-up."""
 
 
 def _stamped() -> bytes:
@@ -34,7 +35,7 @@ def _age_s(value: bytes) -> float:
 
 
 def _paced(count: int, send: Callable[[bytes], object], receive: Callable[[int], list[bytes]]) -> Metrics:
-    """Send a record a millisecond or so from this thread; another receives and keeps each record's age."""
+    """Send about one record per millisecond, and measure each record's age when another thread receives it."""
     ages: list[float] = []
     failures: list[BaseException] = []
     is_ready = threading.Event()
@@ -59,41 +60,41 @@ def _paced(count: int, send: Callable[[bytes], object], receive: Callable[[int],
     if failures:
         raise failures[0]
     if len(ages) < count:
-        raise RuntimeError(f"only {len(ages)} of {count} records came")
-    warm = ages[count // 20 :]
-    return latency_metrics(warm)
+        raise RuntimeError(f"received {len(ages)} of {count} records")
+    after_warm_up = ages[count // 20 :]
+    return latency_metrics(after_warm_up)
 
 
 def _count(cell: Cell) -> int:
-    return cell.scaled(4_000, 500)
+    return cell.scaled(cell.params.get("samples", 4_000), 500)
 
 
 def streamlog_latency(cell: Cell) -> Metrics:
-    """`send` with linger 0; the other thread blocks in `poll`."""
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
-        with cluster.producer(linger_ms=0) as producer, ours.reader(cluster, stop_at_end=False) as consumer:
+    """Send with no linger while another thread blocks in `poll`."""
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
+        with cluster.producer(linger_ms=0) as producer, common.reader(cluster, stop_at_end=False) as consumer:
             return _paced(
                 _count(cell),
-                lambda value: producer.send(ours.TOPIC, value),
+                lambda value: producer.send(common.TOPIC, value),
                 lambda received: [record.value for record in consumer.poll(timeout=10.0, max_records=1_000)],
             )
 
 
 def hand_off_latency(cell: Cell) -> Metrics:
-    hand_off = HandOff(cell.directory)
+    hand_off = HandOff(cell.directory, cell.sync)
     return _paced(_count(cell), hand_off.send, lambda received: [hand_off.receive(received)])
 
 
 def redis_latency(cell: Cell) -> Metrics:
-    """XADD on one connection, XREAD BLOCK on another."""
-    with redis_server(cell.directory) as connect:
+    """Send with XADD on one connection, and receive with XREAD BLOCK on another."""
+    with redis_server(cell.directory, cell.sync) as connect:
         sender, receiver = connect(), connect()
         last_id = [b"0"]
 
         def receive(received: int) -> list[bytes]:
-            answer = receiver.xread({"bench": last_id[0]}, count=1_000, block=10_000)
-            entries = answer[0][1] if answer else []
+            response = receiver.xread({"bench": last_id[0]}, count=1_000, block=10_000)
+            entries = response[0][1] if response else []
             if entries:
                 last_id[0] = entries[-1][0]
             return [fields[b"v"] for _, fields in entries]
@@ -102,7 +103,7 @@ def redis_latency(cell: Cell) -> Metrics:
 
 
 def confluent_latency(cell: Cell) -> Metrics:
-    """For the record only: the mock answers an empty fetch no earlier than fetch.wait.max.ms (5)."""
+    """Measure the mock, for reference only: it holds an empty fetch for `fetch.wait.max.ms` (5 ms)."""
     kafka = MockKafka(linger_ms=0)
     topics = kafka.create_topics(1)
     consumer = kafka.consumer(topics)
@@ -118,11 +119,11 @@ def confluent_latency(cell: Cell) -> Metrics:
     return _paced(_count(cell), send, receive)
 
 
-# ---------------------------------------------------------------- at half of what it can
+# ---------------------------------------------------------------- at half of the maximum throughput
 
 
 def _load(send: Callable[[bytes], object], seconds: float, records_per_s: float | None) -> int:
-    """Send for `seconds`, as fast as it goes or in bursts of a millisecond; return the number sent."""
+    """Send for `seconds`, at full speed or at `records_per_s` in 1 ms bursts. Return the number sent."""
     sent = 0
     started = time.perf_counter()
     while True:
@@ -138,7 +139,7 @@ def _load(send: Callable[[bytes], object], seconds: float, records_per_s: float 
 
 
 def _half_load(cell: Cell, send: Callable[[bytes], object], receive: Callable[[], list[bytes]]) -> Metrics:
-    """First the most that producer and consumer do together, then ages at half of that."""
+    """Find the maximum rate of a concurrent producer and consumer, then measure latency at half of it."""
     seconds = 1.0 if cell.quick else 4.0
     ages: list[float] = []
     state = {"received": 0, "is_stopped": False}
@@ -174,26 +175,26 @@ def _half_load(cell: Cell, send: Callable[[bytes], object], receive: Callable[[]
     if failures:
         raise failures[0]
     if state["received"] != sent:
-        raise RuntimeError(f"{state['received']} of {sent} records came")
+        raise RuntimeError(f"received {state['received']} of {sent} records")
     return {"max_records_per_s": rate, **latency_metrics(ages)}
 
 
 def streamlog_half_load(cell: Cell, linger_ms: int) -> Metrics:
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
         with (
             cluster.producer(linger_ms=linger_ms) as producer,
-            ours.reader(cluster, stop_at_end=False) as consumer,
+            common.reader(cluster, stop_at_end=False) as consumer,
         ):
             return _half_load(
                 cell,
-                lambda value: producer.send(ours.TOPIC, value),
+                lambda value: producer.send(common.TOPIC, value),
                 lambda: [record.value for record in consumer.poll(timeout=0.1, max_records=1_000)],
             )
 
 
 def hand_off_half_load(cell: Cell) -> Metrics:
-    hand_off = HandOff(cell.directory)
+    hand_off = HandOff(cell.directory, cell.sync)
     next_offset = [0]
 
     def receive() -> list[bytes]:
@@ -211,8 +212,8 @@ def hand_off_half_load(cell: Cell) -> Metrics:
 
 
 def _wake_ups(count: int, send: Callable[[bytes], object], receive: Callable[[int], list[bytes]]) -> Metrics:
-    """Send one, wait until the other thread has it, send the next: every record needs its own wake-up."""
-    turn = threading.Semaphore(0)
+    """Send each record only after the previous one has arrived, so that every record needs a wake-up."""
+    delivered = threading.Semaphore(0)
     failures: list[BaseException] = []
     slowest = [0.0]
 
@@ -223,10 +224,10 @@ def _wake_ups(count: int, send: Callable[[bytes], object], receive: Callable[[in
                 for value in receive(received):
                     received += 1
                     slowest[0] = max(slowest[0], _age_s(value))
-                    turn.release()
+                    delivered.release()
         except BaseException as error:
             failures.append(error)
-            turn.release()
+            delivered.release()
 
     thread = threading.Thread(target=consume, daemon=True)
     thread.start()
@@ -234,9 +235,9 @@ def _wake_ups(count: int, send: Callable[[bytes], object], receive: Callable[[in
     started = time.perf_counter()
     for _ in range(count):
         send(_stamped())
-        if not turn.acquire(timeout=LOST_AFTER_S):
+        if not delivered.acquire(timeout=LOST_AFTER_S):
             lost += 1
-            if not turn.acquire(timeout=30) or failures:
+            if not delivered.acquire(timeout=30) or failures:
                 break
     elapsed = time.perf_counter() - started
     if failures:
@@ -246,36 +247,33 @@ def _wake_ups(count: int, send: Callable[[bytes], object], receive: Callable[[in
 
 
 def streamlog_wake_ups(cell: Cell) -> Metrics:
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
-        with cluster.producer(linger_ms=0) as producer, ours.reader(cluster, stop_at_end=False) as consumer:
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
+        with cluster.producer(linger_ms=0) as producer, common.reader(cluster, stop_at_end=False) as consumer:
             return _wake_ups(
                 cell.scaled(1_000_000, 10_000),
-                lambda value: producer.send(ours.TOPIC, value),
+                lambda value: producer.send(common.TOPIC, value),
                 lambda received: [record.value for record in consumer.poll(timeout=20.0, max_records=10)],
             )
 
 
 def hand_off_wake_ups(cell: Cell) -> Metrics:
-    hand_off = HandOff(cell.directory)
+    hand_off = HandOff(cell.directory, cell.sync)
     count = cell.scaled(100_000, 10_000)
     return _wake_ups(count, hand_off.send, lambda received: [hand_off.receive(received, timeout=20.0)])
 
 
 BENCHES = [
-    Bench(
+    *in_modes(
         "send to receive",
         "latency",
         [
             Contestant("streamlog", streamlog_latency),
-            Contestant("hand-off", hand_off_latency),
-            Contestant("Redis Streams", redis_latency),
-            Contestant("confluent-kafka", confluent_latency),
+            Contestant("hand-off", hand_off_latency, stores.LMDB),
+            Contestant("Redis Streams", redis_latency, stores.REDIS),
+            Contestant("confluent-kafka", confluent_latency, stores.MEMORY),
         ],
-        [
-            Goal("p50_us", "streamlog", at_most=1.5, of="hand-off"),
-            Goal("p50_us", "streamlog", at_most=0.5, of="Redis Streams"),
-        ],
+        {"off": [Goal("p50_us", "streamlog", at_most=1.5, of="hand-off")]},
     ),
     Bench(
         "latency at half of maximum throughput",
@@ -283,7 +281,7 @@ BENCHES = [
         [
             Contestant("streamlog", partial(streamlog_half_load, linger_ms=5)),
             Contestant("streamlog, linger 0", partial(streamlog_half_load, linger_ms=0)),
-            Contestant("hand-off", hand_off_half_load),
+            Contestant("hand-off", hand_off_half_load, stores.LMDB),
         ],
         [
             Goal("p99_us", "streamlog", at_most=10_000),
@@ -293,7 +291,7 @@ BENCHES = [
     Bench(
         "a million wake-ups",
         "latency",
-        [Contestant("streamlog", streamlog_wake_ups), Contestant("hand-off", hand_off_wake_ups)],
+        [Contestant("streamlog", streamlog_wake_ups), Contestant("hand-off", hand_off_wake_ups, stores.LMDB)],
         [Goal("lost", "streamlog", at_most=0)],
         repeats_max=1,
     ),

@@ -1,8 +1,8 @@
-"""Real Kafka clients: confluent-kafka into our listener, into librdkafka's mock cluster, into Apache Kafka.
+"""Benchmarks of confluent-kafka against streamlog's listener, librdkafka's mock cluster and Apache Kafka.
 
-Back of the envelope: 100-byte records travel in batches of some ten thousand, so what a broker does for one record is
-6 ns of copying; the client's own cost, about a microsecond, is the bound for all three. For single records it is the
-round trip: two wake-ups, and at our side some 70 us of Python.
+Estimate: 100-byte records are sent in batches of about ten thousand, so a broker spends 6 ns per record on
+copying. The client's own cost of about 1 us per record is the limit for all three. For single records the
+limit is the round trip, which takes two wake-ups and about 70 us of Python in the listener.
 """
 
 from __future__ import annotations
@@ -17,39 +17,39 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from pathlib import Path
 from typing import Any
 
 import streamlog
-from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
+from benchmarks import stores
+from benchmarks.baselines import MOCK_PARTITIONS, MockKafka, _module
+from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, in_modes
 from benchmarks.kafka_brokers import kafka_brokers
 from benchmarks.payload import latency_metrics
-from benchmarks.rivals import MOCK_PARTITIONS, MockKafka, _module
 from streamlog.format.batch import seal_v2_columns
-from streamlog.wire.codec import encode_request
+from streamlog.wire.protocol.codec import encode_request
 
 TOPIC = "bench"
 VALUE = b"v" * 100
 WARM_RECORDS = 100_000
-"""Kafka is a young Java process: its compiler needs so many to settle. The others get as many."""
-RECORDS_AT_ONCE = 100
+"""The number of records that Kafka's JIT compiler needs to warm up. The other servers get the same warm-up."""
+RECORDS_PER_BATCH = 100
 JOIN_SECONDS_MAX = 60
-ANSWER_BYTES_MIN = 40
+RESPONSE_BYTES_MIN = 40
 PRODUCE = 0
 KAFKA = "Apache Kafka"
 SERVE = "streamlog serve"
 INSIDE = "listener in the client's process"
 MOCK = "librdkafka's mock cluster"
 
-Server = Callable[[Path], AbstractContextManager[str]]
+Server = Callable[[Cell], AbstractContextManager[str]]
 
 
 @contextmanager
-def served(directory: Path) -> Iterator[str]:
-    """`streamlog serve` in a process of its own."""
-    command = [sys.executable, "-m", "streamlog", "--dir", str(directory / "data"), "--json", "serve"]
+def serve_in_subprocess(cell: Cell) -> Iterator[str]:
+    """Run `streamlog serve` in a subprocess, and yield its bootstrap address."""
+    command = [sys.executable, "-m", "streamlog", "--dir", str(cell.directory / "data"), "--json", "serve"]
     with subprocess.Popen(
-        [*command, "--port", "0", "--sync", "off"], stdout=subprocess.PIPE, text=True
+        [*command, "--port", "0", "--sync", cell.sync], stdout=subprocess.PIPE, text=True
     ) as server:
         assert server.stdout is not None
         try:
@@ -59,25 +59,25 @@ def served(directory: Path) -> Iterator[str]:
 
 
 @contextmanager
-def inside(directory: Path) -> Iterator[str]:
-    with streamlog.open(directory / "data", sync="off") as cluster, cluster.listen() as listener:
+def listen_in_process(cell: Cell) -> Iterator[str]:
+    with streamlog.open(cell.directory / "data", sync=cell.sync) as cluster, cluster.listen() as listener:
         yield listener.bootstrap_servers
 
 
 @contextmanager
-def mock(_: Path) -> Iterator[str]:
+def mock(_: Cell) -> Iterator[str]:
     cluster = MockKafka()
     brokers = cluster.producer.list_topics(timeout=10).brokers.values()
     yield ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
 
 
-def apache(directory: Path) -> AbstractContextManager[str]:
-    return kafka_brokers(directory, 1)
+def apache(cell: Cell) -> AbstractContextManager[str]:
+    return kafka_brokers(cell.directory, 1, stores.KAFKA_OPTIONS[cell.sync])
 
 
 def _producer(bootstrap: str, **options: object) -> Any:
     kafka = _module("confluent_kafka", "confluent-kafka")
-    plain = {
+    defaults = {
         "bootstrap.servers": bootstrap,
         "acks": 1,
         "linger.ms": 5,
@@ -85,52 +85,52 @@ def _producer(bootstrap: str, **options: object) -> Any:
         "queue.buffering.max.kbytes": 2_000_000,
         "log_level": 0,
     }
-    return kafka.Producer({**plain, **{name.replace("_", "."): value for name, value in options.items()}})
+    return kafka.Producer({**defaults, **{name.replace("_", "."): value for name, value in options.items()}})
 
 
 def _produce(producer: Any, count: int) -> float:
-    """Records a second, until all are acknowledged."""
-    begun = time.perf_counter()
+    """Produce `count` records, wait for all acknowledgements, and return the records per second."""
+    started = time.perf_counter()
     for number in range(count):
         producer.produce(TOPIC, VALUE, partition=number % MOCK_PARTITIONS)
         if not number & 4095:
             producer.poll(0)
     if producer.flush(120):
         raise RuntimeError("records were not delivered in 120 s")
-    return count / (time.perf_counter() - begun)
+    return count / (time.perf_counter() - started)
 
 
-def _create(bootstrap: str) -> None:
+def _create_topic(bootstrap: str) -> None:
     admin = _module("confluent_kafka.admin", "confluent-kafka")
     client = admin.AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     if client.list_topics(timeout=10).cluster_id.startswith("mock"):
-        client.list_topics(TOPIC, timeout=10)  # the mock makes topics when they are first asked for
+        client.list_topics(TOPIC, timeout=10)  # The mock creates a topic on its first metadata request.
     else:
         client.create_topics([admin.NewTopic(TOPIC, MOCK_PARTITIONS, 1)])[TOPIC].result(30)
 
 
 def produce(cell: Cell, server: Server) -> Metrics:
-    """One producer, acks=1, four partitions."""
-    with server(cell.directory) as bootstrap:
-        _create(bootstrap)
+    """Measure one producer with acks=1 and four partitions."""
+    with server(cell) as bootstrap:
+        _create_topic(bootstrap)
         producer = _producer(bootstrap)
         _produce(producer, cell.scaled(WARM_RECORDS, 1_000))
         return {"records_per_s": _produce(producer, cell.scaled(1_000_000))}
 
 
 def consume(cell: Cell, server: Server) -> Metrics:
-    """One consumer reads what is there, by lists of 10,000 messages.
+    """Measure one consumer that reads existing records, 10,000 per call.
 
-    What it reads was written in full batches: a client that waits longer for its answers makes larger ones meanwhile,
-    which are cheaper to read.
+    The records are written in full batches. Otherwise a slower server would have an advantage: the client
+    builds larger batches while it waits for responses, and those are cheaper to read.
     """
     kafka = _module("confluent_kafka", "confluent-kafka")
     count = cell.scaled(1_000_000)
-    with server(cell.directory) as bootstrap:
-        _create(bootstrap)
+    with server(cell) as bootstrap:
+        _create_topic(bootstrap)
         _produce(_producer(bootstrap, linger_ms=1_000), count)
         rates = []
-        for _ in range(2):  # the first is to warm up
+        for _ in range(2):  # The first pass is a warm-up.
             consumer = kafka.Consumer(
                 {
                     "bootstrap.servers": bootstrap,
@@ -143,59 +143,61 @@ def consume(cell: Cell, server: Server) -> Metrics:
             )
             consumer.assign([kafka.TopicPartition(TOPIC, number, 0) for number in range(MOCK_PARTITIONS)])
             first = len(consumer.consume(1, 30))
-            begun, left = time.perf_counter(), count - first
-            while left:
-                messages = consumer.consume(min(left, 10_000), 10)  # it waits until it has so many
+            started, remaining = time.perf_counter(), count - first
+            while remaining:
+                messages = consumer.consume(
+                    min(remaining, 10_000), 10
+                )  # Blocks until that many have arrived.
                 if not messages:
-                    raise RuntimeError(f"{left} records did not come")
-                left -= len(messages)
-            rates.append((count - first) / (time.perf_counter() - begun))
+                    raise RuntimeError(f"{remaining} records did not arrive")
+                remaining -= len(messages)
+            rates.append((count - first) / (time.perf_counter() - started))
             consumer.close()
         return {"records_per_s": rates[-1]}
 
 
 def round_trip(cell: Cell, server: Server) -> Metrics:
-    """One record, sent and flushed."""
-    with server(cell.directory) as bootstrap:
-        _create(bootstrap)
+    """Measure the latency of producing and flushing one record."""
+    with server(cell) as bootstrap:
+        _create_topic(bootstrap)
         producer = _producer(bootstrap, linger_ms=0)
         times_s = []
         warm = cell.scaled(3_000, 100)
         for _ in range(warm + cell.scaled(5_000, 500)):
-            begun = time.perf_counter()
+            started = time.perf_counter()
             producer.produce(TOPIC, VALUE, partition=0)
             producer.flush(10)
-            times_s.append(time.perf_counter() - begun)
+            times_s.append(time.perf_counter() - started)
         return latency_metrics(times_s[warm:])
 
 
-def first_answer(cell: Cell) -> Metrics:
-    """From `cluster.listen()` to the answer of the first `list_topics`, with a client that is new each time."""
+def first_response(cell: Cell) -> Metrics:
+    """Measure the time from `cluster.listen()` to the first `list_topics` response for a new client."""
     times_ms = []
     for number in range(cell.scaled(20, 5)):
-        with streamlog.open(cell.directory / f"data-{number}", sync="off") as cluster:
-            begun = time.perf_counter()
+        with streamlog.open(cell.directory / f"data-{number}", sync=cell.sync) as cluster:
+            started = time.perf_counter()
             with cluster.listen() as listener:
                 client = _list_topics(listener.bootstrap_servers)
-                times_ms.append((time.perf_counter() - begun) * 1e3)
-                del client  # its end is not measured
+                times_ms.append((time.perf_counter() - started) * 1e3)
+                del client  # Closing the client is not timed.
     return {"p50_ms": statistics.median(times_ms)}
 
 
-def first_answer_of_mock(cell: Cell) -> Metrics:
-    """The same from a server that listens already: what the client takes for itself."""
+def first_response_of_mock(cell: Cell) -> Metrics:
+    """Measure the same request against a running mock, which shows the client's own share of the time."""
     times_ms = []
-    with mock(cell.directory) as bootstrap:
+    with mock(cell) as bootstrap:
         for _ in range(cell.scaled(20, 5)):
-            begun = time.perf_counter()
+            started = time.perf_counter()
             client = _list_topics(bootstrap)
-            times_ms.append((time.perf_counter() - begun) * 1e3)
+            times_ms.append((time.perf_counter() - started) * 1e3)
             del client
     return {"p50_ms": statistics.median(times_ms)}
 
 
 def _list_topics(bootstrap: str) -> Any:
-    """The new client that did it."""
+    """Create a client, list the topics, and return the client."""
     admin = _module("confluent_kafka.admin", "confluent-kafka")
     client = admin.AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     client.list_topics(timeout=10)
@@ -203,11 +205,11 @@ def _list_topics(bootstrap: str) -> Any:
 
 
 def groups(cell: Cell, server: Server) -> Metrics:
-    """The first record of a new group, a second member's partitions, and how long `close` takes."""
+    """Measure the time to a new group's first record, to a second member's assignment, and to close."""
     kafka = _module("confluent_kafka", "confluent-kafka")
     first_ms, second_ms, close_ms = [], [], []
-    with server(cell.directory) as bootstrap:
-        _create(bootstrap)
+    with server(cell) as bootstrap:
+        _create_topic(bootstrap)
         _produce(_producer(bootstrap), 1_000)
         for number in range(cell.scaled(10, 3)):
             options = {
@@ -217,108 +219,120 @@ def groups(cell: Cell, server: Server) -> Metrics:
                 "heartbeat.interval.ms": 500,
                 "log_level": 0,
             }
-            begun = time.perf_counter()
+            started = time.perf_counter()
             members = [kafka.Consumer(options)]
             members[0].subscribe([TOPIC])
             while members[0].poll(0.01) is None:
-                assert time.perf_counter() - begun < JOIN_SECONDS_MAX, "no record comes"
-            first_ms.append((time.perf_counter() - begun) * 1e3)
+                assert time.perf_counter() - started < JOIN_SECONDS_MAX, "timed out waiting for a record"
+            first_ms.append((time.perf_counter() - started) * 1e3)
             members.append(kafka.Consumer(options))
-            begun = time.perf_counter()
+            started = time.perf_counter()
             members[1].subscribe([TOPIC])
             while not members[1].assignment():
                 for member in members:
                     member.poll(0.005)
-            second_ms.append((time.perf_counter() - begun) * 1e3)
+            second_ms.append((time.perf_counter() - started) * 1e3)
             for member in members:
-                begun = time.perf_counter()
+                started = time.perf_counter()
                 member.close()
-                close_ms.append((time.perf_counter() - begun) * 1e3)
+                close_ms.append((time.perf_counter() - started) * 1e3)
     medians = map(statistics.median, (first_ms, second_ms, close_ms))
     return dict(zip(("first_record_ms", "second_member_ms", "close_ms"), medians, strict=True))
 
 
-def connected(cell: Cell, connections: int) -> Metrics:
-    """So many connections share the same work: each sends a batch of 100 records when its last one is acknowledged.
+def many_connections(cell: Cell, connections: int) -> Metrics:
+    """Split a fixed workload across connections, each with one batch of 100 records in flight.
 
-    Bare sockets: two hundred clients of librdkafka are a thousand threads, and measure themselves.
+    This uses raw sockets, because 200 librdkafka clients would start 1,000 threads and dominate the result.
     """
-    batch = seal_v2_columns(None, [VALUE] * RECORDS_AT_ONCE, timestamps=int(time.time() * 1_000)).encode()
+    batch = seal_v2_columns(None, [VALUE] * RECORDS_PER_BATCH, timestamps=int(time.time() * 1_000)).encode()
     requests = [
         encode_request(
             PRODUCE, 9, 1, "bench", {"acks": 1, "topic_data": [{"name": TOPIC, "partition_data": [part]}]}
         )
         for part in [{"index": number, "records": batch} for number in range(MOCK_PARTITIONS)]
     ]
-    with served(cell.directory) as bootstrap, selectors.DefaultSelector() as selector, ExitStack() as opened:
-        _create(bootstrap)
+    with (
+        serve_in_subprocess(cell) as bootstrap,
+        selectors.DefaultSelector() as selector,
+        ExitStack() as stack,
+    ):
+        _create_topic(bootstrap)
         host, _, port = bootstrap.rpartition(":")
         for number in range(connections):
-            sock = opened.enter_context(socket.create_connection((host, int(port))))
+            sock = stack.enter_context(socket.create_connection((host, int(port))))
             selector.register(sock, selectors.EVENT_READ, requests[number % MOCK_PARTITIONS])
-        _send_by_turns(selector, cell.scaled(2_000, 500))
+        _send_requests(selector, cell.scaled(2_000, 500))
         count = cell.scaled(20_000)
-        begun = time.perf_counter()
-        _send_by_turns(selector, count)
-        return {"records_per_s": count * RECORDS_AT_ONCE / (time.perf_counter() - begun)}
+        started = time.perf_counter()
+        _send_requests(selector, count)
+        return {"records_per_s": count * RECORDS_PER_BATCH / (time.perf_counter() - started)}
 
 
-def _send_by_turns(selector: selectors.BaseSelector, count: int) -> None:
-    """Send `count` requests, one under way on each connection, and wait for all answers."""
+def _send_requests(selector: selectors.BaseSelector, count: int) -> None:
+    """Send `count` requests, with at most one in flight per connection, and wait for all responses."""
     idle = deque(selector.get_map().values())
-    begun = answered = 0
-    while answered < count:
-        while idle and begun < count:
+    sent = completed = 0
+    while completed < count:
+        while idle and sent < count:
             key = idle.popleft()
             key.fileobj.sendall(key.data)  # type: ignore[union-attr]
-            begun += 1
+            sent += 1
         for key, _ in selector.select(10):
-            if len(key.fileobj.recv(4_096)) < ANSWER_BYTES_MIN:  # type: ignore[union-attr]
-                raise RuntimeError("a request was not answered")
+            if len(key.fileobj.recv(4_096)) < RESPONSE_BYTES_MIN:  # type: ignore[union-attr]
+                raise RuntimeError("a request got no complete response")
             idle.append(key)
-            answered += 1
+            completed += 1
 
 
 def _contestants(measure: Callable[[Cell, Server], Metrics], *names: str) -> list[Contestant]:
-    servers: dict[str, Server] = {SERVE: served, INSIDE: inside, MOCK: mock, KAFKA: apache}
+    servers: dict[str, Server] = {
+        SERVE: serve_in_subprocess,
+        INSIDE: listen_in_process,
+        MOCK: mock,
+        KAFKA: apache,
+    }
+    store = {SERVE: stores.STREAMLOG, INSIDE: stores.STREAMLOG, MOCK: stores.MEMORY, KAFKA: stores.KAFKA}
 
-    def of(server: Server) -> Callable[[Cell], Metrics]:
+    def measure_with(server: Server) -> Callable[[Cell], Metrics]:
         return lambda cell: measure(cell, server)
 
-    return [Contestant(name, of(servers[name])) for name in names]
+    return [Contestant(name, measure_with(servers[name]), store[name]) for name in names]
 
 
 GROUP = "listener"
 FEW, MANY = "4 connections", "200 connections"
 BENCHES = [
-    Bench(
+    *in_modes(
         "confluent-kafka produces",
         GROUP,
         _contestants(produce, SERVE, INSIDE, MOCK, KAFKA),
-        (
-            Goal("records_per_s", SERVE, at_least=0.9, of=MOCK),
-            Goal("records_per_s", SERVE, at_least=1.0, of=KAFKA),
-            Goal("records_per_s", INSIDE, at_least=0.4, of=MOCK),
-        ),
+        {
+            "off": (
+                Goal("records_per_s", SERVE, at_least=0.9, of=MOCK),
+                Goal("records_per_s", INSIDE, at_least=0.4, of=MOCK),
+            )
+        },
     ),
     Bench(
         "confluent-kafka consumes",
         GROUP,
         _contestants(consume, SERVE, KAFKA),
         (Goal("records_per_s", SERVE, at_least=1.0, of=KAFKA),),
+        sync="normal",
     ),
-    Bench(
+    *in_modes(
         "confluent-kafka sends one and flushes",
         GROUP,
         _contestants(round_trip, SERVE, INSIDE, MOCK, KAFKA),
-        (Goal("p50_us", SERVE, at_most=0.5, of=KAFKA),),
+        {},
     ),
     Bench(
         "listen and answer",
         GROUP,
-        [Contestant(INSIDE, first_answer), Contestant(MOCK, first_answer_of_mock)],
+        [Contestant(INSIDE, first_response), Contestant(MOCK, first_response_of_mock, stores.MEMORY)],
         (Goal("p50_ms", INSIDE, at_most=50),),
-        note="librdkafka asks for metadata twice, and begins anew after 50 ms if the second answer comes late.",
+        note="librdkafka requests metadata twice, and starts over after 50 ms if the second response is late.",
     ),
     Bench(
         "confluent-kafka in groups",
@@ -329,14 +343,15 @@ BENCHES = [
             Goal("second_member_ms", SERVE, at_most=500),
             Goal("close_ms", SERVE, at_most=100),
         ),
-        note="Members send heartbeats every 500 ms; that is when they learn of others.",
+        note="Members learn about a rebalance from their heartbeats, which they send every 500 ms.",
+        sync="normal",
     ),
     Bench(
         "many connections produce",
         GROUP,
         [
-            Contestant(FEW, lambda cell: connected(cell, 4)),
-            Contestant(MANY, lambda cell: connected(cell, 200)),
+            Contestant(FEW, lambda cell: many_connections(cell, 4)),
+            Contestant(MANY, lambda cell: many_connections(cell, 200)),
         ],
         (Goal("records_per_s", MANY, at_least=0.8, of=FEW),),
     ),

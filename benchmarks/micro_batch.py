@@ -1,10 +1,12 @@
-"""Nanoseconds a record for sealing, parsing and decoding batches, both layouts, 1 and 1000 records.
+"""Time sealing, parsing and decoding batches of 1 and 1,000 records in both layouts.
 
     python benchmarks/micro_batch.py [--profile]
 
-One workload: keys of 16 bytes, values of 100 random bytes, no headers, one timestamp; best of seven rounds.
-Back of the envelope (CPython 3.11): msgpack encode 16 and decode 38 ns, Record 65 ns, CRC 5 ns, copy 3 ns a
-record.
+Records have 16-byte keys and 100 random bytes as values. Unless a row's name indicates otherwise, they have
+no headers and share one timestamp. Each result is the best of seven rounds.
+
+Estimate per record on CPython 3.11: msgpack encoding 16 ns, decoding 38 ns, creating a `Record` 65 ns, CRC 5
+ns and copying 3 ns.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ RANDOM = random.Random(1)
 
 
 def best_ns(function: Callable[[], object], calls: int) -> float:
-    """Nanoseconds a call, the best of seven rounds."""
+    """Return the nanoseconds per call in the best of seven rounds."""
     best = float("inf")
     for _ in range(7):
         start = time.perf_counter_ns()
@@ -40,7 +42,7 @@ def best_ns(function: Callable[[], object], calls: int) -> float:
 
 
 def rows(count: int) -> list[tuple[str, float]]:
-    """The measurements for batches of `count` records, in nanoseconds a batch."""
+    """Return the name and nanoseconds per batch of each operation, for batches of `count` records."""
     keys: list[bytes | None] = [b"k%015d" % number for number in range(count)]
     values: list[bytes | None] = [RANDOM.randbytes(100) for _ in range(count)]
     times = [TIMESTAMP + number // 50 for number in range(count)]
@@ -51,7 +53,7 @@ def rows(count: int) -> list[tuple[str, float]]:
     def add(name: str, function: Callable[[], object]) -> None:
         measured.append((name, best_ns(function, calls)))
 
-    def reading(name: str, batch: Batch) -> None:
+    def add_read_operations(name: str, batch: Batch) -> None:
         data = batch.encode()
         view = memoryview(b"12345678" + data)
         add(f"{name} records()", lambda: batch.records("t", 0))
@@ -66,7 +68,7 @@ def rows(count: int) -> list[tuple[str, float]]:
     add("columnar seal, headers", lambda: seal_columnar(keys, values, timestamps=TIMESTAMP, headers=headers))
     add("columnar seal, zstd", lambda: seal_columnar(keys, values, timestamps=TIMESTAMP, codec=Codec.ZSTD))
     columnar = seal_columnar(keys, values, timestamps=TIMESTAMP)
-    reading("columnar", columnar)
+    add_read_operations("columnar", columnar)
     add("columnar encode()", columnar.encode)
     add("columnar prefix + payload", lambda: columnar.prefix(42, 7) + columnar.payload)
     data = columnar.encode()
@@ -80,7 +82,7 @@ def rows(count: int) -> list[tuple[str, float]]:
     add("v2 seal", lambda: seal_v2_columns(keys, values, timestamps=TIMESTAMP))
     add("v2 seal, headers", lambda: seal_v2_columns(keys, values, timestamps=TIMESTAMP, headers=headers))
     v2 = seal_v2_columns(keys, values, timestamps=times)
-    reading("v2", v2)
+    add_read_operations("v2", v2)
     v2_headers = seal_v2_columns(keys, values, timestamps=TIMESTAMP, headers=headers)
     add("v2 records(), headers", lambda: v2_headers.records("t", 0))
     add("columnar to_v2", columnar.to_v2)
@@ -89,13 +91,13 @@ def rows(count: int) -> list[tuple[str, float]]:
 
 
 def main() -> None:
-    """Print one table: ns a record in batches of 1000, ns a batch of one."""
+    """Print the nanoseconds per record for batches of 1,000 records and for batches of one."""
     if "--profile" in sys.argv:
         import cProfile
 
         cProfile.run("rows(1000)", sort="tottime")
         return
-    print(f"{'':34}{'of 1000: ns/record':>20}{'of 1: ns':>12}")
+    print(f"{'':34}{'batch of 1000':>20}{'batch of 1':>12}  (ns per record)")
     for (name, many), (_, one) in zip(rows(1000), rows(1), strict=True):
         print(f"{name:34}{many / 1000:20.1f}{one:12.0f}")
 

@@ -1,8 +1,11 @@
-"""What the storage floor costs over raw lmdb, in microseconds a call: `python benchmarks/micro_storage.py
-[directory]`.
+"""Measure the overhead of the storage layer over raw LMDB, in microseconds per call.
 
-Best of seven rounds, sync="off", so that the disk does not speak. Back of the envelope: a small commit is one
-leaf copied, one meta page written (7 us); a read is a reader slot, four pages of tree, one copy (1 us).
+    python benchmarks/micro_storage.py [directory]
+
+Each result is the best of seven rounds, with sync="off" to exclude the disk.
+
+Estimate: a small commit copies one leaf page and writes one meta page (7 us). A read takes a reader slot,
+visits four tree pages and makes one copy (1 us).
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ def batch_of(records: int) -> Batch:
 
 
 class Bench:
-    """An environment with 2,000 other logs in it, ours, and the raw engine below."""
+    """An environment with 2,000 background logs and the measured one, and its underlying LMDB handle."""
 
     def __init__(self, path: Path) -> None:
         self.environment = Environment.open(path, sync="off")
@@ -139,7 +142,7 @@ def main() -> None:
         ("read one small batch: streamlog", bench.read(500, 501, 1 << 20), 20000),
         ("read one small batch: streamlog, no CRC", bench.read(500, 501, 1 << 20, False), 20000),
         ("read 100 small batches: streamlog", bench.read(500, 600, 1 << 20), 500),
-        ("look up a timestamp that is not there", bench.look_up, 1000),
+        ("look up a timestamp with no match", bench.look_up, 1000),
     ]
     for name, action, times in rows:
         print(f"{name:52} {microseconds(action, times):9.2f} us")

@@ -1,10 +1,11 @@
-"""Microseconds for reading and writing the messages of Kafka's protocol that a listener meets most.
+"""Time the decoding and encoding of the Kafka protocol messages that a listener handles most often.
 
     python benchmarks/micro_wire.py
 
-Processor time, the best of nine rounds. A batch has 110 kB, which nobody copies; a Fetch asks for 50 partitions,
-Metadata tells of 100 topics with 10 partitions each.
-Back of the envelope (CPython 3.11): a dict of ten fields 0.2 us, a run of numbers 0.15 us, a string 0.1 us.
+Each result is CPU time in the best of nine rounds. Batches are 110 kB and are never copied. A Fetch covers 50
+partitions, and a Metadata response describes 100 topics with 10 partitions each.
+
+Estimate on CPython 3.11: a dict of ten fields takes 0.2 us, a run of numbers 0.15 us and a string 0.1 us.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from streamlog.wire.codec import (
+from streamlog.wire.protocol.codec import (
     decode_request,
     decode_response,
     encode_request,
@@ -27,7 +28,7 @@ BATCH = bytes(110_000)
 
 
 def best_us(function: Callable[[], object]) -> float:
-    """Microseconds a call; rounds of about 5 ms."""
+    """Return the microseconds per call in the best of nine rounds of about 5 ms each."""
     start = time.process_time_ns()
     function()
     calls = max(1, 5_000_000 // max(1, time.process_time_ns() - start))
@@ -40,8 +41,8 @@ def best_us(function: Callable[[], object]) -> float:
     return best / 1000
 
 
-def reading(key: int, version: int, message: dict[str, Any]) -> Callable[[], object]:
-    """What a listener does with a request, from the frame on."""
+def request_decoder(key: int, version: int, message: dict[str, Any]) -> Callable[[], object]:
+    """Return a function that decodes a request frame as a listener does."""
     frame = encode_request(key, version, 1, "rdkafka", message)[4:]
 
     def read() -> object:
@@ -52,22 +53,25 @@ def reading(key: int, version: int, message: dict[str, Any]) -> Callable[[], obj
 
 
 def rows() -> Iterator[tuple[str, float]]:
-    """The measurements by name."""
+    """Yield the name and microseconds per call of each operation."""
     partition = {"index": 0, "records": BATCH}
     produce = {"acks": -1, "topic_data": [{"name": "orders", "partition_data": [partition]}]}
-    yield "read Produce 9", best_us(reading(PRODUCE, 9, produce))
+    yield "decode Produce v9 request", best_us(request_decoder(PRODUCE, 9, produce))
     written = [{"name": "orders", "partition_responses": [{"index": 0, "base_offset": 5}]}]
-    yield "answer Produce 9", best_us(lambda: encode_response(PRODUCE, 9, 1, {"responses": written}))
+    yield (
+        "encode Produce v9 response",
+        best_us(lambda: encode_response(PRODUCE, 9, 1, {"responses": written})),
+    )
 
-    asked = [{"partition": number, "fetch_offset": 5} for number in range(PARTITIONS)]
-    topics = [{"topic": "orders", "partitions": asked}]
-    yield "read Fetch 12", best_us(reading(FETCH, 12, {"topics": topics}))
+    requested = [{"partition": number, "fetch_offset": 5} for number in range(PARTITIONS)]
+    topics = [{"topic": "orders", "partitions": requested}]
+    yield "decode Fetch v12 request", best_us(request_decoder(FETCH, 12, {"topics": topics}))
     found = [
         {"partition_index": number, "high_watermark": 5, "last_stable_offset": 5, "records": BATCH}
         for number in range(PARTITIONS)
     ]
     fetched = {"responses": [{"topic": "orders", "partitions": found}]}
-    yield "answer Fetch 12", best_us(lambda: encode_response(FETCH, 12, 1, fetched))
+    yield "encode Fetch v12 response", best_us(lambda: encode_response(FETCH, 12, 1, fetched))
 
     replicas = [0, 1, 2]
     partitions = [
@@ -75,13 +79,13 @@ def rows() -> Iterator[tuple[str, float]]:
         for number in range(10)
     ]
     metadata = {"topics": [{"name": f"topic-{number}", "partitions": partitions} for number in range(TOPICS)]}
-    yield "answer Metadata 12", best_us(lambda: encode_response(METADATA, 12, 1, metadata))
+    yield "encode Metadata v12 response", best_us(lambda: encode_response(METADATA, 12, 1, metadata))
     frame = b"".join(encode_response(METADATA, 12, 1, metadata))[4:]
-    yield "read answer of Metadata 12", best_us(lambda: decode_response(METADATA, 12, frame))
+    yield "decode Metadata v12 response", best_us(lambda: decode_response(METADATA, 12, frame))
 
 
 def main() -> None:
-    """Print one line a measurement."""
+    """Print one line per operation."""
     for name, us in rows():
         print(f"{name:34}{us:10.1f} us")
 

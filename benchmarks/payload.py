@@ -1,4 +1,4 @@
-"""What is sent, and how long things took: the same for every contestant."""
+"""Test data and latency statistics shared by all contestants."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ _LENGTHS = struct.Struct("<HI")
 
 
 def pairs(count: int, value_bytes: int, seed: int = 1) -> list[Pair]:
-    """`count` (key, value) pairs: 16-byte keys, ASCII values, drawn from small pools as an application's
-    would be warm."""
-    chance = random.Random(seed)
+    """Return `count` (key, value) pairs with 16-byte keys and ASCII values.
+
+    They are drawn from small pools, so that they are in the CPU cache as an application's data would be.
+    """
+    rng = random.Random(seed)
     alphabet = string.ascii_letters + string.digits + " :/.-"
-    text = "".join(chance.choices(alphabet, k=value_bytes + VALUES_DISTINCT * 7))
-    values = [text[at * 7 : at * 7 + value_bytes].encode() for at in range(VALUES_DISTINCT)]
+    text = "".join(rng.choices(alphabet, k=value_bytes + VALUES_DISTINCT * 7))
+    values = [text[index * 7 : index * 7 + value_bytes].encode() for index in range(VALUES_DISTINCT)]
     keys = [f"key-{number:012d}".encode() for number in range(KEYS_DISTINCT)]
     return list(islice(zip(cycle(keys), cycle(values)), count))
 
@@ -35,12 +37,12 @@ def chunks(items: Sequence[Pair], size: int) -> Iterator[Sequence[Pair]]:
 
 
 def records_in_blob(value_bytes: int) -> int:
-    """How many records make a blob of about 64 KiB."""
+    """Return the number of records that fit in a 64 KiB blob."""
     return max(1, BLOB_BYTES // (_LENGTHS.size + KEY_BYTES + value_bytes))
 
 
 def pack_blob(items: Sequence[Pair]) -> bytes:
-    """The plainest packing somebody would write by hand: two lengths, key, value."""
+    """Pack records in the simplest format: key length, value length, key and value."""
     pack = _LENGTHS.pack
     return b"".join([pack(len(key), len(value)) + key + value for key, value in items])
 
@@ -48,19 +50,19 @@ def pack_blob(items: Sequence[Pair]) -> bytes:
 def unpack_blob(blob: bytes) -> list[Pair]:
     items = []
     unpack, header = _LENGTHS.unpack_from, _LENGTHS.size
-    at, end = 0, len(blob)
-    while at < end:
-        key_bytes, value_bytes = unpack(blob, at)
-        at += header
-        middle = at + key_bytes
-        stop = middle + value_bytes
-        items.append((blob[at:middle], blob[middle:stop]))
-        at = stop
+    position, end = 0, len(blob)
+    while position < end:
+        key_bytes, value_bytes = unpack(blob, position)
+        position += header
+        key_end = position + key_bytes
+        value_end = key_end + value_bytes
+        items.append((blob[position:key_end], blob[key_end:value_end]))
+        position = value_end
     return items
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
-    """Nearest rank; 0 for no values."""
+    """Return the nearest-rank percentile, or 0 if there are no values."""
     if not values:
         return 0.0
     ordered = sorted(values)

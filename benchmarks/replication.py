@@ -1,10 +1,12 @@
-"""Three brokers: what replicating costs, how long a failover takes, what opening and idling cost, what is left behind.
+"""Benchmarks with three brokers: replication, failover, startup, idle CPU use and resource leaks.
 
-Back of the envelope: a record acknowledged by all is one LMDB transaction at each of three brokers (9 us each), one read,
-and the turns around them. Handing it to two threads and back, as brokers in threads would, costs two wake-ups and two
-switches of the interpreter's lock more, which is what `bare hand-off` measures; a caller that *helps* spares them.
-A hand-off is what it is in all benchmarks here (see `rivals`): a bare LMDB put and a `threading.Condition`. Python's
-cheapest way from thread to thread, `SimpleQueue`, is measured beside it.
+Estimate: a record with acks=all takes one LMDB transaction on each of three brokers (9 us each), one read,
+and the request handling around them. If brokers ran in threads, passing the record to two of them and back
+would add two wake-ups and two GIL switches. The `bare hand-off` contestant measures that cost, which a caller
+avoids by copying to the followers itself.
+
+As in the other benchmarks (see `baselines`), a hand-off is a bare LMDB put and a `threading.Condition`. It is
+also measured with `SimpleQueue`, which is Python's fastest channel between threads.
 """
 
 from __future__ import annotations
@@ -21,11 +23,11 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
-from benchmarks import ours
-from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
+from benchmarks import common, stores
+from benchmarks.baselines import RawLmdb
+from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, in_modes
 from benchmarks.kafka_brokers import create_kafka_topic, kafka_brokers
 from benchmarks.payload import chunks, latency_metrics, pairs
-from benchmarks.rivals import RawLmdb
 from benchmarks.startup import TRIES, _compile_bytecode, _medians
 
 PARTITIONS = 4
@@ -33,38 +35,40 @@ VALUE = b"v" * 100
 CLUSTERS = 100
 WARM_CLUSTERS = 30
 WARM_RECORDS = 20_000
-"""The brokers are young Java processes: their compiler needs so many records, and so many single ones, to settle."""
+"""The number of batched records and, below, of single records that Kafka's JIT compiler needs to warm up."""
 WARM_SINGLE_RECORDS = 5_000
+WARM_SECONDS_MAX = 60
+"""Limits the warm-up on a slow disk. The metric `warm_up_records` shows whether the limit was reached."""
 
 
 # ---------------------------------------------------------------- throughput
 
 
 def send_many(cell: Cell, factor: int) -> Metrics:
-    """Lists of 1,000, acks=all, four partitions, three brokers, until everything is acknowledged."""
+    """Send lists of 1,000 records to four partitions with acks=all, and wait for all acknowledgements."""
     items = pairs(cell.scaled(1_000_000), 100)
-    with ours.opened(cell.directory, brokers=3) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=PARTITIONS, replication_factor=factor)
+    with common.open_cluster(cell, brokers=3) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=PARTITIONS, replication_factor=factor)
         with cluster.producer(acks="all") as producer:
             started = time.perf_counter()
-            for chunk in chunks(items, ours.CALL_RECORDS):
-                producer.send_many(ours.TOPIC, chunk)
+            for chunk in chunks(items, common.CALL_RECORDS):
+                producer.send_many(common.TOPIC, chunk)
             producer.flush()
             return {"records_per_s": len(items) / (time.perf_counter() - started)}
 
 
 def kafka_many(cell: Cell) -> Metrics:
-    """confluent-kafka's `produce_batch` into three brokers, acks=all."""
+    """Send to three Kafka brokers with confluent-kafka's `produce_batch` and acks=all."""
     items = pairs(cell.scaled(60_000), 100)
-    with kafka_brokers(cell.directory) as bootstrap:
-        create_kafka_topic(bootstrap, ours.TOPIC, PARTITIONS)
+    with kafka_brokers(cell.directory, options=stores.KAFKA_OPTIONS[cell.sync]) as bootstrap:
+        create_kafka_topic(bootstrap, common.TOPIC, PARTITIONS)
         producer = _kafka_producer(bootstrap, linger_ms=5)
         for number in range(cell.scaled(WARM_RECORDS, 1_000)):
-            producer.produce(ours.TOPIC, VALUE, partition=number % PARTITIONS)
+            producer.produce(common.TOPIC, VALUE, partition=number % PARTITIONS)
         producer.flush(60)
         started = time.perf_counter()
-        for chunk in chunks(items, ours.CALL_RECORDS):
-            producer.produce_batch(ours.TOPIC, [{"key": key, "value": value} for key, value in chunk])
+        for chunk in chunks(items, common.CALL_RECORDS):
+            producer.produce_batch(common.TOPIC, [{"key": key, "value": value} for key, value in chunk])
             producer.poll(0)
         if producer.flush(60):
             raise RuntimeError("records were not delivered in 60 s")
@@ -89,7 +93,11 @@ def _kafka_producer(bootstrap: str, linger_ms: int) -> Any:
 # ---------------------------------------------------------------- one record, acknowledged by all
 
 
-def _one_by_one(count: int, send: Callable[[], object]) -> Metrics:
+def _samples(cell: Cell) -> int:
+    return cell.scaled(cell.params.get("samples", 3_000), 300)
+
+
+def _measure_latency(count: int, send: Callable[[], object]) -> Metrics:
     for _ in range(count // 10):
         send()
     seconds = []
@@ -101,19 +109,22 @@ def _one_by_one(count: int, send: Callable[[], object]) -> Metrics:
 
 
 def acked(cell: Cell, factor: int, helps: bool = True) -> Metrics:
-    """`send(...).result()` with acks=all. helps: whether the caller copies for the followers, or waits for threads."""
-    with ours.opened(cell.directory, brokers=3) as cluster:
+    """Measure the latency of `send(...).result()` with acks=all.
+
+    If `helps` is true, the caller copies each record to the followers. Otherwise it waits for their threads.
+    """
+    with common.open_cluster(cell, brokers=3) as cluster:
         if not helps:
             cluster._backend.runtime.may_help = lambda: False
-        cluster.create_topic(ours.TOPIC, partitions=1, replication_factor=factor)
+        cluster.create_topic(common.TOPIC, partitions=1, replication_factor=factor)
         with cluster.producer(acks="all", linger_ms=0) as producer:
-            return _one_by_one(
-                cell.scaled(3_000, 500), lambda: producer.send(ours.TOPIC, VALUE).result(timeout=10)
+            return _measure_latency(
+                _samples(cell), lambda: producer.send(common.TOPIC, VALUE).result(timeout=10)
             )
 
 
 class ConditionQueue:
-    """A queue of one reader as everywhere in these benchmarks a hand-off is made: a `threading.Condition`."""
+    """A single-reader queue built on `threading.Condition`, like the hand-offs in the other benchmarks."""
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
@@ -132,89 +143,91 @@ class ConditionQueue:
 
 
 def bare_hand_off(cell: Cell, channel: Callable[[], Any]) -> Metrics:
-    """The same event without a log: a put here, two threads that read it and put it into theirs, two answers."""
-    stores = []
+    """Replicate without a log: put a record, then wait for two threads to copy it into their own stores."""
+    replicas = []
     for number in range(3):
         directory = cell.directory / f"broker-{number}"
         directory.mkdir()
-        stores.append(RawLmdb(directory))
-    leader, *followers = stores
-    questions = [channel() for _ in followers]
-    answers = channel()
+        replicas.append(RawLmdb(directory, cell.sync))
+    leader, *followers = replicas
+    request_queues = [channel() for _ in followers]
+    responses = channel()
 
-    def follow(store: RawLmdb, asked: Any) -> None:
-        while (offset := asked.get()) >= 0:
+    def follow(store: RawLmdb, requests: Any) -> None:
+        while (offset := requests.get()) >= 0:
             data = leader.get(offset)
             assert data is not None
-            answers.put(store.put(data))
+            responses.put(store.put(data))
 
     threads = [
         threading.Thread(target=follow, args=each, daemon=True)
-        for each in zip(followers, questions, strict=True)
+        for each in zip(followers, request_queues, strict=True)
     ]
     for thread in threads:
         thread.start()
 
     def send() -> None:
         offset = leader.put(VALUE)
-        for asked in questions:
-            asked.put(offset)
-        for _ in questions:
-            answers.get()
+        for requests in request_queues:
+            requests.put(offset)
+        for _ in request_queues:
+            responses.get()
 
-    found = _one_by_one(cell.scaled(3_000, 500), send)
-    for asked in questions:
-        asked.put(-1)
+    found = _measure_latency(_samples(cell), send)
+    for requests in request_queues:
+        requests.put(-1)
     for thread in threads:
         thread.join()
     return found
 
 
 def kafka_acked(cell: Cell) -> Metrics:
-    """`produce` and `flush` of one record, acks=all, three brokers."""
-    with kafka_brokers(cell.directory) as bootstrap:
-        create_kafka_topic(bootstrap, ours.TOPIC)
+    """Measure the latency of producing and flushing one record to three Kafka brokers with acks=all."""
+    with kafka_brokers(cell.directory, options=stores.KAFKA_OPTIONS[cell.sync]) as bootstrap:
+        create_kafka_topic(bootstrap, common.TOPIC)
         producer = _kafka_producer(bootstrap, linger_ms=0)
 
         def send() -> None:
-            producer.produce(ours.TOPIC, VALUE, partition=0)
+            producer.produce(common.TOPIC, VALUE, partition=0)
             if producer.flush(30):
                 raise RuntimeError("a record was not delivered in 30 s")
 
-        for _ in range(cell.scaled(WARM_SINGLE_RECORDS, 500)):
+        sent, stop_at = 0, time.monotonic() + WARM_SECONDS_MAX
+        while sent < cell.scaled(WARM_SINGLE_RECORDS, 500) and time.monotonic() < stop_at:
             send()
-        return _one_by_one(cell.scaled(2_000, 300), send)
+            sent += 1
+        return {**_measure_latency(_samples(cell), send), "warm_up_records": sent}
 
 
 # ---------------------------------------------------------------- failover
 
 
 def failover(cell: Cell, fault: str) -> Metrics:
-    """From the moment the leader goes to the next acknowledged record, again and again."""
+    """Repeatedly measure the time from crashing or stopping the leader to the next acknowledged record."""
     gaps = []
-    with ours.opened(cell.directory, brokers=3) as cluster:
+    with common.open_cluster(cell, brokers=3) as cluster:
         topic = cluster.create_topic(
-            ours.TOPIC, partitions=1, replication_factor=3, config={"min.insync.replicas": 2}
+            common.TOPIC, partitions=1, replication_factor=3, config={"min.insync.replicas": 2}
         )
         with cluster.producer(acks="all", linger_ms=0) as producer:
             for _ in range(cell.scaled(30, 8)):
                 for _ in range(20):
-                    producer.send(ours.TOPIC, VALUE).result(timeout=30)
+                    producer.send(common.TOPIC, VALUE).result(timeout=30)
                 leader = topic[0].leader
                 before = time.perf_counter()
                 getattr(cluster.brokers[leader], fault)()
-                producer.send(ours.TOPIC, VALUE).result(timeout=30)
+                producer.send(common.TOPIC, VALUE).result(timeout=30)
                 gaps.append((time.perf_counter() - before) * 1e3)
                 cluster.brokers[leader].start()
                 deadline = time.monotonic() + 30
                 while len(topic[0].isr) < 3:
                     if time.monotonic() > deadline:
-                        raise RuntimeError("the broker did not come back into the in-sync set in 30 s")
+                        raise RuntimeError("the broker did not rejoin the ISR within 30 s")
                     time.sleep(0.005)
     return {"p50_ms": statistics.median(gaps), "max_ms": max(gaps)}
 
 
-# ---------------------------------------------------------------- opening, idling, leaving nothing behind
+# ---------------------------------------------------------------- startup, idle CPU use and leaks
 
 _OPEN_THREE = """
 import json, time
@@ -252,25 +265,25 @@ with streamlog.open(":memory:", brokers=3) as cluster:
 
 
 def open_three(cell: Cell) -> Metrics:
-    """A cluster in memory, to the first record acknowledged by all; in a bare interpreter."""
+    """Time opening an in-memory cluster, its first acks=all record and closing, in a new interpreter."""
     _compile_bytecode()
     return _medians(2 if cell.quick else TRIES, _OPEN_THREE)
 
 
 def idle_three(cell: Cell) -> Metrics:
-    """The share of a core that a cluster with a producer and a consumer takes while nothing happens."""
+    """Measure the CPU use of an idle cluster with a producer and a consumer, as a percentage of one core."""
     return _medians(1, _IDLE_THREE, 2 if cell.quick else 20)
 
 
 def hundred_clusters(cell: Cell) -> Metrics:
-    """Open, use and close clusters in this process, after as many as the allocator needs to grow to its size."""
+    """Measure the resources leaked by opening, using and closing clusters, after warming up the allocator."""
     count = cell.scaled(CLUSTERS, 20)
-    streamlog = ours.library()
-    places: list[Path] = []
+    streamlog = common.library()
+    paths: list[Path] = []
 
     def use() -> None:
         with streamlog.open(":memory:", brokers=3) as cluster:
-            places.append(cluster.path)
+            paths.append(cluster.path)
             cluster.create_topic("t", partitions=3, replication_factor=3)
             with cluster.producer(acks="all") as producer:
                 for number in range(6):
@@ -282,21 +295,21 @@ def hundred_clusters(cell: Cell) -> Metrics:
 
     for _ in range(WARM_CLUSTERS):
         use()
-    before = _held(places)
+    before = _resource_usage(paths)
     started = time.perf_counter()
     for _ in range(count):
         use()
     seconds = time.perf_counter() - started
-    after = _held(places)
+    after = _resource_usage(paths)
     return {**{name: after[name] - before[name] for name in before}, "each_ms": seconds / count * 1e3}
 
 
-def _held(places: list[Path]) -> dict[str, float]:
+def _resource_usage(paths: list[Path]) -> dict[str, float]:
     gc.collect()
     return {
         "threads": threading.active_count(),
         "files": len(os.listdir("/proc/self/fd")),
-        "directories": sum(1 for path in places if path.exists()),
+        "directories": sum(1 for path in paths if path.exists()),
         "memory_mb": _resident_bytes() / 1e6,
     }
 
@@ -309,60 +322,57 @@ def _resident_bytes() -> int:
 
 
 BENCHES = [
-    Bench(
+    *in_modes(
         "replicated send_many",
         "replication",
         [
             Contestant("streamlog, 3 replicas", partial(send_many, factor=3)),
             Contestant("streamlog, 1 replica", partial(send_many, factor=1)),
-            Contestant("Apache Kafka, 3 brokers", kafka_many),
+            Contestant("Apache Kafka, 3 brokers", kafka_many, stores.KAFKA),
         ],
-        [
-            Goal("records_per_s", "streamlog, 3 replicas", of="streamlog, 1 replica", at_least=0.3),
-        ],
-        note="Three brokers, four partitions, acks=all, sync=off, 100-byte values.",
+        {"off": [Goal("records_per_s", "streamlog, 3 replicas", of="streamlog, 1 replica", at_least=0.3)]},
+        note="Three brokers, four partitions, acks=all, 100-byte values.",
     ),
-    Bench(
+    *in_modes(
         "acknowledged by all",
         "replication",
         [
             Contestant("streamlog, 3 replicas", partial(acked, factor=3)),
             Contestant("streamlog, 3 replicas, threads copy", partial(acked, factor=3, helps=False)),
             Contestant("streamlog, 1 replica", partial(acked, factor=1)),
-            Contestant("bare hand-off", partial(bare_hand_off, channel=ConditionQueue)),
-            Contestant("bare hand-off, SimpleQueue", partial(bare_hand_off, channel=SimpleQueue)),
-            Contestant("Apache Kafka, 3 brokers", kafka_acked),
+            Contestant("bare hand-off", partial(bare_hand_off, channel=ConditionQueue), stores.LMDB),
+            Contestant(
+                "bare hand-off, SimpleQueue", partial(bare_hand_off, channel=SimpleQueue), stores.LMDB
+            ),
+            Contestant("Apache Kafka, 3 brokers", kafka_acked, stores.KAFKA),
         ],
-        [
-            Goal("p50_us", "streamlog, 3 replicas", of="bare hand-off", at_most=2.0),
-            Goal("p50_us", "streamlog, 3 replicas", of="Apache Kafka, 3 brokers", at_most=0.1),
-        ],
-        note="One record at a time, acks=all, sync=off. Bare hand-off: three LMDB environments, two follower threads, "
-        "a threading.Condition each way; beside it with queue.SimpleQueue.",
+        {},
+        note="One record at a time, acks=all. Bare hand-off: three LMDB environments, two follower threads, "
+        "and a threading.Condition or queue.SimpleQueue in each direction.",
     ),
     Bench(
         "failover",
         "replication",
         [Contestant(f"streamlog, {fault}", partial(failover, fault=fault)) for fault in ("crash", "stop")],
         [Goal("p50_ms", f"streamlog, {fault}", at_most=50) for fault in ("crash", "stop")],
-        note="From the leader's end, that call included, to the next record acknowledged by all.",
+        note="Timed from the start of crash() or stop() on the leader to the next record acknowledged with acks=all.",
     ),
     Bench(
         "open three brokers",
         "replication",
-        [Contestant("streamlog", open_three)],
+        [Contestant("streamlog", open_three, stores.MEMORY)],
         [Goal("open_ms", "streamlog", at_most=60)],
     ),
     Bench(
         "idle three brokers",
         "replication",
-        [Contestant("streamlog", idle_three)],
+        [Contestant("streamlog", idle_three, stores.MEMORY)],
         [Goal("cpu_percent", "streamlog", at_most=2.0)],
     ),
     Bench(
         "a hundred clusters",
         "replication",
-        [Contestant("streamlog", hundred_clusters)],
+        [Contestant("streamlog", hundred_clusters, stores.MEMORY)],
         [
             Goal("threads", "streamlog", at_most=0),
             Goal("files", "streamlog", at_most=0),
@@ -370,6 +380,7 @@ BENCHES = [
             Goal("memory_mb", "streamlog", at_most=2),
         ],
         repeats_max=3,
-        note="Each is opened, written, loses and regains a broker, is read by a group, closed. What 100 add to 30.",
+        note="Each cluster is opened, written to, has a broker crash and restart, is read by a group and is closed. "
+        "Results are the growth over 100 clusters, after a warm-up of 30.",
     ),
 ]

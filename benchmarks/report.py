@@ -1,10 +1,11 @@
-"""What was measured, as Markdown for people and JSON for programs."""
+"""Format benchmark results as Markdown and JSON."""
 
 from __future__ import annotations
 
 import importlib.metadata
 import os
 import platform
+import shlex
 import sqlite3
 import statistics
 import sys
@@ -17,8 +18,8 @@ from benchmarks.harness import BenchResult, Goal
 _DISTRIBUTIONS = ("lmdb", "msgspec", "zstandard", "google-crc32c", "confluent-kafka", "redis", "hiredis")
 
 
-def machine(scratch: Path) -> dict[str, Any]:
-    """Where this ran: enough to know which numbers may be compared."""
+def machine(scratch: Path, has_c_extension: bool) -> dict[str, Any]:
+    """Describe the machine and software versions, so that readers know which results are comparable."""
     versions = {}
     for name in _DISTRIBUTIONS:
         try:
@@ -31,9 +32,10 @@ def machine(scratch: Path) -> dict[str, Any]:
         "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30),
         "system": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}",
+        "c_extension": has_c_extension,
         "filesystem": filesystem(scratch),
         "versions": {**versions, "sqlite": sqlite3.sqlite_version},
-        "command": " ".join(["python -m benchmarks", *sys.argv[1:]]),
+        "command": shlex.join(["python", "-m", "benchmarks", *sys.argv[1:]]),
     }
 
 
@@ -48,25 +50,25 @@ def _cpu_model() -> str:
 
 
 def filesystem(path: Path) -> str:
-    """The type of the file system that holds `path`: a tmpfs would make every `sync` free."""
+    """Return the type of the file system that contains `path`. On a tmpfs, syncs would cost nothing."""
     best, kind = "", "unknown"
     try:
         mounts = Path("/proc/mounts").read_text().splitlines()
     except OSError:
         return kind
     for line in mounts:
-        _, mount, of_type = line.split()[:3]
-        under = str(path.resolve())
-        if (under == mount or under.startswith(mount.rstrip("/") + "/")) and len(mount) >= len(best):
-            best, kind = mount, of_type
+        _, mount, mount_type = line.split()[:3]
+        resolved = str(path.resolve())
+        if (resolved == mount or resolved.startswith(mount.rstrip("/") + "/")) and len(mount) >= len(best):
+            best, kind = mount, mount_type
     return kind
 
 
 # ---------------------------------------------------------------- numbers
 
 
-def shown(metric: str, value: float) -> str:
-    """A number with its unit, three digits long: the unit is the metric name's last part."""
+def format_value(metric: str, value: float) -> str:
+    """Format a value to about three significant digits, with the unit that ends the metric's name."""
     if metric.endswith(("_per_s", "_per_cpu_s")):
         return _scaled(value, ((1e6, "M/s"), (1e3, "k/s"), (1, "/s")))
     if metric.endswith("_us"):
@@ -106,25 +108,33 @@ def spread(values: Sequence[float]) -> dict[str, Any]:
     }
 
 
-def _shown_spread(metric: str, values: Sequence[float]) -> str:
-    middle = shown(metric, statistics.median(values))
-    if len(values) == 1:
-        return middle
-    return f"{middle} ({shown(metric, min(values))} - {shown(metric, max(values))})"
+def format_median(metric: str, values: Sequence[float]) -> str:
+    return format_value(metric, statistics.median(values)) if values else "not measured"
+
+
+def format_spread(metric: str, values: Sequence[float]) -> str:
+    median_text = format_median(metric, values)
+    if len(values) <= 1:
+        return median_text
+    return f"{median_text} ({format_value(metric, min(values))} - {format_value(metric, max(values))})"
 
 
 # ---------------------------------------------------------------- Markdown
 
 
-def markdown(results: Sequence[BenchResult], about: Mapping[str, Any]) -> str:
+def markdown(
+    results: Sequence[BenchResult], machine_info: Mapping[str, Any], summary: Sequence[str] = ()
+) -> str:
+    """Return the report: the machine, the lines of `summary`, the goals, and a table per benchmark."""
     lines = [
-        f"Machine: {about['cpu']}, {about['cores']} cores, {about['memory_gib']} GiB, {about['system']}, "
-        f"{about['python']}, scratch on {about['filesystem']}; "
-        + ", ".join(f"{name} {version}" for name, version in about["versions"].items())
-        + ".",
+        f"Machine: {machine_info['cpu']}, {machine_info['cores']} cores, {machine_info['memory_gib']} GiB, "
+        f"{machine_info['system']}, {machine_info['python']}, data on {machine_info['filesystem']}; "
+        + ", ".join(f"{name} {version}" for name, version in machine_info["versions"].items())
+        + f". The C extension is {'enabled' if machine_info['c_extension'] else 'not in use'}.",
         "",
-        f"`{about['command']}`. Cells are median (min - max); ratios are taken inside each repeat.",
+        f"`{machine_info['command']}`. Values are medians (min - max). Ratios are computed within each repeat.",
         "",
+        *summary,
     ]
     lines += _goals_table(results)
     for result in results:
@@ -136,21 +146,25 @@ def _goals_table(results: Sequence[BenchResult]) -> list[str]:
     rows = [(result, goal) for result in results for goal in result.bench.goals]
     if not rows:
         return []
-    lines = ["| bench | what | measured | goal | |", "|---|---|---|---|---|"]
+    lines = ["| Benchmark | Sync mode | Metric | Result | Goal | Status |", "|---|---|---|---|---|---|"]
     for result, goal in rows:
         values = goal.values(result.repeats)
         if values:
             measured = _goal_value(goal, values)
             met = "met" if goal.is_met(statistics.median(values)) else "**missed**"
-            lines.append(f"| {result.bench.name} | {goal.title} | {measured} | {goal.bound} | {met} |")
+            lines.append(
+                f"| {result.bench.name} | {result.bench.sync} | {goal.title} | {measured} | {goal.bound} | {met} |"
+            )
         else:
-            lines.append(f"| {result.bench.name} | {goal.title} | - | {goal.bound} | not measured |")
+            lines.append(
+                f"| {result.bench.name} | {result.bench.sync} | {goal.title} | - | {goal.bound} | not measured |"
+            )
     return [*lines, ""]
 
 
 def _goal_value(goal: Goal, values: Sequence[float]) -> str:
-    is_quotient = goal.of is not None or goal.of_metric is not None
-    return _shown_spread("" if is_quotient else goal.metric, values)
+    is_ratio = goal.of is not None or goal.of_metric is not None
+    return format_spread("" if is_ratio else goal.metric, values)
 
 
 def _bench_section(result: BenchResult) -> list[str]:
@@ -161,15 +175,17 @@ def _bench_section(result: BenchResult) -> list[str]:
     names = [one.name for one in bench.contestants if result.metrics_of(one.name)]
     metrics = list(dict.fromkeys(metric for name in names for metric in result.metrics_of(name)))
     if names:
-        lines.append(f"| {len(result.repeats)} repeats | " + " | ".join(metrics) + " |")
-        lines.append("|---" * (len(metrics) + 1) + "|")
+        lines.append(
+            f"| Contestant (repeats: {len(result.repeats)}) | Durability | " + " | ".join(metrics) + " |"
+        )
+        lines.append("|---" * (len(metrics) + 2) + "|")
     for name in names:
         cells = [result.values(name, metric) for metric in metrics]
         row = [
-            _shown_spread(metric, values) if values else ""
+            format_spread(metric, values) if values else ""
             for metric, values in zip(metrics, cells, strict=True)
         ]
-        lines.append(f"| {name} | " + " | ".join(row) + " |")
+        lines.append(f"| {name} | {bench.contestant(name).store[bench.sync]} | " + " | ".join(row) + " |")
     for name, reason in result.skipped.items():
         lines.append(f"\nSkipped: {name}: {reason}")
     lines += [f"\nFailed: {failure}" for failure in result.failures]
@@ -179,8 +195,8 @@ def _bench_section(result: BenchResult) -> list[str]:
 # ---------------------------------------------------------------- JSON
 
 
-def as_json(results: Sequence[BenchResult], about: Mapping[str, Any]) -> dict[str, Any]:
-    return {"machine": dict(about), "benches": [_bench_json(result) for result in results]}
+def as_json(results: Sequence[BenchResult], machine_info: Mapping[str, Any]) -> dict[str, Any]:
+    return {"machine": dict(machine_info), "benches": [_bench_json(result) for result in results]}
 
 
 def _bench_json(result: BenchResult) -> dict[str, Any]:
@@ -195,6 +211,8 @@ def _bench_json(result: BenchResult) -> dict[str, Any]:
     return {
         "name": bench.name,
         "group": bench.group,
+        "sync": bench.sync,
+        "durability": {one.name: one.store[bench.sync] for one in bench.contestants},
         "params": dict(bench.params),
         "repeats": len(result.repeats),
         "contestants": {

@@ -1,11 +1,11 @@
-"""Queries that go on beside the same programs in Python's API: processor time for a record.
+"""Compare the CPU time per record of persistent SQL queries with the same programs in the Python API.
 
-    windows    count clicks by user and minute, up to two seconds out of order
-    sums       the same, and the sum of a field of their JSON
-    join       clicks with a table of 10,000 users, to JSON
+    windows    count clicks by user and minute, with clicks up to two seconds out of order
+    sums       the same, also summing a JSON field
+    join       join clicks with a table of 10,000 users, with JSON output
 
-Both read one topic of a million records, write results, changelog and progress in transactions, and end. A query's time
-begins with its CREATE. The programs are those of `benchmarks.streams`.
+Both sides read a topic of a million records to its end, and write their results, changelog and progress in
+transactions. A query is timed from its CREATE statement. The Python programs are in `benchmarks.streams`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from functools import partial
 
-from benchmarks import ours, streams
+from benchmarks import common, streams
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 
 _MINUTES = "WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 10 SECONDS) GROUP BY id"
@@ -29,21 +29,21 @@ COLUMNS = "(id STRING KEY, user STRING, page STRING, ms INT)"
 
 
 def query(cell: Cell, program: str) -> Metrics:
-    """The query in SQL."""
+    """Run the SQL version of a program."""
     count = cell.scaled(streams.RECORDS[program])
-    with ours.opened(cell.directory) as cluster:
+    with common.open_cluster(cell) as cluster:
         keys, values = streams._users()
         streams._fill(cluster, "users", values, keys, 1)
         cluster.sql(TABLE)
-        for topic, some in ((streams.WARM, 5_000), ("in", count)):
-            keys, values, times = streams._clicks(some)
+        for topic, size in ((streams.WARM_UP_TOPIC, 5_000), ("in", count)):
+            keys, values, times = streams._clicks(size)
             streams._fill(cluster, topic, values, keys, times)
             cluster.sql(f"CREATE STREAM clicks_{topic} {COLUMNS} WITH (kafka_topic='{topic}')")
-            begun = time.process_time()
+            started = time.process_time()
             cluster.sql(QUERIES[program].format(name=f"out_{topic}", clicks=f"clicks_{topic}"))
             cluster.sql.run(stop_at_end=True)
             cluster.sql("PAUSE ALL")
-            seconds = time.process_time() - begun
+            seconds = time.process_time() - started
     return {"records_per_processor_s": count / seconds, "processor_us": seconds / count * 1e6}
 
 

@@ -1,8 +1,8 @@
-"""Questions in SQL to what is there: processor time for an answer.
+"""The CPU time of SQL pull queries.
 
-by key       the row of one key of a table that a query keeps, asked for with one value after the other
-group by     a count and a mean of 500 pages over a million clicks in JSON; beside it DuckDB, which needs them as an
-             Arrow table first
+by key       a lookup in a materialized view, with a different key each time
+group by     a count and a mean for 500 pages over a million JSON clicks, compared with DuckDB, which first
+             needs the clicks as an Arrow table
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import time
 from functools import partial
 from typing import Any
 
-from benchmarks import ours, streams
+from benchmarks import common, streams
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
 
 PAGES = 5_000
@@ -20,9 +20,9 @@ QUERY = "SELECT page, COUNT(*) AS n, AVG(ms) AS ms FROM clicks GROUP BY page ORD
 
 
 def by_key(cell: Cell) -> Metrics:
-    """A table of 5,000 rows."""
+    """Look up keys in a materialized view of 5,000 rows."""
     count = cell.scaled(20_000)
-    with ours.opened(cell.directory) as cluster:
+    with common.open_cluster(cell) as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING, ms INT)")
         values = [
             b'{"page":"/p/%d","ms":%d}' % (number % PAGES, number % 100) for number in range(10 * PAGES)
@@ -32,12 +32,12 @@ def by_key(cell: Cell) -> Metrics:
         cluster.sql(
             "CREATE TABLE per_page AS SELECT page, COUNT(*) AS n, AVG(ms) AS ms FROM clicks GROUP BY page"
         )
-        question = "SELECT * FROM per_page WHERE page = ?"
-        assert cluster.sql(question, "/p/7")[0].n == 10
-        begun = time.process_time()
+        lookup = "SELECT * FROM per_page WHERE page = ?"
+        assert cluster.sql(lookup, "/p/7")[0].n == 10
+        started = time.process_time()
         for number in range(count):
-            cluster.sql(question, f"/p/{number % PAGES}")
-        seconds = time.process_time() - begun
+            cluster.sql(lookup, f"/p/{number % PAGES}")
+        seconds = time.process_time() - started
     return {"processor_us": seconds / count * 1e6}
 
 
@@ -50,17 +50,17 @@ def group_by(cell: Cell, in_duckdb: bool) -> Metrics:
             importlib.import_module("pyarrow")
         except ImportError as error:
             raise UnavailableError(str(error)) from error
-    with ours.opened(cell.directory) as cluster:
+    with common.open_cluster(cell) as cluster:
         keys, values, times = streams._clicks(count)
         streams._fill(cluster, "clicks", values, keys, times)
-        cluster.sql("SELECT page FROM clicks LIMIT 1")  # what is imported late belongs to nobody's query
-        begun = time.process_time()
+        cluster.sql("SELECT page FROM clicks LIMIT 1")  # Warm up, so that lazy imports are not timed.
+        started = time.process_time()
         if in_duckdb:
             clicks = cluster.topic("clicks").to_arrow(value="json")
             rows = duckdb.connect().register("clicks", clicks).execute(QUERY).fetchall()
         else:
             rows = list(cluster.sql(QUERY))
-        seconds = time.process_time() - begun
+        seconds = time.process_time() - started
     assert len(rows) == 10
     return {"records_per_processor_s": count / seconds, "processor_ms": seconds * 1e3}
 

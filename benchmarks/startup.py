@@ -1,7 +1,7 @@
-"""Import, open to the first record, close, and what an idle cluster costs.
+"""The time to import, open, read the first record and close, and the CPU use of an idle cluster.
 
-Every number is taken in a bare interpreter (`python -c`) that has imported nothing of the harness, several
-times; each cell gives the median of its tries, so that one hiccup of the machine is not a result.
+Each measurement runs in a new interpreter (`python -c`) that has not imported the harness. Timings are the
+median of several attempts, so that a brief stall of the machine does not affect the result.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from benchmarks import ours
+from benchmarks import common, stores
+from benchmarks.baselines import SQLITE_INSERT, RawLmdb, open_sqlite
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.payload import pack_blob, pairs
-from benchmarks.rivals import SQLITE_INSERT, RawLmdb, open_sqlite
 from benchmarks.scale import ten_million
 
 CORE_DEPENDENCIES = ("lmdb", "zstandard", "msgspec", "google_crc32c", "typing_extensions")
@@ -40,7 +40,7 @@ import sys, time, json
 import streamlog
 path, topic, partition = sys.argv[1], sys.argv[2], int(sys.argv[3])
 begin = time.perf_counter()
-cluster = streamlog.open(path, sync="off")
+cluster = streamlog.open(path, sync=sys.argv[-1])
 opened = time.perf_counter()
 consumer = cluster.consumer(stop_at_end=True)
 consumer.assign([streamlog.TopicPartition(topic, partition)])
@@ -58,7 +58,7 @@ print(json.dumps({"open_ms": (opened - begin) * 1e3, "first_record_ms": (first -
 _KILLED = """
 import os, signal, sys
 import streamlog
-cluster = streamlog.open(sys.argv[1], sync="off")
+cluster = streamlog.open(sys.argv[1], sync=sys.argv[-1])
 producer = cluster.producer()
 for number in range(20):
     producer.send_many(sys.argv[2], [(b"k" * 16, b"v" * 100)] * 1000)
@@ -67,8 +67,9 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 _OPEN_LMDB = """
 import sys, time, json, lmdb, struct
+flags = json.loads(sys.argv[2])
 begin = time.perf_counter()
-environment = lmdb.open(sys.argv[1], map_size=1 << 38, sync=False, max_spare_txns=0, lib_version=0)
+environment = lmdb.open(sys.argv[1], map_size=1 << 38, max_spare_txns=0, lib_version=0, **flags)
 opened = time.perf_counter()
 with environment.begin() as transaction:
     assert transaction.get(struct.pack(">Q", 0))
@@ -84,6 +85,7 @@ import sys, time, json, sqlite3
 begin = time.perf_counter()
 connection = sqlite3.connect(sys.argv[1] + "/queue.db", isolation_level=None)
 connection.execute("PRAGMA journal_mode=WAL")
+connection.execute("PRAGMA synchronous=" + sys.argv[2])
 opened = time.perf_counter()
 assert connection.execute("SELECT key, value FROM log ORDER BY id LIMIT 1").fetchone()
 first = time.perf_counter()
@@ -96,7 +98,7 @@ print(json.dumps({"open_ms": (opened - begin) * 1e3, "first_record_ms": (first -
 _IDLE = """
 import sys, time, json
 import streamlog
-with streamlog.open(sys.argv[1], sync="off") as cluster:
+with streamlog.open(sys.argv[1], sync=sys.argv[-1]) as cluster:
     cluster.create_topic("idle", partitions=4)
     producer, consumer = cluster.producer(), cluster.consumer()
     consumer.assign([streamlog.TopicPartition("idle", number) for number in range(4)])
@@ -111,14 +113,14 @@ with streamlog.open(sys.argv[1], sync="off") as cluster:
 
 
 def _search_path() -> str:
-    """This checkout first, then whatever the caller's PYTHONPATH holds."""
-    here = str(Path(__file__).resolve().parent.parent)
-    return os.pathsep.join(filter(None, [here, os.environ.get("PYTHONPATH")]))
+    """Return a PYTHONPATH that starts with this checkout, followed by the caller's entries."""
+    root = str(Path(__file__).resolve().parent.parent)
+    return os.pathsep.join(filter(None, [root, os.environ.get("PYTHONPATH")]))
 
 
 def _python(code: str, *arguments: object) -> str:
-    """Run code in a bare interpreter and return its output."""
-    done = subprocess.run(
+    """Run code in a new interpreter and return its output."""
+    result = subprocess.run(
         [sys.executable, "-c", code, *map(str, arguments)],
         capture_output=True,
         text=True,
@@ -126,24 +128,24 @@ def _python(code: str, *arguments: object) -> str:
         check=False,
         env={**os.environ, "PYTHONPATH": _search_path()},
     )
-    if done.returncode not in (0, -signal.SIGKILL):
-        raise RuntimeError((done.stderr.strip().splitlines() or ["no output"])[-1])
-    return done.stdout
+    if result.returncode not in (0, -signal.SIGKILL):
+        raise RuntimeError((result.stderr.strip().splitlines() or ["no output"])[-1])
+    return result.stdout
 
 
 def _medians(tries: int, code: str, *arguments: object, before: str | None = None) -> Metrics:
-    """The median of each metric over some tries; `before` runs ahead of each, with the same arguments."""
-    taken: dict[str, list[float]] = {}
+    """Return the median of each metric over `tries` runs. `before` runs first with the same arguments."""
+    samples: dict[str, list[float]] = {}
     for _ in range(tries):
         if before is not None:
             _python(before, *arguments)
         for name, value in json.loads(_python(code, *arguments)).items():
-            taken.setdefault(name, []).append(value)
-    return {name: statistics.median(values) for name, values in taken.items()}
+            samples.setdefault(name, []).append(value)
+    return {name: statistics.median(values) for name, values in samples.items()}
 
 
 def _compile_bytecode() -> None:
-    """What `pip install` does: without it every interpreter started with PYTHONDONTWRITEBYTECODE compiles again."""
+    """Compile streamlog as `pip install` does. Otherwise PYTHONDONTWRITEBYTECODE slows every import."""
     import compileall
 
     import streamlog
@@ -152,9 +154,9 @@ def _compile_bytecode() -> None:
 
 
 def import_time(cell: Cell) -> Metrics:
-    """`import streamlog` where its core dependencies are imported already, and the dependencies alone."""
+    """Time `import streamlog` and, separately, the import of its core dependencies."""
     _compile_bytecode()
-    ours.library()
+    common.library()
     code = (
         _IMPORT.format(dependencies=CORE_DEPENDENCIES)
         + 'print("{\\"import_ms\\":", (imported - before) * 1e3, "}")'
@@ -167,54 +169,58 @@ def import_time(cell: Cell) -> Metrics:
 
 
 def open_small(cell: Cell, killed: bool) -> Metrics:
-    """10,000 records in one partition."""
-    with ours.opened(cell.directory) as cluster:
-        cluster.create_topic(ours.TOPIC, partitions=1)
-        ours.fill(cluster, pairs(RECORDS, 100))
+    """Open a store with 10,000 records in one partition."""
+    with common.open_cluster(cell) as cluster:
+        cluster.create_topic(common.TOPIC, partitions=1)
+        common.fill(cluster, pairs(RECORDS, 100))
     path = cell.directory / "streamlog"
-    return _medians(TRIES, _OPEN, path, ours.TOPIC, 0, before=_KILLED if killed else None)
+    return _medians(TRIES, _OPEN, path, common.TOPIC, 0, cell.sync, before=_KILLED if killed else None)
 
 
 def open_ten_million(cell: Cell, killed: bool) -> Metrics:
-    """Ten million records in one partition; killed means that a writer was, right before each opening."""
+    """Open a store with ten million records in one partition. With `killed`, a writer is killed first."""
     path = ten_million(cell) / "streamlog"
-    return _medians(TRIES, _OPEN, path, ours.TOPIC, 0, before=_KILLED if killed else None)
+    return _medians(TRIES, _OPEN, path, common.TOPIC, 0, cell.sync, before=_KILLED if killed else None)
 
 
 def open_many_partitions(cell: Cell, killed: bool) -> Metrics:
-    """10,000 partitions with a record each."""
+    """Open a store with 10,000 partitions of one record each."""
     count = cell.scaled(10_000, 1_000)
 
     def build(path: Path) -> None:
-        with ours.opened(path) as cluster:
-            cluster.create_topic(ours.TOPIC, partitions=count)
+        with common.open_cluster(cell, path) as cluster:
+            cluster.create_topic(common.TOPIC, partitions=count)
             with cluster.producer() as producer:
                 for number in range(count):
-                    producer.send(ours.TOPIC, b"value", key=b"key", partition=number)
+                    producer.send(common.TOPIC, b"value", key=b"key", partition=number)
 
     path = cell.shared("many-partitions", build) / "streamlog"
-    return _medians(TRIES, _OPEN, path, ours.TOPIC, count // 2, before=_KILLED if killed else None)
+    return _medians(
+        TRIES, _OPEN, path, common.TOPIC, count // 2, cell.sync, before=_KILLED if killed else None
+    )
 
 
 def open_lmdb(cell: Cell) -> Metrics:
-    store = RawLmdb(cell.directory)
+    store = RawLmdb(cell.directory, cell.sync)
     for pair in pairs(RECORDS, 100):
         store.put(pack_blob([pair]))
     store.close()
-    return _medians(TRIES, _OPEN_LMDB, cell.directory / "lmdb")
+    return _medians(TRIES, _OPEN_LMDB, cell.directory / "lmdb", json.dumps(stores.LMDB_FLAGS[cell.sync]))
 
 
 def open_sqlite_file(cell: Cell) -> Metrics:
-    connection = open_sqlite(cell.directory)
+    connection = open_sqlite(cell.directory, cell.sync)
     connection.executemany(SQLITE_INSERT, pairs(RECORDS, 100))
     connection.close()
-    return _medians(TRIES, _OPEN_SQLITE, cell.directory)
+    return _medians(TRIES, _OPEN_SQLITE, cell.directory, stores.SQLITE_SYNCHRONOUS[cell.sync])
 
 
 def idle(cell: Cell) -> Metrics:
-    """CPU share of an open cluster with a topic, a producer and a consumer, when nobody does anything."""
-    ours.library()
-    metrics: Metrics = json.loads(_python(_IDLE, cell.directory / "streamlog", 1.5 if cell.quick else 5))
+    """Measure the CPU use of an idle cluster with a topic, a producer and a consumer."""
+    common.library()
+    metrics: Metrics = json.loads(
+        _python(_IDLE, cell.directory / "streamlog", 1.5 if cell.quick else 5, cell.sync)
+    )
     return metrics
 
 
@@ -230,7 +236,7 @@ BENCHES = [
         "startup",
         [Contestant("streamlog", import_time)],
         [Goal("import_ms", "streamlog", at_most=25)],
-        note="Beyond lmdb, zstandard, msgspec, google-crc32c, typing-extensions (their time beside it).",
+        note="import_ms excludes lmdb, zstandard, msgspec, google-crc32c and typing-extensions (dependencies_ms).",
     ),
     Bench(
         "open to first record",
@@ -243,8 +249,8 @@ BENCHES = [
                 for name, run, _ in _STORES
                 for killed in (False, True)
             ],
-            Contestant("raw LMDB, 10,000 records", open_lmdb),
-            Contestant("SQLite, 10,000 records", open_sqlite_file),
+            Contestant("raw LMDB, 10,000 records", open_lmdb, stores.LMDB),
+            Contestant("SQLite, 10,000 records", open_sqlite_file, stores.SQLITE),
         ],
         [
             Goal("first_record_ms", f"streamlog, {name}{suffix}", at_most=bound_ms)

@@ -1,20 +1,25 @@
-"""`streamlog.Streams` beside other stream processors: records a second of processor time.
+"""Compare `streamlog.Streams` with other stream processors, in records per second of CPU time.
 
-    words      count the words of lines of eight words, 5,000 different ones
-    windows    count clicks by user and minute, up to two seconds out of order
-    sums       the same, and the sum of a field of their JSON
-    join       clicks with a table of 10,000 users, to JSON
+    words      count words in lines of eight, from a vocabulary of 5,000
+    windows    count clicks by user and minute, with clicks up to two seconds out of order
+    sums       the same, also summing a JSON field
+    join       join clicks with a table of 10,000 users, with JSON output
 
-Processor time, since others may run on the machine, and since some use more threads than one. streamlog reads a topic and
-writes its results, changelog and progress in transactions. Quix Streams and Kafka Streams do the same over the wire, at
-least once, against `streamlog serve`, whose time is not counted. Bytewax and Pathway read lists and files, and write
-nothing. Of Kafka Streams counts what three times the records take beyond the records, so Java's start and warm-up do not.
-The others get fewer records, since they are slower; none of them is faster with more.
+CPU time is used because the machine may be shared and some systems use several threads.
+
+streamlog reads a topic and writes its results, changelog and progress in transactions. Quix Streams and Kafka
+Streams do the same over the network, at least once, against `streamlog serve`, whose time is excluded.
+Bytewax and Pathway read lists and files, and write nothing.
+
+For Kafka Streams, the result is the difference between a run with three times the records and a normal run,
+which excludes JVM startup and warm-up. The other systems get fewer records because they are slower; none of
+them has a higher rate with more.
 """
 
 from __future__ import annotations
 
 import importlib
+import json
 import random
 import subprocess
 import sys
@@ -27,7 +32,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks import ours
+from benchmarks import common, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.peers import run_peer
 
@@ -36,8 +41,8 @@ WORDS = 5_000
 FIRST_MS = 1_700_000_000_000
 RECORDS = {"words": 250_000, "windows": 1_000_000, "sums": 1_000_000, "join": 1_000_000}
 PEER_RECORDS = {"pathway": 200_000, "bytewax": 20_000, "quix": 20_000}
-WARM = "warm"
-"""A little of the same before: what is imported late belongs to nobody's records."""
+WARM_UP_TOPIC = "warm"
+"""A small topic that is processed first, so that lazy imports are not timed."""
 
 
 class Click(msgspec.Struct):
@@ -50,24 +55,22 @@ class User(msgspec.Struct):
 
 
 def _lines(count: int) -> list[bytes]:
-    chance = random.Random(1)
+    rng = random.Random(1)
     words = [f"word{number}" for number in range(WORDS)]
-    return [
-        " ".join(words[int(chance.random() ** 2 * WORDS)] for _ in range(8)).encode() for _ in range(count)
-    ]
+    return [" ".join(words[int(rng.random() ** 2 * WORDS)] for _ in range(8)).encode() for _ in range(count)]
 
 
 def _clicks(count: int, users: int = USERS) -> tuple[list[bytes], list[bytes], list[int]]:
-    """Keys, values and timestamps."""
-    chance = random.Random(2)
+    """Return the keys, values and timestamps of `count` clicks."""
+    rng = random.Random(2)
     keys, values, times = [], [], []
     for number in range(count):
-        user = b"user-%d" % int(chance.random() ** 2 * users)
-        times.append(FIRST_MS + number * 10 - chance.randint(0, 2_000))
+        user = b"user-%d" % int(rng.random() ** 2 * users)
+        times.append(FIRST_MS + number * 10 - rng.randint(0, 2_000))
         keys.append(user)
         values.append(
             b'{"user":"%b","page":"/p/%d","ms":%d,"price":%.2f,"ts":%d}'
-            % (user, chance.randrange(500), chance.randrange(5_000), chance.random() * 100, times[-1])
+            % (user, rng.randrange(500), rng.randrange(5_000), rng.random() * 100, times[-1])
         )
     return keys, values, times
 
@@ -114,24 +117,24 @@ def _program(cluster: Any, program: str, topic: str, name: str) -> Any:
 
 
 def _run(cluster: Any, program: str, topic: str, name: str) -> float:
-    """Seconds of processor time from the first look to the last commit and the end."""
+    """Run a program to the end of its input, including the last commit, and return the CPU seconds."""
     app = _program(cluster, program, topic, name)
-    begun = time.process_time()
+    started = time.process_time()
     app.run(stop_at_end=True)
-    return time.process_time() - begun
+    return time.process_time() - started
 
 
 def streamlog(cell: Cell, program: str, count: int = 0, users: int = USERS) -> Metrics:
     count = cell.scaled(count or RECORDS[program])
-    with ours.opened(cell.directory) as cluster:
+    with common.open_cluster(cell) as cluster:
         if program == "join":
             keys, values = _users()
             _fill(cluster, "users", values, keys, 1)
-        for topic, some in ((WARM, 5_000), ("in", count)):
+        for topic, size in ((WARM_UP_TOPIC, 5_000), ("in", count)):
             if program == "words":
-                _fill(cluster, topic, _lines(some))
+                _fill(cluster, topic, _lines(size))
             else:
-                keys, values, times = _clicks(some, users)
+                keys, values, times = _clicks(size, users)
                 _fill(cluster, topic, values, keys, times)
             seconds = _run(cluster, program, topic, f"bench-{topic}")
     return {"records_per_processor_s": count / seconds, "processor_us": seconds / count * 1e6}
@@ -146,7 +149,7 @@ def peer(cell: Cell, program: str, name: str) -> Metrics:
     user_keys, users = _users()
     lines = _lines(count)
     if name == "quix":
-        found = _over_the_wire(cell, program, count, (keys, clicks, times), (user_keys, users), lines)
+        found = _run_quix(cell, program, count, (keys, clicks, times), (user_keys, users), lines)
     else:
         paths = []
         for file, values in (("lines", lines), ("clicks", clicks), ("users", users)):
@@ -162,54 +165,54 @@ def peer(cell: Cell, program: str, name: str) -> Metrics:
     }
 
 
-def _over_the_wire(
+def _run_quix(
     cell: Cell, program: str, count: int, clicks: Any, users: Any, lines: list[bytes]
 ) -> dict[str, float]:
-    with ours.library().open(cell.directory / "served", sync="off") as cluster:
+    with common.library().open(cell.directory / "served", sync=cell.sync) as cluster:
         _fill(cluster, "clicks", clicks[1], clicks[0], clicks[2])
         _fill(cluster, "users", users[1], users[0], FIRST_MS - 10_000)
         _fill(cluster, "lines", [b'"%b"' % line for line in lines], [b"k"] * count)
-    total = {"words": 8 * count, "join": count + USERS}.get(program, count)  # it counts what comes out
-    with _served(cell.directory / "served") as address:
+    total = {"words": 8 * count, "join": count + USERS}.get(program, count)  # Quix counts outputs.
+    with _served(cell.directory / "served", cell.sync) as address:
         return run_peer("quix", program, address, total, cell.directory / "state")
 
 
 @contextmanager
-def _served(directory: Path) -> Iterator[str]:
-    """The address of a broker for a directory."""
-    serve = [sys.executable, "-m", "streamlog", "serve", str(directory), "--port", "0", "--sync", "off"]
-    server = subprocess.Popen(serve, stdout=subprocess.PIPE, text=True)
+def _served(directory: Path, sync: stores.Sync) -> Iterator[str]:
+    """Serve a directory with `streamlog serve`, and yield the bootstrap address."""
+    command = [sys.executable, "-m", "streamlog", "--dir", str(directory), "--json", "serve"]
+    server = subprocess.Popen([*command, "--port", "0", "--sync", sync], stdout=subprocess.PIPE, text=True)
     try:
         assert server.stdout is not None
-        yield server.stdout.readline().split(" at ")[1].split(";")[0]
+        yield json.loads(server.stdout.readline())["bootstrap_servers"]
     finally:
         server.terminate()
         server.wait()
 
 
 def kafka_streams(cell: Cell, program: str) -> Metrics:
-    """What the second and third part of the records take, in a Java that is warm."""
+    """Measure the CPU time for the last two thirds of the records, when the JVM has warmed up."""
     count = cell.scaled(RECORDS[program])
     keys, clicks, times = _clicks(0 if program == "words" else 3 * count)
     lines = _lines(3 * count if program == "words" else 0)
     user_keys, users = _users()
     directory, seconds = cell.directory / "served", []
-    for some in (slice(count), slice(count, 3 * count)):
-        with ours.library().open(directory, sync="off") as cluster:
+    for part in (slice(count), slice(count, 3 * count)):
+        with common.library().open(directory, sync=cell.sync) as cluster:
             if not seconds:
                 cluster.create_topic("out")
                 _fill(cluster, "users", users, user_keys, 1)
             if program == "words":
-                _fill(cluster, "lines", lines[some])
+                _fill(cluster, "lines", lines[part])
             else:
-                _fill(cluster, "clicks", clicks[some], keys[some], times[some])
-        with _served(directory) as address:
-            found = run_peer("kafka-streams", program, address, some.stop, cell.directory / "state")
+                _fill(cluster, "clicks", clicks[part], keys[part], times[part])
+        with _served(directory, cell.sync) as address:
+            found = run_peer("kafka-streams", program, address, part.stop, cell.directory / "state")
             seconds.append(found["processor_s"])
-    taken = seconds[1] - seconds[0]
+    cpu_seconds = seconds[1] - seconds[0]
     return {
-        "records_per_processor_s": 2 * count / taken,
-        "processor_us": taken / (2 * count) * 1e6,
+        "records_per_processor_s": 2 * count / cpu_seconds,
+        "processor_us": cpu_seconds / (2 * count) * 1e6,
         "first_processor_s": seconds[0],
     }
 
@@ -218,10 +221,13 @@ def kafka_streams(cell: Cell, program: str) -> Metrics:
 
 
 def latency(cell: Cell) -> Metrics:
-    """One record in, to its committed result in the hands of a `read_committed` reader; the program runs beside."""
+    """Measure the time from sending a record until a `read_committed` consumer receives its result.
+
+    The application runs in the background.
+    """
     streams = importlib.import_module("streamlog.streams")
-    waited_us = []
-    with ours.opened(cell.directory) as cluster:
+    latencies_us = []
+    with common.open_cluster(cell) as cluster:
         for topic in ("in", "out"):
             cluster.create_topic(topic)
         app = streams.Streams(cluster, "bench")
@@ -229,49 +235,58 @@ def latency(cell: Cell) -> Metrics:
         with (
             app,
             cluster.producer() as producer,
-            ours.reader(cluster, topic="out", stop_at_end=False, isolation_level="read_committed") as reader,
+            common.reader(
+                cluster, topic="out", stop_at_end=False, isolation_level="read_committed"
+            ) as reader,
         ):
             for _ in range(cell.scaled(3_000)):
-                begun = time.perf_counter()
+                started = time.perf_counter()
                 producer.send("in", b"value", key=b"key").result()
                 while not reader.poll(1.0):
                     pass
-                waited_us.append((time.perf_counter() - begun) * 1e6)
-    waited_us = sorted(waited_us[len(waited_us) // 10 :])
-    return {"p50_us": waited_us[len(waited_us) // 2], "p99_us": waited_us[len(waited_us) * 99 // 100]}
+                latencies_us.append((time.perf_counter() - started) * 1e6)
+    latencies_us = sorted(latencies_us[len(latencies_us) // 10 :])
+    return {
+        "p50_us": latencies_us[len(latencies_us) // 2],
+        "p99_us": latencies_us[len(latencies_us) * 99 // 100],
+    }
 
 
 _IMPORT = """
 import time, streamlog
 streamlog.open
-begun = time.process_time()
+started = time.process_time()
 import streamlog.streams
-print((time.process_time() - begun) * 1e3)
+print((time.process_time() - started) * 1e3)
 """
 
 
-def importing(cell: Cell) -> Metrics:
-    """The median of several bare interpreters, with compiled files."""
+def import_time(cell: Cell) -> Metrics:
+    """Time `import streamlog.streams` with cached bytecode, as the median of several new interpreters."""
     tries = []
     for _ in range(8):
-        ran = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", _IMPORT],
             env={"PYTHONPYCACHEPREFIX": str(cell.directory), "PYTHONPATH": str(Path.cwd())},
             capture_output=True,
             text=True,
             check=True,
         )
-        tries.append(float(ran.stdout))
+        tries.append(float(result.stdout))
     return {"import_ms": sorted(tries[1:])[len(tries) // 2 - 1]}
 
 
-_AT_LEAST = {
+_MINIMUM_RATIOS = {
     "words": {"Pathway": 5, "Bytewax": 7, "Quix Streams": 40, "Kafka Streams": 15},
     "windows": {"Pathway": 7, "Bytewax": 50, "Quix Streams": 100, "Kafka Streams": 4},
     "sums": {},
     "join": {"Pathway": 2, "Bytewax": 3, "Quix Streams": 30, "Kafka Streams": 2},
 }
-_PEERS = {"Pathway": "pathway", "Bytewax": "bytewax", "Quix Streams": "quix"}
+_PEERS = [
+    ("Pathway", "pathway", stores.MEMORY),
+    ("Bytewax", "bytewax", stores.MEMORY),
+    ("Quix Streams", "quix", stores.STREAMLOG_BROKER),
+]
 
 BENCHES = [
     Bench(
@@ -279,15 +294,26 @@ BENCHES = [
         "streams",
         [
             Contestant("streamlog", partial(streamlog, program=program)),
-            *(Contestant(name, partial(peer, program=program, name=key)) for name, key in _PEERS.items()),
-            *([Contestant("Kafka Streams", partial(kafka_streams, program=program))] if bars else []),
+            *(
+                Contestant(name, partial(peer, program=program, name=key), store)
+                for name, key, store in _PEERS
+            ),
+            *(
+                [
+                    Contestant(
+                        "Kafka Streams", partial(kafka_streams, program=program), stores.STREAMLOG_BROKER
+                    )
+                ]
+                if minimum_ratios
+                else []
+            ),
         ],
         [
             Goal("records_per_processor_s", "streamlog", at_least=ratio, of=name)
-            for name, ratio in bars.items()
+            for name, ratio in minimum_ratios.items()
         ],
     )
-    for program, bars in _AT_LEAST.items()
+    for program, minimum_ratios in _MINIMUM_RATIOS.items()
 ] + [
     Bench(
         "streams, ten times as much",
@@ -314,7 +340,7 @@ BENCHES = [
     Bench(
         "streams, import",
         "streams",
-        [Contestant("streamlog.streams", importing)],
+        [Contestant("streamlog.streams", import_time)],
         [Goal("import_ms", "streamlog.streams", at_most=20)],
     ),
 ]

@@ -1,4 +1,4 @@
-"""All benches, in the order of the report."""
+"""The list of all benchmarks, in report order."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from benchmarks import (
     connector_search,
     disk,
     durability,
+    headline,
     latency,
     listener,
     mirrors,
@@ -17,12 +18,14 @@ from benchmarks import (
     sql_pull,
     startup,
     streams,
+    streams_state,
     throughput,
     transactions,
 )
 from benchmarks.harness import Bench
 
-THEMES = (
+MODULES = (
+    headline,
     throughput,
     durability,
     latency,
@@ -34,13 +37,14 @@ THEMES = (
     listener,
     mirrors,
     streams,
+    streams_state,
     sql,
     sql_pull,
     connector_databases,
     connector_files,
     connector_search,
 )
-BENCHES: list[Bench] = [bench for theme in THEMES for bench in theme.BENCHES]
+BENCHES: list[Bench] = [bench for module in MODULES for bench in module.BENCHES]
 GROUPS: list[str] = list(dict.fromkeys(bench.group for bench in BENCHES))
 
 
@@ -48,15 +52,23 @@ def find_bench(name: str) -> Bench:
     for bench in BENCHES:
         if bench.name == name:
             return bench
-    raise LookupError(f"no bench {name!r}; there are: {', '.join(bench.name for bench in BENCHES)}")
+    raise LookupError(
+        f"unknown benchmark {name!r}; valid benchmarks: {', '.join(bench.name for bench in BENCHES)}"
+    )
+
+
+def _selects(word: str, bench: Bench) -> bool:
+    return word == bench.group if word in GROUPS else word in bench.name
 
 
 def select(words: list[str]) -> list[Bench]:
-    """Benches whose group is one of the words, or whose name contains one; "all" is all."""
+    """Return the benchmarks selected by `words`. Each is a group, part of a benchmark's name, or "all"."""
     if not words or "all" in words:
         return list(BENCHES)
-    chosen = [bench for bench in BENCHES if any(word == bench.group or word in bench.name for word in words)]
+    chosen = [bench for bench in BENCHES if any(_selects(word, bench) for word in words)]
     for word in words:
-        if not any(word == bench.group or word in bench.name for bench in BENCHES):
-            raise LookupError(f"{word!r} is no group ({', '.join(GROUPS)}) and in no bench's name")
+        if not any(_selects(word, bench) for bench in BENCHES):
+            raise LookupError(
+                f"{word!r} matches no group or benchmark name; valid groups: {', '.join(GROUPS)}"
+            )
     return chosen

@@ -1,8 +1,10 @@
-"""pytest-benchmark's way in: `pytest benchmarks/test_benchmarks.py -m benchmark`.
+"""Run benchmarks under pytest-benchmark: `pytest benchmarks/test_benchmarks.py -m benchmark`.
 
-Good for comparing two commits of streamlog (`--benchmark-autosave`, `--benchmark-compare`); for comparing
-streamlog with others use `python -m benchmarks`, which interleaves. Every cell runs in its quick form in this
-process, three rounds; what the cell itself measured (without its preparation) is in `extra_info`.
+Use this to compare two commits of streamlog, with `--benchmark-autosave` and `--benchmark-compare`. To
+compare streamlog with other systems, use `python -m benchmarks`, which interleaves the contestants.
+
+Each cell runs in quick mode in this process, for three rounds. The cell's own measurements, which exclude its
+setup, are in `extra_info`.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from benchmarks.suite import BENCHES
 
 ROUNDS = 3
 GROUPS = ("produce", "consume", "durability", "disk")
-"""Those whose cells are short and need no bare interpreter."""
+"""The groups whose cells are short and do not need a new interpreter."""
 
 CELLS = [(bench, one) for bench in BENCHES if bench.group in GROUPS for one in bench.contestants]
 
@@ -29,7 +31,7 @@ def test_cell(bench: Bench, contestant: Contestant, benchmark: Any, tmp_path: Pa
 
     def run() -> Metrics:
         with fresh_directory(tmp_path) as directory:
-            return contestant.run(Cell(directory, True, bench.params, tmp_path))
+            return contestant.run(Cell(directory, True, bench.params, tmp_path, bench.sync))
 
     try:
         metrics = benchmark.pedantic(run, rounds=ROUNDS, warmup_rounds=0)

@@ -1,21 +1,20 @@
-"""Market data: ticks by symbol; alerts from moving averages in a second topic, latest prices in a third.
+"""Market data: compute moving-average alerts and the latest prices from a stream of ticks.
 
-    CSV files --> topic "ticks" --streams "strategy"--> topic "alerts"   a price crossed its average, or jumped
-                                                    --> topic "latest"   compacted: the newest price of a symbol
+    CSV files --> topic "ticks" --streams "strategy"--> topic "alerts"   a price jumped or crossed its average
+                                                    --> topic "latest"   compacted: latest price per symbol
 
-The window of a moving average is state of the program, kept as safe as its position: stopped or killed at any moment,
-it goes on exactly there.
+The prices in each moving average are kept in a state store, which is as durable as the input offsets. After a
+stop or a crash, the program resumes with the state that matches those offsets.
 
-Output is at least once: after a crash some alerts may be written again. They carry the offset of their tick, so a
-reader can tell; "latest" does not care.
+Output is at least once, so some alerts may be written again after a crash. Each alert includes the partition
+and offset of its tick, which lets a consumer detect duplicates. Duplicates in "latest" are harmless.
 
-    python examples/market_data.py                                       made-up ticks
-    python examples/market_data.py stocks.csv sp500-2000.csv             your own: a header line, then rows
+    python examples/market_data.py                                       use generated sample ticks
+    python examples/market_data.py stocks.csv sp500-2000.csv             read CSV files with a header row
     python examples/market_data.py ticks.csv --window 50 --jump 5 --data market-data
     python examples/market_data.py trades.csv --symbol-column isin --price-column last --time-column ts
 
-Without --symbol-column a column `symbol` or `ticker`, else the file's name; without --price-column `price` or
-`close`. `price_files.py` beside this one reads what spreadsheets make of such files.
+The CSV files are parsed by `price_files.py`, which accepts the formats that spreadsheets export.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from price_files import Layout, prices_of
+from price_files import Layout, read_prices
 
 import streamlog
 from streamlog import Streams, serde
@@ -40,7 +39,7 @@ PARTITIONS = 4
 
 
 class Tick(msgspec.Struct):
-    """One price, as it stands in the topic (JSON, checked against this class when it is read)."""
+    """The price of a symbol at one time. It is stored as JSON and validated against this class when read."""
 
     symbol: str
     time: str
@@ -48,7 +47,7 @@ class Tick(msgspec.Struct):
 
 
 class Alert(msgspec.Struct):
-    """Something happened to a symbol. partition and offset name the tick."""
+    """A price jump or a crossing of the moving average. `partition` and `offset` identify the tick."""
 
     symbol: str
     time: str
@@ -59,21 +58,23 @@ class Alert(msgspec.Struct):
     offset: int
 
 
-def strategy(cluster: Any, window: int, jump_percent: float) -> Streams:
-    """From ticks to alerts and latest prices."""
+def build_strategy(cluster: Any, window: int, jump_percent: float) -> Streams:
+    """Build the application that reads ticks and writes alerts and latest prices."""
 
     def alert(record: Any, prices: Any) -> Alert | None:
-        """An alert if the price crossed the average of the ones before it, or jumped."""
+        """Return an alert if the price jumped or crossed its moving average, and None otherwise."""
         tick: Tick = record.value
-        before = prices.get(tick.symbol, [])
-        after = prices[tick.symbol] = [*before, tick.price][-window - 1 :]
-        kind = kind_of(before or [tick.price], after, len(before) > window, jump_percent)
+        before = prices.get(tick.symbol, [])[-window:]
+        after = prices[tick.symbol] = [*before, tick.price][-window:]
+        kind = alert_kind(before or [tick.price], after, len(before) == window, jump_percent)
         if kind is None:
             return None
         average = round(mean(after), 4)
         return Alert(tick.symbol, tick.time, kind, tick.price, average, record.partition, record.offset)
 
-    alert.__name__ = f"alert-{window}"  # what is kept depends on it
+    # The stored prices depend on the window size. With the size in the function's name, a run with a
+    # different size raises TopologyChangedError instead of reusing them.
+    alert.__name__ = f"alert-{window}"
     app = Streams(cluster, "strategy", exactly_once=False)
     ticks = app.stream(TICKS, key="str", value=Tick)
     ticks.process(alert, store="prices").to(ALERTS)
@@ -81,14 +82,14 @@ def strategy(cluster: Any, window: int, jump_percent: float) -> Streams:
     return app
 
 
-def kind_of(before: list[float], after: list[float], is_full: bool, jump_percent: float) -> str | None:
-    """What happened between two states of a symbol's window."""
+def alert_kind(before: list[float], after: list[float], is_full: bool, jump_percent: float) -> str | None:
+    """Return the kind of alert, if any, given a symbol's recent prices before and after a tick."""
     last, price = before[-1], after[-1]
     if last and abs(price / last - 1) * 100 >= jump_percent:
         return "jump up" if price > last else "jump down"
-    if is_full and last < mean(before) and price > mean(after):
+    if is_full and last <= mean(before) and price > mean(after):
         return "crossed up"
-    if is_full and last > mean(before) and price < mean(after):
+    if is_full and last >= mean(before) and price < mean(after):
         return "crossed down"
     return None
 
@@ -100,9 +101,13 @@ def mean(prices: list[float]) -> float:
 def run(
     files: list[Path], data: str, layout: Layout, window: int, jump_percent: float
 ) -> tuple[dict[str, Tick], list[Alert], int]:
-    """Returns the latest tick of each symbol, all alerts, and how many ticks came in now."""
+    """Publish the ticks in the files and process them.
+
+    Returns:
+        The latest tick of each symbol, all alerts so far, and the number of ticks published by this run.
+    """
     with streamlog.open(data, sync="normal") as cluster:
-        # Ticks carry their own, old times: retention by time would delete them at once.
+        # Ticks have historical timestamps, so time-based retention would delete them immediately.
         cluster.create_topic(TICKS, PARTITIONS, exist_ok=True, config={"retention.ms": -1})
         cluster.create_topic(ALERTS, 1, exist_ok=True, config={"retention.ms": -1})
         cluster.create_topic(LATEST, 1, exist_ok=True, config={"cleanup.policy": "compact"})
@@ -111,33 +116,33 @@ def run(
             key_serializer="str", value_serializer=serde.json(Tick), compression="zstd"
         ) as producer:
             for path in files:
-                namesakes = [other for other in files if other.stem == path.stem]
-                name = path.stem if len(namesakes) == 1 else str(path)
-                for symbol, time, price, timestamp_ms in prices_of(path, layout):
+                same_name = [other for other in files if other.stem == path.stem]
+                name = path.stem if len(same_name) == 1 else str(path)
+                for symbol, time, price, timestamp_ms in read_prices(path, layout):
                     tick = Tick(symbol or name, time, price)
                     producer.send(TICKS, tick, key=tick.symbol, timestamp=timestamp_ms)
                     count += 1
-        app = strategy(cluster, window, jump_percent)
+        app = build_strategy(cluster, window, jump_percent)
         try:
             app.run(stop_at_end=True)
-        except streamlog.errors.TopologyChangedError:  # another window than the last time
+        except streamlog.errors.TopologyChangedError:  # The window size changed, so rebuild the state.
             app.reset("prices")
             app.run(stop_at_end=True)
         cluster.clean()
-        latest = {tick.symbol: tick for tick in read(cluster, LATEST, Tick)}
-        return latest, list(read(cluster, ALERTS, Alert)), count
+        latest = {tick.symbol: tick for tick in read_values(cluster, LATEST, Tick)}
+        return latest, list(read_values(cluster, ALERTS, Alert)), count
 
 
-def read(cluster: Any, topic: str, of_type: type) -> Iterator[Any]:
-    """The values of a topic, from its start to its end."""
-    with cluster.consumer(stop_at_end=True, value_deserializer=serde.json(of_type)) as reader:
-        reader.assign([partition.topic_partition for partition in cluster.topic(topic)])
-        for record in reader:
+def read_values(cluster: Any, topic: str, value_type: type) -> Iterator[Any]:
+    """Yield all values in a topic, from the beginning to the current end."""
+    with cluster.consumer(stop_at_end=True, value_deserializer=serde.json(value_type)) as consumer:
+        consumer.assign([partition.topic_partition for partition in cluster.topic(topic)])
+        for record in consumer:
             yield record.value
 
 
-def sample(directory: Path) -> list[Path]:
-    """Two made-up symbols: a wave that crosses its average, and a line with two jumps."""
+def write_sample_ticks(directory: Path) -> list[Path]:
+    """Write ticks for two symbols: WAVE crosses its moving average, and STEP jumps twice."""
     path = directory / "ticks.csv"
     with path.open("w") as file:
         file.write("symbol,date,price\n")
@@ -152,48 +157,57 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("files", nargs="*", type=Path, metavar="CSV", help="default: made-up ticks")
     parser.add_argument(
-        "--window", type=int, default=20, metavar="N", help="ticks in a moving average (default 20)"
+        "files", nargs="*", type=Path, metavar="CSV", help="price files to read (default: generated samples)"
+    )
+    parser.add_argument(
+        "--window",
+        type=int,
+        default=20,
+        metavar="N",
+        help="number of ticks in the moving average (default: 20)",
     )
     parser.add_argument(
         "--jump",
         type=float,
         default=20,
         metavar="PERCENT",
-        help="a change that is an alert by itself (default 20)",
+        help="alert when a price changes by at least this much in one tick (default: 20)",
     )
+    parser.add_argument("--data", metavar="DIR", help="data directory (default: a temporary directory)")
     parser.add_argument(
-        "--data", metavar="DIR", help="where the topics live (default: a temporary directory)"
+        "--symbol-column", metavar="NAME", help="default: symbol or ticker, or else use the file name"
     )
-    for name in ("symbol", "price", "time"):
-        parser.add_argument(f"--{name}-column", metavar="NAME")
-    parser.add_argument("--decimal", choices=(".", ","), help="what stands before the decimals")
-    parser.add_argument("--time-format", metavar="FORMAT", help="of the times, such as %%d/%%m/%%Y")
+    parser.add_argument("--price-column", metavar="NAME", help="default: price or close")
+    parser.add_argument("--time-column", metavar="NAME", help="default: time, timestamp or date")
+    parser.add_argument("--decimal", choices=(".", ","), help="decimal separator (default: detected)")
+    parser.add_argument(
+        "--time-format", metavar="FORMAT", help="strptime format, such as %%d/%%m/%%Y (default: detected)"
+    )
     options = parser.parse_args(arguments)
     for path in options.files:
         if not path.exists():
-            parser.error(f"there is no {path}")
+            parser.error(f"no such file or directory: {path}")
     layout = Layout(
         options.symbol_column, options.price_column, options.time_column, options.decimal, options.time_format
     )
     with tempfile.TemporaryDirectory() as scratch:
-        files = options.files or sample(Path(scratch))
+        files = options.files or write_sample_ticks(Path(scratch))
         data = options.data or f"{scratch}/data"
         try:
             latest, alerts, count = run(files, data, layout, options.window, options.jump)
         except (OSError, csv.Error, streamlog.errors.StreamlogError) as error:
             print(error, file=sys.stderr)
             return 1
-    print(f"{count} ticks of {len(latest)} symbols came in; {len(alerts)} alerts in all")
+    print(f"published {count} ticks; {len(latest)} symbols and {len(alerts)} alerts in total")
     for symbol, tick in sorted(latest.items()):
-        of_symbol = [alert for alert in alerts if alert.symbol == symbol]
+        symbol_alerts = [alert for alert in alerts if alert.symbol == symbol]
         newest = (
-            f"; newest alert: {of_symbol[-1].kind} at {of_symbol[-1].price:g} on {of_symbol[-1].time}"
-            if of_symbol
+            f"; newest alert: {symbol_alerts[-1].kind} at {symbol_alerts[-1].price:g} on {symbol_alerts[-1].time}"
+            if symbol_alerts
             else ""
         )
-        print(f"{symbol:12} latest {tick.price:10g} on {tick.time:12} {len(of_symbol):4} alerts{newest}")
+        print(f"{symbol:12} latest {tick.price:10g} on {tick.time:12} {len(symbol_alerts):4} alerts{newest}")
     return 0
 
 

@@ -1,16 +1,16 @@
-"""A news feed: several publishers, many independent readers; each reader sees everything, at its own pace.
+"""News feed: publish-subscribe with several publishers and independent readers.
 
-    publishers --> topic "news", keyed by section --> group "alice"  reads along
-                                                  --> group "bob"    reads along, leaves half way, comes back
-                                                  --> group "carol"  joins when all is over, replays it all
+    publishers --> topic "news", keyed by section --> group "alice"  reads stories as they arrive
+                                                  --> group "bob"    leaves halfway and resumes later
+                                                  --> group "carol"  joins at the end and replays everything
 
-Publish-subscribe is nothing but one group per reader: groups do not know of each other, reading takes nothing
-away. At the end every reader holds the same stories, each section in the order it was published: the
-digests are equal.
+For publish-subscribe, give each reader its own consumer group. Groups are independent and reading does not
+remove records, so every reader receives every story at its own pace. Stories in the same section arrive in
+the order they were published, so all readers end up with the same digest.
 
-    python examples/news_feed.py                               made-up stories
-    python examples/news_feed.py sports.txt 2024/sports.txt    a file is a publisher's section, a line a story
-    python examples/news_feed.py *.txt --data news-data        keep the feed; readers go on where they were
+    python examples/news_feed.py                               use generated sample stories
+    python examples/news_feed.py sports.txt 2024/sports.txt    one section per file, one story per line
+    python examples/news_feed.py *.txt --data news-data        keep the feed; readers resume in the next run
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from streamlog import files
 
 NEWS = "news"
 PARTITIONS = 3
-BLOCK = 50  # stories a publisher sends at a time
+BATCH_SIZE = 50  # Stories per send_many() call and per poll.
 
 
-class Reading(NamedTuple):
-    """What one reader has seen."""
+class Summary(NamedTuple):
+    """A summary of the stories that one reader received."""
 
     reader: str
     stories: int
@@ -43,7 +43,7 @@ class Reading(NamedTuple):
 
 
 class Reader:
-    """A subscriber: a consumer group of one."""
+    """A subscriber, which is the only member of its consumer group."""
 
     def __init__(self, cluster: Any, name: str) -> None:
         self.name = name
@@ -53,23 +53,22 @@ class Reader:
         self.half_read = threading.Event()
         self.error: BaseException | None = None
 
-    def take(self, record: streamlog.Record) -> None:
-        """Read one story."""
+    def read_story(self, record: streamlog.Record) -> None:
+        """Count a story and add it to the digest of its section."""
         self.stories += 1
         digest = self.sections.setdefault(record.key, hashlib.sha256())
         digest.update(record.value.encode() + b"\n")
 
     def follow(self, published: threading.Event, leave_after: int | None = None) -> None:
-        """Read along until everything is published and read, or until so many stories."""
+        """Read stories as they arrive, until all are published and read or `leave_after` have been read."""
         try:
             with self.group.consumer(key_deserializer="str", value_deserializer="str") as consumer:
                 while True:
-                    was_published = (
-                        published.is_set()
-                    )  # looked at before the poll: what is published later comes next time
-                    records = consumer.poll(0.1, max_records=BLOCK)
+                    # Check before polling, so that stories published during the poll are not missed.
+                    was_published = published.is_set()
+                    records = consumer.poll(0.1, max_records=BATCH_SIZE)
                     for record in records:
-                        self.take(record)
+                        self.read_story(record)
                     if leave_after is not None and self.stories >= leave_after:
                         break
                     if was_published and not records and consumer.assignment:
@@ -80,31 +79,35 @@ class Reader:
             self.half_read.set()
 
     def catch_up(self) -> None:
-        """Read what there is and end."""
+        """Read the remaining stories and return."""
         with self.group.consumer(
             key_deserializer="str", value_deserializer="str", stop_at_end=True
         ) as consumer:
             for record in consumer:
-                self.take(record)
+                self.read_story(record)
 
-    def reading(self) -> Reading:
-        """What was read, as one comparable line: sections in alphabetical order, each with its own digest."""
-        whole = hashlib.sha256()
+    def summary(self) -> Summary:
+        """Return a summary whose digest combines those of the sections, in alphabetical order."""
+        combined = hashlib.sha256()
         for name in sorted(self.sections):
-            whole.update(name.encode() + b"\0" + self.sections[name].digest())
-        return Reading(self.name, self.stories, len(self.sections), whole.hexdigest()[:16])
+            combined.update(name.encode() + b"\0" + self.sections[name].digest())
+        return Summary(self.name, self.stories, len(self.sections), combined.hexdigest()[:16])
 
 
 def publish(cluster: Any, section: str, stories: list[str]) -> None:
-    """One publisher: its own producer, its own section."""
+    """Publish the stories of one section with a separate producer."""
     with cluster.producer(key_serializer="str", value_serializer="str") as producer:
-        for start in range(0, len(stories), BLOCK):
-            producer.send_many(NEWS, [(section, story) for story in stories[start : start + BLOCK]])
+        for start in range(0, len(stories), BATCH_SIZE):
+            producer.send_many(NEWS, [(section, story) for story in stories[start : start + BATCH_SIZE]])
             producer.flush()
 
 
-def run(sections: dict[str, list[str]], data: str) -> list[Reading]:
-    """Publish everything while alice and bob read, then let carol replay. Returns what each has seen."""
+def run(sections: dict[str, list[str]], data: str) -> list[Summary]:
+    """Publish all stories while alice and bob read, then replay them for carol.
+
+    Returns:
+        A summary for each reader.
+    """
     total = sum(map(len, sections.values()))
     with streamlog.open(data) as cluster:
         cluster.create_topic(NEWS, PARTITIONS, exist_ok=True, config={"retention.ms": -1})
@@ -126,22 +129,22 @@ def run(sections: dict[str, list[str]], data: str) -> list[Reading]:
         for reader in (alice, bob):
             if reader.error is not None:
                 raise reader.error
-        print(f"{len(sections)} publishers have published {total} stories")
-        print(f"bob left after {bob.stories}, {sum(bob.group.lag().values())} wait for him")
+        print(f"{len(sections)} publishers sent {total} stories")
+        print(f"bob left after {bob.stories} stories, with {sum(bob.group.lag().values())} unread")
         bob.catch_up()
-        print(f"carol joins now: {sum(carol.group.lag().values())} wait for her")
+        print(f"carol joined with {sum(carol.group.lag().values())} unread")
         carol.catch_up()
-        return [reader.reading() for reader in readers]
+        return [reader.summary() for reader in readers]
 
 
-def stories_in(path: Path) -> list[str]:
-    """The lines of a file that say something."""
+def read_stories(path: Path) -> list[str]:
+    """Return the non-blank lines of a file."""
     with files.open_text(path, errors="backslashreplace") as file:
         return [line.rstrip("\n") for line in file if line.strip()]
 
 
-def sample() -> dict[str, list[str]]:
-    """Made-up stories, always the same."""
+def sample_stories() -> dict[str, list[str]]:
+    """Return a fixed set of sample stories for each section."""
     subjects = {
         "sports": ("The home team", "A newcomer", "The referee"),
         "markets": ("Copper", "The index", "A startup"),
@@ -163,28 +166,32 @@ def main(arguments: list[str] | None = None) -> int:
         nargs="*",
         type=Path,
         metavar="FILE",
-        help="a section each, a story a line (default: made-up stories)",
+        help="one section per file and one story per line (default: generated samples)",
     )
-    parser.add_argument("--data", metavar="DIR", help="where the feed lives (default: a temporary directory)")
+    parser.add_argument("--data", metavar="DIR", help="data directory (default: a temporary directory)")
     options = parser.parse_args(arguments)
     for path in options.files:
         if not path.exists():
-            parser.error(f"there is no {path}")
+            parser.error(f"no such file or directory: {path}")
     with tempfile.TemporaryDirectory() as scratch:
         try:
-            sections = {str(path.resolve()): stories_in(path) for path in options.files} or sample()
-            readings = run(sections, options.data or f"{scratch}/data")
+            sections = {str(path.resolve()): read_stories(path) for path in options.files} or sample_stories()
+            summaries = run(sections, options.data or f"{scratch}/data")
         except (OSError, streamlog.errors.StreamlogError) as error:
             print(error, file=sys.stderr)
             return 1
-    for reading in readings:
+    for summary in summaries:
         print(
-            f"{reading.reader:6} read {reading.stories:6} stories in {reading.sections} sections,"
-            f" digest {reading.digest}"
+            f"{summary.reader:6} read {summary.stories:6} stories in {summary.sections} sections,"
+            f" digest {summary.digest}"
         )
-    if options.data is None:  # with --data, readers that were here before have read less this time
-        same = len({reading[1:] for reading in readings}) == 1
-        print("all readers have seen the same" if same else "THE READERS DISAGREE")
+    if options.data is None:  # With --data, readers resume from earlier runs, so their counts can differ.
+        same = len({summary[1:] for summary in summaries}) == 1
+        print(
+            "all readers received the same stories"
+            if same
+            else "ERROR: the readers received different stories"
+        )
         return 0 if same else 1
     return 0
 

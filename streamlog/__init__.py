@@ -1,44 +1,51 @@
-"""streamlog: ordered, durable, replicated event logs in your own process, the way SQLite is a database.
+"""An embedded Kafka for Python.
 
-import streamlog
+streamlog provides ordered, durable, replicated event logs that run inside your process, like SQLite.
 
-with streamlog.open("data/") as cluster:
-    cluster.create_topic("orders", partitions=4, exist_ok=True)
-    with cluster.producer() as producer:
-        producer.send("orders", b"value", key=b"alice")
-    with cluster.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
-        for record in consumer:
-            print(record)
+Example:
+    ```python
+    import streamlog
+
+    with streamlog.open("data/") as cluster:
+        cluster.create_topic("orders", partitions=4, exist_ok=True)
+        with cluster.producer() as producer:
+            producer.send("orders", b"value", key=b"alice")
+        with cluster.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
+            for record in consumer:
+                print(record)
+    ```
 """
 
 import gc as _gc
 from typing import TYPE_CHECKING as _TYPE_CHECKING
 
-_collects = _gc.isenabled()
-# Importing makes no garbage; looking for it twelve times takes a tenth of the time. What was imported stays, so it
-# counts as old at the end: freezing and thawing moves it there without looking at it.
+_gc_was_enabled = _gc.isenabled()
+# Pause the garbage collector: these imports create no garbage, yet they would trigger about twelve
+# collections, a tenth of the import time. The imported objects are long-lived, so `freeze` followed by
+# `unfreeze` moves them to the oldest generation without scanning them.
 _gc.disable()
 try:
     from streamlog import errors
+    from streamlog.backends.local.opening import open
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.opening import open_cluster as open
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.errors import StreamlogError
     from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, Record, RecordMetadata, TopicPartition
     from streamlog.version import VERSION as __version__
 finally:
-    if _collects:
+    if _gc_was_enabled:
         if not _gc.get_freeze_count():
             _gc.freeze()
             _gc.unfreeze()
         _gc.enable()
 
 if _TYPE_CHECKING:
+    from streamlog.backends.connecting import connect
     from streamlog.client import serde
-    from streamlog.client.cluster.connecting import connect
     from streamlog.client.cluster.topic import Partition, Topic
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
     from streamlog.columns import Columns
     from streamlog.connectors.mirror.mirror_run import mirror
@@ -74,6 +81,7 @@ __all__ = [
     "Producer",
     "Record",
     "RecordMetadata",
+    "Report",
     "StateStore",
     "Stream",
     "StreamlogError",
@@ -105,15 +113,16 @@ __all__ = [
 ]
 
 
-# Imported at their first use: who only reads starts faster.
-_LATER = {
+# These names are imported on first use, to keep startup fast for programs that do not need them.
+_LAZY_IMPORTS = {
     "Columns": "streamlog.columns",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
     "Partition": "streamlog.client.cluster.topic",
     "Producer": "streamlog.client.producing.producer",
+    "Report": "streamlog.client.report",
     "StateStore": "streamlog.client.state_store",
     "Topic": "streamlog.client.cluster.topic",
-    "connect": "streamlog.client.cluster.connecting",
+    "connect": "streamlog.backends.connecting",
     "mirror": "streamlog.connectors.mirror.mirror_run",
     "serde": "streamlog.client",
     **dict.fromkeys(
@@ -125,14 +134,14 @@ _LATER = {
     ),
 }
 
-# What other clients of Kafka call it.
-_ELSEWHERE = {
-    "AdminClient": "cluster.create_topic(...) and its neighbours",
+# Names from other Kafka clients and their streamlog equivalents, for error messages.
+_EQUIVALENTS = {
+    "AdminClient": "cluster.create_topic(...) and the other Cluster methods",
     "AIOKafkaConsumer": "streamlog.aio.open(path), then cluster.consumer_group(name, topics).consumer()",
     "AIOKafkaProducer": "streamlog.aio.open(path), then cluster.producer()",
     "ConsumerRecord": "streamlog.Record",
     "DeserializingConsumer": "cluster.consumer_group(name, topics, value_deserializer=...).consumer()",
-    "KafkaAdminClient": "cluster.create_topic(...) and its neighbours",
+    "KafkaAdminClient": "cluster.create_topic(...) and the other Cluster methods",
     "KafkaConsumer": "cluster.consumer_group(name, topics).consumer()",
     "KafkaError": "streamlog.StreamlogError",
     "KafkaException": "streamlog.StreamlogError",
@@ -146,11 +155,11 @@ _ELSEWHERE = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _LATER:
-        here = _ELSEWHERE.get(name)
-        hint = f"; here it is `{here}`" if here else ""
+    if name not in _LAZY_IMPORTS:
+        equivalent = _EQUIVALENTS.get(name)
+        hint = f"; use `{equivalent}` instead" if equivalent else ""
         raise AttributeError(f"module 'streamlog' has no attribute {name!r}{hint}", name=name)
-    module = __import__(_LATER[name], fromlist=[name])  # "serde" is a module itself: fromlist imports it
+    module = __import__(_LAZY_IMPORTS[name], fromlist=[name])  # `fromlist` also imports the submodule "serde"
     found = globals()[name] = getattr(module, name)
     return found
 

@@ -1,4 +1,4 @@
-"""`python -m streamlog` is the command line `streamlog`."""
+"""Run the `streamlog` command line as `python -m streamlog`."""
 
 import sys
 

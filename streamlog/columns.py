@@ -1,13 +1,7 @@
-"""Records as columns: one sequence per field instead of one object per record.
+"""Records in columnar form, with one sequence per field instead of one object per record.
 
-    parts of a read --joined--> Columns --> counted, decoded, sent on, at the speed of C loops
-
-What `consumer.poll_columns` returns. Keys and values are the stored bytes.
-
-Invariants:
- 1. Every column that is there has one element per record; `offsets` always is there, rises strictly and is a range where
-    there are no holes.
- 2. `joined` takes over the lists of its parts: who joins owns them, and lets go of them.
+`Consumer.poll_columns` returns `Columns` objects. They let you count, decode or forward many records with
+loops that run in C.
 """
 
 from __future__ import annotations
@@ -19,10 +13,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from .errors import ConfigError
-from .format.batch_columnar import HAS_VALUE
-from .record import Headers, Record
-from .speedups import speedups
+from streamlog._native import speedups
+from streamlog.errors import ConfigError
+from streamlog.format.batch_columnar import HAS_VALUE
+from streamlog.record import Headers, Record
 
 T = TypeVar("T")
 FIELDS: Final = ("key", "value", "timestamp", "headers")
@@ -31,10 +25,20 @@ Fields: TypeAlias = frozenset[str]
 _joined = getattr(speedups, "joined", None)
 
 
-class Columns(msgspec.Struct, frozen=True, gc=False):
-    """Records of one partition, in columns of equal length. `len(columns)` is the number of records.
+class Columns(msgspec.Struct, frozen=True):
+    """Records of one partition, as columns with one element per record.
 
-    A column that nobody has asked for is None.
+    `len(columns)` is the number of records. Columns that were not requested are `None`.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+        offsets: The offsets, which are always present and strictly increasing. This is a `range` if there are
+            no gaps.
+        timestamps: The timestamps, in milliseconds since the epoch.
+        keys: The keys, as stored. Deserializers are not applied.
+        values: The values, as stored. Deserializers are not applied.
+        headers: The headers of each record.
     """
 
     topic: str
@@ -49,21 +53,29 @@ class Columns(msgspec.Struct, frozen=True, gc=False):
         return len(self.offsets)
 
     def __repr__(self) -> str:
-        there = [
+        present = [
             name for name in ("timestamps", "keys", "values", "headers") if getattr(self, name) is not None
         ]
-        place = f"{self.topic}-{self.partition}"
+        location = f"{self.topic}-{self.partition}"
         if self.offsets:
-            place += f"@{self.offsets[0]}..{self.offsets[-1]}"
-        return f"<Columns {place} {len(self)} records: {', '.join(there) or 'offsets'}>"
+            location += f"@{self.offsets[0]}..{self.offsets[-1]}"
+        return f"<Columns {location} {len(self)} records: {', '.join(present) or 'offsets'}>"
 
     def between(self, start: int, end: int) -> Columns:
-        """The records from the `start`-th up to the `end`-th, without that."""
+        """Return a slice of the records, by position rather than by offset.
+
+        Args:
+            start: The index of the first record.
+            end: The index to stop at, exclusive.
+
+        Returns:
+            The selected records, with the same columns.
+        """
         timestamps, keys, values, headers = self.timestamps, self.keys, self.values, self.headers
         return Columns(
             self.topic,
             self.partition,
-            _gapless([self.offsets[start:end]]),
+            _concat_offsets([self.offsets[start:end]]),
             None if timestamps is None else timestamps[start:end],
             None if keys is None else keys[start:end],
             None if values is None else values[start:end],
@@ -75,28 +87,29 @@ class Columns(msgspec.Struct, frozen=True, gc=False):
 def _checked(fields: tuple[Any, ...]) -> Fields:
     for field in fields:
         if field not in _ALLOWED:
-            raise _refusal(fields)
+            raise _invalid_fields(fields)
     return frozenset(fields)
 
 
 def checked_fields(fields: Iterable[str]) -> Fields:
-    """The fields a caller asks for. Raises ConfigError."""
+    """Validate the requested field names and return them as a set. Raise `ConfigError` if one is invalid."""
     if isinstance(fields, (str, bytes)):
-        raise _refusal(fields)
+        raise _invalid_fields(fields)
     try:
         return _checked(tuple(fields))
     except TypeError:
-        raise _refusal(fields) from None
+        raise _invalid_fields(fields) from None
 
 
 def wants_values(fields: Fields) -> bool:
-    """Whether somebody looks at the values, if only to see which are there."""
+    """Return whether the values are requested, even if only to check for their presence."""
     return "value" in fields or HAS_VALUE in fields
 
 
-def _refusal(fields: object) -> ConfigError:
+def _invalid_fields(fields: object) -> ConfigError:
     return ConfigError(
-        f'fields={fields!r:.80}: allowed: several of {", ".join(map(repr, _ALLOWED))}, as in fields=("value",)',
+        f"invalid fields={fields!r:.80}: expected a collection of names from {', '.join(map(repr, _ALLOWED))}, "
+        'such as fields=("value",)',
         option="fields",
         value=fields,
         allowed=_ALLOWED,
@@ -104,12 +117,12 @@ def _refusal(fields: object) -> ConfigError:
 
 
 def columns_of(records: Sequence[Record], fields: Fields) -> Columns:
-    """Records of one partition, at least one, as columns."""
+    """Convert a non-empty sequence of records from one partition to columns."""
     first = records[0]
     return Columns(
         first.topic,
         first.partition,
-        _gapless([[record.offset for record in records]]),
+        _concat_offsets([[record.offset for record in records]]),
         [record.timestamp for record in records] if "timestamp" in fields else None,
         [record.key for record in records] if "key" in fields else None,
         [record.value for record in records] if wants_values(fields) else None,
@@ -118,11 +131,14 @@ def columns_of(records: Sequence[Record], fields: Fields) -> Columns:
 
 
 def joined(parts: Sequence[Columns]) -> Columns:
-    """Parts of one partition that follow each other, with the same columns, as one."""
+    """Concatenate consecutive parts of one partition that have the same columns.
+
+    This function takes ownership of the parts' lists, so the caller must not use the parts afterwards.
+    """
     first = parts[0]
     if len(parts) == 1:
         return first
-    offsets = _gapless([part.offsets for part in parts])
+    offsets = _concat_offsets([part.offsets for part in parts])
     headers = None
     if first.headers is not None:
         headers = list(chain.from_iterable([part.headers or () for part in parts]))
@@ -138,7 +154,7 @@ def joined(parts: Sequence[Columns]) -> Columns:
 
 
 def _joined_lists(lists: list[list[T]]) -> list[T]:
-    """One list of their elements; the others may be empty behind it."""
+    """Concatenate lists. The input lists may be modified or emptied."""
     found: list[T] | None = None if _joined is None else _joined(lists)
     if found is not None:
         return found
@@ -148,8 +164,8 @@ def _joined_lists(lists: list[list[T]]) -> list[T]:
     return first
 
 
-def _gapless(parts: Sequence[Sequence[int]]) -> Sequence[int]:
-    """Rising offsets as one sequence: as a range where there are no holes."""
+def _concat_offsets(parts: Sequence[Sequence[int]]) -> Sequence[int]:
+    """Concatenate increasing offsets into one sequence, which is a range if there are no gaps."""
     if parts[0]:
         first, last = parts[0][0], parts[-1][-1]
         if last - first + 1 == sum(map(len, parts)):

@@ -1,21 +1,29 @@
-"""Counters that cost nothing to write, and Kafka's MBean names to read them by.
+"""Low-overhead metrics under Kafka's MBean names.
 
-    hot code          registry: full MBean name -> metric                        reader
-    meter.count += n  "kafka.server:type=...,name=...,topic=orders" -> meter     snapshot() -> Metrics
+`Cluster.metrics` returns a `Metrics` snapshot. The other classes are used to record the metrics:
 
-1. Writing is one integer addition or one list store: no lock, no clock, no string. The writer is the owner
-   of the counter (a broker inside its turn), so an addition is never lost.
-2. Everything derived (rates, percentiles) is computed when somebody reads.
-3. A metric's full name is its MBean name, then the tags in the order given; reading ignores the order.
-4. Nothing grows: a histogram keeps its last 1024 values; `remove(topic=...)` forgets a deleted topic.
-5. What there may be very much of (partitions, clients) is not registered: collectors tell of it when asked.
+```text
+hot path          registry: full MBean name -> metric                        reader
+meter.count += n  "kafka.server:type=...,name=...,topic=orders" -> meter     snapshot() -> Metrics
+```
 
-A rate is an exponentially weighted average, as in Kafka's Yammer meters. They tick every 5 s; here each read
-(or `tick()`) is a tick of whatever length passed, which is the same for a steady rate. A histogram's Count is
-of its whole life; the rest is of its last 1024 values.
+1. An update is one integer addition or one append, with no lock, clock or string operation. Only the owner of
+   a counter updates it (a broker, while holding its lock), so no update is lost.
+2. Derived values, such as rates and percentiles, are computed when they are read.
+3. A metric's full name is its MBean name followed by its tags. `Metrics.value` ignores the order of the tags.
+4. Memory use is bounded. A histogram keeps its last 1024 values, and `remove(topic=...)` drops the metrics of
+   a deleted topic.
+5. Objects that can be numerous, such as partitions and clients, are not registered individually. Collectors
+   report them when a snapshot is taken.
 
-Sources: Yammer Metrics 2.2 (EWMA, percentiles); JMX ObjectName.quote; Prometheus text format.
-Not implemented: JMX itself, Prometheus histograms (percentiles are gauges, as the JMX exporter gives them).
+Rates are exponentially weighted moving averages, as in Yammer Metrics, the library that Kafka uses. Yammer
+updates them every 5 seconds, while streamlog updates them on each read or `tick()`, which gives the same
+result for a steady rate. A histogram's `Count` covers its whole lifetime, and its other attributes cover the
+last 1024 values.
+
+The implementation follows Yammer Metrics 2.2 (EWMA, percentiles), JMX's ObjectName.quote and the Prometheus
+text format. JMX itself and Prometheus histograms are not implemented. Percentiles are exported as gauges, as
+the JMX exporter does.
 """
 
 from __future__ import annotations
@@ -25,8 +33,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
-from streamlog.clock import Clock
 from streamlog.errors import ResourceNotFoundError
+from streamlog.errors.wording import closest
+from streamlog.runtime.clock import Clock
 
 RESERVOIR_VALUES_MAX = 1_024
 RATE_WINDOW_MS = 30_000
@@ -46,7 +55,7 @@ _PLAIN = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ01234567
 
 
 class Counter:
-    """A number that only its owner raises: `counter.count += n`."""
+    """A counter that only its owner increments, with `counter.count += n`."""
 
     __slots__ = ("count",)
 
@@ -54,12 +63,12 @@ class Counter:
         self.count = 0
 
     def read(self, now_ms: int) -> dict[str, float]:
-        """The attributes at this moment (monotonic)."""
+        """Return the metric's attributes at the monotonic time `now_ms`."""
         return {"Count": self.count}
 
 
 class Meter(Counter):
-    """A counter with rates per second, computed when read."""
+    """A counter that also reports rates per second, which are computed when it is read."""
 
     __slots__ = ("_last_count", "_last_ms", "_rates", "_start_ms")
 
@@ -71,6 +80,7 @@ class Meter(Counter):
         self._rates: dict[str, float] | None = None
 
     def read(self, now_ms: int) -> dict[str, float]:
+        """Update the rates to the monotonic time `now_ms`, and return them with the count."""
         count = self.count
         elapsed_ms = now_ms - self._last_ms
         if elapsed_ms > 0:
@@ -98,12 +108,12 @@ class Histogram:
         self._ring: deque[float] = deque(maxlen=RESERVOIR_VALUES_MAX)
 
     def update(self, value: float) -> None:
-        """Add one value; the oldest of 1024 gives way."""
+        """Add a value, dropping the oldest if there are already 1024."""
         self._ring.append(value)
         self.count += 1
 
     def read(self, now_ms: int) -> dict[str, float]:
-        """The attributes at this moment; all 0 while there is no value, as in Kafka."""
+        """Return the count, statistics and percentiles. As in Kafka, all are 0 until a value is added."""
         values = sorted(self._ring)
         if not values:
             return dict.fromkeys(("Count", "Min", "Max", "Mean", "StdDev", *_PERCENTILES), 0.0)
@@ -120,7 +130,7 @@ class Histogram:
 
 
 class Timer(Meter):
-    """How often something happened, and how long it took: `update(ms)`."""
+    """A meter that also records the distribution of the events' durations."""
 
     __slots__ = ("_times",)
 
@@ -129,40 +139,45 @@ class Timer(Meter):
         self._times = Histogram()
 
     def update(self, ms: float) -> None:
+        """Record one event that took `ms` milliseconds."""
         self.count += 1
         self._times.update(ms)
 
     def read(self, now_ms: int) -> dict[str, float]:
+        """Return the count, the rates and the statistics of the durations."""
         return {**self._times.read(now_ms), **super().read(now_ms)}
 
 
 class WindowedRate:
-    """Events per second as Kafka's clients count them: over the last one to two windows of 30 s.
+    """A rate per second over the last one or two 30-second windows, as Kafka's clients compute it.
 
-    Looked at less often, the window is as long as the pause between two looks.
+    If reads are more than 30 seconds apart, the window is the interval between the last two. Kafka assumes
+    an empty window before the first one, which lowers the rate during the first 30 seconds. With
+    `is_padded=False`, that rate covers only the time that has passed.
     """
 
-    __slots__ = ("_history",)
+    __slots__ = ("_history", "_is_padded")
 
-    def __init__(self, now_ms: int) -> None:
+    def __init__(self, now_ms: int, *, is_padded: bool = True) -> None:
+        self._is_padded = is_padded
         self._history: deque[tuple[int, float]] = deque([(now_ms, 0)])
 
     def read(self, total: float, now_ms: int) -> float:
-        """The rate at this moment, of a total that only rises."""
+        """Return the rate at `now_ms`, given the current value of a total that never decreases."""
         history = self._history
         while len(history) > 1 and history[1][0] <= now_ms - RATE_WINDOW_MS:
             history.popleft()
-        begun_ms, before = history[0]
+        start_ms, before = history[0]
         if now_ms - history[-1][0] >= RATE_STEP_MS:
             history.append((now_ms, total))
-        elapsed_ms = now_ms - begun_ms
-        if elapsed_ms < RATE_WINDOW_MS:
-            elapsed_ms += RATE_WINDOW_MS  # Kafka counts the window before the first one as empty
-        return (total - before) * 1_000 / elapsed_ms
+        elapsed_ms = now_ms - start_ms
+        if self._is_padded and elapsed_ms < RATE_WINDOW_MS:
+            elapsed_ms += RATE_WINDOW_MS
+        return (total - before) * 1_000 / max(1, elapsed_ms)
 
 
 class Gauge:
-    """A number somebody else keeps: `read` calls the function. It must not block or take a turn."""
+    """A metric whose value comes from a function. The function must not block or make broker requests."""
 
     __slots__ = ("_attribute", "_function")
 
@@ -171,7 +186,7 @@ class Gauge:
         self._attribute = attribute
 
     def read(self, now_ms: int) -> dict[str, float]:
-        """The attribute at this moment."""
+        """Call the function and return its result under the gauge's attribute name."""
         return {self._attribute: self._function()}
 
 
@@ -179,13 +194,13 @@ Reading = tuple[str, "dict[str, float]"]
 """A full MBean name and its attributes."""
 
 Collector = Callable[[int], Iterable[Reading]]
-"""Asked at each snapshot, with the monotonic time in ms, for what nobody wants to register one by one."""
+"""A function that reports unregistered metrics. Each snapshot calls it with the monotonic time in ms."""
 
 _Metric = TypeVar("_Metric", Counter, Meter, Timer, Histogram)
 
 
 class MetricsRegistry:
-    """All metrics of one owner. Asking again for a metric returns the same one."""
+    """A set of metrics. Requesting an existing counter, meter, histogram or timer returns the same object."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -195,62 +210,65 @@ class MetricsRegistry:
         self._numbers: dict[str, int] = {}
 
     def counter(self, mbean: str, /, **tags: object) -> Counter:
-        """A plain count."""
+        """Return the counter with this MBean name and these tags, creating it if necessary."""
         return self._add(mbean, tags, Counter())
 
     def meter(self, mbean: str, /, **tags: object) -> Meter:
-        """A count with rates."""
+        """Return the meter with this MBean name and these tags, creating it if necessary."""
         return self._add(mbean, tags, Meter(self._clock.monotonic_ms()))
 
     def histogram(self, mbean: str, /, **tags: object) -> Histogram:
-        """A distribution."""
+        """Return the histogram with this MBean name and these tags, creating it if necessary."""
         return self._add(mbean, tags, Histogram())
 
     def gauge(
         self, mbean: str, function: Callable[[], float], /, *, attribute: str = "Value", **tags: object
     ) -> Gauge:
-        """A number read when asked; a later gauge of the same name and attribute replaces the earlier one."""
+        """Register a gauge, replacing any earlier gauge with the same name, tags and attribute."""
         texts = {name: str(value) for name, value in tags.items()}
         gauge = Gauge(function, attribute)
         self._metrics[(full_name(mbean, texts), attribute)] = (texts, gauge)
         return gauge
 
     def timer(self, mbean: str, /, **tags: object) -> Timer:
-        """A count with rates, and a distribution of times."""
+        """Return the timer with this MBean name and these tags, creating it if necessary."""
         return self._add(mbean, tags, Timer(self._clock.monotonic_ms()))
 
     def collect(self, collector: Collector) -> None:
-        """Ask `collector` at each snapshot: what it no longer tells of is gone. It must not take a turn."""
+        """Register a collector, which is called at each snapshot and must not make broker requests.
+
+        A metric disappears as soon as the collector stops reporting it.
+        """
         self._collectors[collector] = None
 
     def forget(self, collector: Collector) -> None:
-        """Ask `collector` no more. Forgetting twice is harmless."""
+        """Unregister a collector. This method is idempotent."""
         self._collectors.pop(collector, None)
 
     def next_number(self, kind: str) -> int:
-        """1, 2, 3, ...: what clients of one kind are called by."""
+        """Return the next sequence number for naming a client of this kind, starting at 1."""
         number = self._numbers[kind] = self._numbers.get(kind, 0) + 1
         return number
 
     def remove(self, **tags: object) -> int:
-        """Forget every metric that has all these tags; returns how many."""
+        """Remove every metric that has all the given tags, and return the number removed."""
         if not tags:
-            raise ValueError("remove() needs at least one tag, for instance remove(topic='orders')")
+            raise ValueError("remove() requires at least one tag, such as remove(topic='orders')")
         wanted = {name: str(value) for name, value in tags.items()}.items()
-        doomed = [key for key, (have, _) in list(self._metrics.items()) if wanted <= have.items()]
-        for key in doomed:
+        matching = [key for key, (have, _) in list(self._metrics.items()) if wanted <= have.items()]
+        for key in matching:
             self._metrics.pop(key, None)
-        return len(doomed)
+        return len(matching)
 
     def tick(self) -> None:
-        """Bring the meters' rates up to date, so that they follow changes between two snapshots."""
+        """Update the rates of all meters, so that they reflect changes between snapshots."""
         now_ms = self._clock.monotonic_ms()
         for _, metric in list(self._metrics.values()):
             if isinstance(metric, Meter):
                 metric.read(now_ms)
 
     def snapshot(self) -> Metrics:
-        """Everything at this moment."""
+        """Return the current values of all metrics."""
         now_ms = self._clock.monotonic_ms()
         values: dict[str, dict[str, float]] = {}
         for (name, _), (_, metric) in list(self._metrics.items()):
@@ -265,12 +283,21 @@ class MetricsRegistry:
         key = (full_name(mbean, texts), "")
         _, present = self._metrics.setdefault(key, (texts, metric))
         if type(present) is not type(metric):
-            raise TypeError(f"{key[0]} is a {type(present).__name__} already, not a {type(metric).__name__}")
+            raise TypeError(
+                f"{key[0]} is already registered as a {type(present).__name__}, not a {type(metric).__name__}"
+            )
         return present
 
 
 class Metrics(Mapping[str, "dict[str, float]"]):
-    """One reading: full MBean name -> attribute -> number."""
+    """A snapshot of metrics, as a read-only mapping from full MBean name to a dictionary of attributes.
+
+    Example:
+        ```python
+        metrics = cluster.metrics()
+        metrics.value("kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec", topic="orders")
+        ```
+    """
 
     __slots__ = ("_by_properties", "_values")
 
@@ -291,39 +318,60 @@ class Metrics(Mapping[str, "dict[str, float]"]):
         return f"<Metrics: {len(self)} MBeans>"
 
     def __or__(self, other: Metrics) -> Metrics:
-        """Both readings in one; the right one wins where they share a name."""
+        """Merge two snapshots. If both contain an MBean, the right operand's is used."""
         return Metrics({**self._values, **other._values})
 
     def value(self, mbean: str, attribute: str | None = None, /, **tags: object) -> float:
-        """One number. Without an attribute: Value, else Count. Tags may be part of the name, in any order."""
+        """Return one attribute of one metric.
+
+        Args:
+            mbean: The MBean name. It may include tags, in any order.
+            attribute: The attribute name, such as `"OneMinuteRate"`. Defaults to `"Value"` if the metric has
+                it, and otherwise to `"Count"`.
+            **tags: Tags to add to the name, such as `topic="orders"`.
+
+        Returns:
+            The value.
+
+        Raises:
+            ResourceNotFoundError: The metric or the attribute does not exist.
+        """
         wanted = full_name(mbean, {name: str(value) for name, value in tags.items()})
-        name = wanted if wanted in self._values else self._found(wanted)
+        name = wanted if wanted in self._values else self._find(wanted)
         if name is None:
-            near = _closest(wanted, self._values)
+            near = closest(wanted, self._values)
             hint = f"; did you mean {near!r}?" if near else ""
             raise ResourceNotFoundError(
-                f"no metric {wanted!r} among {len(self)}{hint}", mbean=wanted, suggestion=near
+                f"no metric {wanted!r} among the {len(self)} in this snapshot{hint}",
+                mbean=wanted,
+                suggestion=near,
             )
         attributes = self._values[name]
         for candidate in (attribute,) if attribute is not None else _DEFAULT_ATTRIBUTES:
             if candidate in attributes:
                 return attributes[candidate]
         raise ResourceNotFoundError(
-            f"{name} has no attribute {attribute or 'Value or Count'}; it has {', '.join(attributes)}",
+            f"{name} has no attribute {attribute or 'Value or Count'}; available attributes: {', '.join(attributes)}",
             mbean=name,
         )
 
-    def _found(self, wanted: str) -> str | None:
-        """The MBean of this name with its tags in another order."""
+    def _find(self, wanted: str) -> str | None:
+        """Find the MBean that has the same name and tags in any order."""
         if self._by_properties is None:
             self._by_properties = {parse_name(name): name for name in self._values}
         return self._by_properties.get(parse_name(wanted))
 
     def prometheus(self) -> str:
-        """Prometheus' text format 0.0.4: type and name join the metric's name, other tags are labels."""
+        """Format the snapshot in the Prometheus text format, version 0.0.4.
+
+        An MBean's domain, `type`, `name` and attribute form the metric name. Its other tags become labels.
+
+        Returns:
+            The text to serve to Prometheus.
+        """
         families: dict[str, list[str]] = {}
         counters: set[str] = set()
-        # The same few names, and the same tags, come back for every partition: what is made of them is kept.
+        # The same names and tags recur for every partition, so cache their converted forms.
         names: dict[tuple[str, str, str, str], str] = {}
         heads: dict[str, tuple[str, str, str] | None] = {}
         tails: dict[str, str | None] = {}
@@ -359,7 +407,7 @@ class Metrics(Mapping[str, "dict[str, float]"]):
 
 
 def full_name(mbean: str, tags: Mapping[str, str]) -> str:
-    """The MBean's name with tags appended; values that JMX could not read are quoted."""
+    """Append tags to an MBean name, quoting values as JMX requires."""
     if not tags:
         return mbean
     pairs = ",".join(f"{name}={_quote(value)}" for name, value in tags.items())
@@ -367,7 +415,7 @@ def full_name(mbean: str, tags: Mapping[str, str]) -> str:
 
 
 def parse_name(name: str) -> tuple[str, tuple[tuple[str, str], ...]]:
-    """An MBean name as its domain and its sorted properties: the inverse of `full_name`."""
+    """Split an MBean name into its domain and sorted properties. This is the inverse of `full_name`."""
     domain, _, rest = name.partition(":")
     properties: list[tuple[str, str]] = []
     position = 0
@@ -383,7 +431,7 @@ def parse_name(name: str) -> tuple[str, tuple[tuple[str, str], ...]]:
             end = len(rest) if end < 0 else end
             value, position = rest[position:end], end
         properties.append((key, value))
-        position += 1  # the comma
+        position += 1  # skip the comma
     return domain, tuple(sorted(properties))
 
 
@@ -396,7 +444,7 @@ def _quote(value: str) -> str:
 
 
 def _unquote(text: str, position: int) -> tuple[str, int]:
-    """The quoted value that begins at `position`, and the position after its closing quote."""
+    """Parse the quoted value at `position`, and return it with the position after the closing quote."""
     characters = []
     while position < len(text) and text[position] != '"':
         if text[position] == "\\" and position + 1 < len(text):
@@ -409,7 +457,7 @@ def _unquote(text: str, position: int) -> tuple[str, int]:
 
 
 def _percentile(values: list[float], share: float) -> float:
-    """Yammer's Snapshot.getValue: linear between the neighbours of rank share * (n + 1)."""
+    """Interpolate linearly at rank share * (n + 1), like Yammer's Snapshot.getValue."""
     rank = share * (len(values) + 1)
     if rank < 1:
         return values[0]
@@ -420,7 +468,10 @@ def _percentile(values: list[float], share: float) -> float:
 
 
 def _plain_head(head: str) -> tuple[str, str, str] | None:
-    """Domain, type and name of an MBean that begins with these two and nothing else; None if it does not."""
+    """Split the start of an MBean name into its domain, type and name.
+
+    Return None if `head` has any other property or a quoted value.
+    """
     domain, properties = parse_name(head)
     if '"' in head or [key for key, _ in properties] != ["name", "type"]:
         return None
@@ -428,7 +479,10 @@ def _plain_head(head: str) -> tuple[str, str, str] | None:
 
 
 def _plain_labels(tail: str) -> str | None:
-    """The labels of the tags behind type and name; None where the name must be looked at as a whole."""
+    """Convert the tags that follow an MBean's type and name to Prometheus labels.
+
+    This is a fast path. It returns None if the caller must parse the full name instead.
+    """
     properties = dict(parse_name(f":{tail}")[1])
     return None if "type" in properties or "name" in properties else _labels(properties)
 
@@ -454,10 +508,3 @@ def _prometheus_number(number: float) -> str:
 
 def _escape(value: str) -> str:
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
-
-
-def _closest(name: str, names: Mapping[str, object]) -> str | None:
-    import difflib
-
-    near = difflib.get_close_matches(name, list(names), n=1)
-    return near[0] if near else None

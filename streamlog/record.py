@@ -1,12 +1,11 @@
-"""The values users hold: a record, where it went, and what was committed.
+"""The value types of the public API: records, delivery results and offsets.
 
-1. All are frozen, hashable when their fields are, picklable, and built at C speed (`msgspec.Struct`, no
-   hook at construction).
-2. Offsets are Kafka's: int64, -1 = not yet known. Timestamps are milliseconds since the epoch, -1 = the
-   producer stamps it.
-3. `key` and `value` are bytes or None, or whatever a deserializer made of them; a None value is a
-   tombstone.
-4. `headers` keep their order and duplicates: pairs of a str and bytes or None.
+1. All are immutable, picklable, and hashable if their fields are. The structs are constructed entirely in C
+   (`msgspec.Struct`, with no initialization hook).
+2. Offsets are int64, as in Kafka, and -1 means unknown. Timestamps are milliseconds since the epoch, and -1
+   makes the producer assign one.
+3. A deserialized key or value may refer back to its record, so `Record` supports garbage collection. msgspec
+   leaves a record untracked if it holds only bytes, strings and numbers.
 """
 
 from __future__ import annotations
@@ -25,7 +24,12 @@ _REPR_BYTES_MAX = 24
 
 
 class TopicPartition(NamedTuple):
-    """One partition of one topic; sorts by topic, then number."""
+    """A named tuple that identifies one partition of one topic. It sorts by topic, then by partition.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+    """
 
     topic: str
     partition: int
@@ -34,8 +38,20 @@ class TopicPartition(NamedTuple):
         return f"{self.topic}-{self.partition}"
 
 
-class Record(msgspec.Struct, frozen=True, gc=False):
-    """One record. `Record(value=b"x")` is enough to send; what a consumer returns has every field set."""
+class Record(msgspec.Struct, frozen=True):
+    """An immutable record, also known as a message or event.
+
+    Records returned by a consumer have all fields set. For sending, `Record(value=b"x")` is sufficient.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number, or -1 if it is not set.
+        offset: The record's position in the partition, or -1 if it is not known.
+        timestamp: The time in milliseconds since the epoch. When sending, -1 makes the producer assign it.
+        key: The key as bytes, the result of the key deserializer, or `None` if there is no key.
+        value: The value as bytes, the result of the value deserializer, or `None` for a tombstone.
+        headers: Pairs of a name and a value (bytes or `None`). Order and duplicate names are preserved.
+    """
 
     topic: str = ""
     partition: int = -1
@@ -59,7 +75,14 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 
 
 class RecordMetadata(msgspec.Struct, frozen=True, gc=False):
-    """Where a sent record is. With acks=0 nobody knows: the offset is -1."""
+    """The result of a successful send.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition that the record was sent to.
+        offset: The record's offset, or -1 with `acks=0`.
+        timestamp: The record's timestamp, in milliseconds since the epoch.
+    """
 
     topic: str
     partition: int
@@ -68,7 +91,13 @@ class RecordMetadata(msgspec.Struct, frozen=True, gc=False):
 
 
 class OffsetAndMetadata(msgspec.Struct, frozen=True, gc=False):
-    """A committed position: the next offset to read, a short text, the epoch of the last record read."""
+    """A committed offset with its metadata.
+
+    Attributes:
+        offset: The next offset to read.
+        metadata: A short string that the application stores with the offset.
+        leader_epoch: The leader epoch of the last record read, or -1 if it is not known.
+    """
 
     offset: int
     metadata: str = ""
@@ -76,7 +105,13 @@ class OffsetAndMetadata(msgspec.Struct, frozen=True, gc=False):
 
 
 class OffsetAndTimestamp(msgspec.Struct, frozen=True, gc=False):
-    """The answer to "first record at or after this time"."""
+    """The result of `Consumer.offsets_for_times`: the first record at or after the requested time.
+
+    Attributes:
+        offset: The record's offset.
+        timestamp: The record's timestamp, in milliseconds since the epoch.
+        leader_epoch: The record's leader epoch, or -1 if it is not known.
+    """
 
     offset: int
     timestamp: int
@@ -84,7 +119,7 @@ class OffsetAndTimestamp(msgspec.Struct, frozen=True, gc=False):
 
 
 def _brief(value: object) -> str:
-    """repr, cut short; bytes say how many they are, because a log's values are rarely worth a screen."""
+    """Return a truncated repr. For long byte strings, include the total size."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         size = len(value)
         if size <= _REPR_BYTES_MAX:

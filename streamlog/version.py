@@ -1,3 +1,3 @@
-"""The version of this package, in one place."""
+"""The single definition of the package version."""
 
 VERSION = "0.1.0"

@@ -1,4 +1,4 @@
-"""Batches for the tests of the batch modules: sealed in either layout, or forged."""
+"""Sample batches for the batch module tests, in either layout or with forged fields."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def seal(layout: str, *args: Any, **options: Any) -> Batch:
 
 
 def sample(layout: str, count: int, **options: Any) -> Batch:
-    """`count` records with distinct keys and values, one a tombstone, headers on some."""
+    """Return a batch of `count` distinct records, including a tombstone and some with headers."""
     keys: list[bytes | None] = [b"k%d" % number for number in range(count)]
     values: list[bytes | None] = [None if number == 1 else b"v%d" % number for number in range(count)]
     headers = [(("h", b"%d" % number), ("h", None)) if number % 3 == 2 else () for number in range(count)]
@@ -39,7 +39,7 @@ def sample(layout: str, count: int, **options: Any) -> Batch:
 
 
 def forge(batch: Batch, **fields: Any) -> bytes:
-    """The bytes of the batch with some fields and maybe the body replaced, its length and CRC right."""
+    """Encode the batch with replaced fields or body. The length and CRC are valid unless overridden."""
     body = fields.pop("body", batch.payload[40:])
     names = [field.name for field in HEADER_LAYOUT]
     values = dict(zip(names, struct.unpack_from(">qiiBIHiqqqhii", batch.encode()), strict=True))

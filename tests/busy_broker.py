@@ -1,4 +1,4 @@
-"""A broker that is busy: another thread is in its turn, and does not come out before the test lets it."""
+"""A helper that keeps a broker busy by blocking another thread inside its turn."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from streamlog.storage.env import WriteTransaction
 
 @contextmanager
 def busy_broker(cluster: Cluster) -> Iterator[threading.Event]:
-    """Whoever needs a turn waits meanwhile. Set what it gives to let the broker go on before the end."""
+    """Block all callers that need a turn. Set the yielded event to release the broker early."""
     cluster.create_topic("busy", exist_ok=True)
     begun, release = threading.Event(), threading.Event()
     commit = WriteTransaction.commit

@@ -1,4 +1,4 @@
-"""What may happen in the middle of a broker's next turn: the engine's commit fails, or others run."""
+"""Helpers that inject a commit failure or other code into a broker's next turn."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from streamlog.broker.broker import Broker
 
 
 class FailingCommit:
-    """An engine's transaction whose commit fails; is_late: once it is in the store."""
+    """A storage transaction whose commit raises. With `is_late`, it raises after the data is stored."""
 
     def __init__(self, transaction: Any, is_late: bool) -> None:
         self.id, self.put, self.abort = transaction.id, transaction.put, transaction.abort
@@ -21,12 +21,12 @@ class FailingCommit:
 
 
 def fail_once(broker: Broker, is_late: bool = False) -> None:
-    """Let the next commit fail."""
+    """Make the broker's next commit fail."""
     _replace_next(broker, lambda begin, *given: FailingCommit(begin(*given), is_late))
 
 
 def meanwhile(broker: Broker, call: Callable[[], object]) -> None:
-    """Have something called where other threads run, and finalizers up to Python 3.11."""
+    """Run `call` in the next turn, at a point where other threads (and finalizers, up to 3.11) can run."""
     _replace_next(broker, lambda begin, *given: (call(), begin(*given))[1])
 
 

@@ -1,14 +1,14 @@
-"""For all tests: on how many processors they run, and what the processes they start inherit.
+"""Configuration for all tests: parallelism, garbage collection and the environment of subprocesses.
 
-`pytest` runs the folders of `testpaths` (pyproject.toml), what users meet, in a minute; `pytest tests` runs everything
-that takes seconds. Both run on up to `WORKERS_MAX` processors; what somebody names (a file, `-k`, `-m`) runs in one
-process, where a debugger reaches it. `-n 0` or `-n 3` says otherwise.
+`pytest` runs the user-facing folders in `testpaths` (pyproject.toml) in about a minute. `pytest tests` runs
+every test that takes no more than seconds. Both use up to `WORKERS_MAX` workers. A selection (a file, `-k` or
+`-m`) runs in one process so that a debugger works. Override this with `-n 0` or `-n 3`.
 
-Thousands of collected tests are a heap that Python's collector would walk through again and again, for every test that
-makes many objects. So it rests while they are collected, and what they are made of is put aside then (`gc.freeze`).
+The garbage collector would repeatedly traverse the thousands of collected test items. It is therefore
+disabled during collection, and the items are then excluded with `gc.freeze`.
 
-Where PYTHONDONTWRITEBYTECODE is set, every one of some two hundred processes would compile the library again, a
-quarter to half a second each. They get a cache that lives as long as the run instead; the checkout stays clean.
+With PYTHONDONTWRITEBYTECODE set, each of about two hundred subprocesses would spend 0.25 to 0.5 seconds
+recompiling the library. They share a temporary bytecode cache instead, which keeps the checkout clean.
 """
 
 from __future__ import annotations
@@ -26,26 +26,37 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-# How long an example takes says what else the machine does.
-settings.register_profile("streamlog", deadline=None)
-settings.load_profile("streamlog")
+# Property tests have no deadline, because the machine may be busy. They generate the same examples in every run unless
+# `--hypothesis-profile=random` is given, as `make long` does.
+settings.register_profile("random", deadline=None, derandomize=False)
+settings.register_profile("seeded", deadline=None, derandomize=True)
+settings.load_profile("seeded")
 
 DEFAULT = "not long and not storm and not kafka and not systems"
-"""As in pyproject.toml."""
+"""The default marker expression, as in pyproject.toml."""
 CASES_MAX = 2
-"""Of a test with many parameters `pytest` alone tries so many: a few of each."""
+"""The maximum number of cases of a parametrized test that plain `pytest` runs."""
 WORKERS_MAX = 4
-"""Some tests measure their own process's time: more would only disturb each other."""
+"""The maximum number of workers. More would disturb the tests that measure time."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--switch-interval",
+        type=float,
+        metavar="SECONDS",
+        help="switch between threads this often, to expose races (Python's default is 0.005)",
+    )
 
 
 def names_tests(config: pytest.Config) -> bool:
-    """Whether somebody asks for certain tests, not for the default or for `tests`, which is all of them."""
+    """Return whether the command line names specific tests, rather than nothing or the whole of `tests`."""
     given = [Path(config.invocation_params.dir, argument) for argument in config.args]
     return config.args_source is config.ArgsSource.ARGS and given != [Path(__file__).parent]
 
 
 def is_for_users(config: pytest.Config) -> bool:
-    """Whether this is `pytest` alone."""
+    """Return whether this is a plain `pytest` run without any selection."""
     if hasattr(config, "workerinput"):
         return bool(config.workerinput["is_for_users"])
     return (
@@ -60,7 +71,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     if names_tests(config) or config.option.keyword or config.option.markexpr != DEFAULT:
         return 0
     processors = os.cpu_count() or 1
-    # One more than there are: a fifth of the time tests wait, for processes, sessions and disks.
+    # Use one extra worker, because tests spend a fifth of their time waiting for processes, sessions and
+    # disks.
     return min(WORKERS_MAX, processors + 1) if processors > 1 else 0
 
 
@@ -80,12 +92,20 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def collect_garbage_after_module() -> Generator[None]:
+    """Run a module's finalizers before the next module starts, and freeze the surviving objects."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
-    """Bytes that are no text do not name a test: gzip's hold the second they were made in, and workers would disagree."""
+    """Keep non-ASCII bytes out of test IDs. gzip data has a timestamp, so workers would disagree on them."""
     return argname if isinstance(val, bytes) and not val.isascii() else None
 
 
-@pytest.hookimpl(trylast=True)  # marks have been looked at
+@pytest.hookimpl(trylast=True)  # runs after selection by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not is_for_users(config):
         return
@@ -100,12 +120,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.switch_interval is not None:
+        sys.setswitchinterval(config.option.switch_interval)
     if hasattr(config, "workerinput"):
         config.option.markexpr = config.workerinput["markexpr"]
     elif names_tests(config) and config.option.markexpr == DEFAULT:
-        config.option.markexpr = "not long"  # who names tests wants them, storms and Kafka's, too
+        config.option.markexpr = "not long"  # include named storm and Kafka tests
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        # Started in the background of a shell; the processes that tests interrupt would inherit it and go on for ever.
+        # A shell's background job ignores SIGINT. Subprocesses would inherit that and never stop when
+        # interrupted.
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if not sys.dont_write_bytecode or "PYTHONPYCACHEPREFIX" in os.environ:
         return

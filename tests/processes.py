@@ -1,4 +1,4 @@
-"""Python programs in processes of their own."""
+"""A helper that runs Python programs in subprocesses."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 
 
 def said_by(program: str, *hash_seeds: str) -> set[str]:
-    """What a program prints, run once for each seed of the hashes of strings: one answer, if it depends on none."""
+    """Run a program once per hash seed and return the set of distinct outputs."""
     return {
         subprocess.run(
             [sys.executable, "-c", program],

@@ -1,4 +1,4 @@
-"""A member of a group whose requests a test sends by hand, as one of another process's clients would."""
+"""A group member whose requests a test sends manually, like a client in another process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ COOPERATIVE = "cooperative-sticky"
 
 
 class RemoteMember:
-    """The first of its group, so its leader: the others have to wait for the assignment it makes."""
+    """The first member and therefore the leader of its group. Other members wait for its assignment."""
 
     def __init__(self, backend: Any, group_id: str, topic: str) -> None:
         self._backend = backend
@@ -41,7 +41,7 @@ class RemoteMember:
         return self._joined
 
     def give_others(self, *partitions: TopicPartition) -> None:
-        """Assign everything to the other member."""
+        """Assign the given partitions to the other member."""
         reply = self._joined.reply
         assert isinstance(reply, group_events.JoinGroupReply) and reply.leader == "remote"
         [other] = [member.member_id for member in reply.members if member.member_id != "remote"]

@@ -1,8 +1,11 @@
-"""The compiled part's tests under the sanitizers of addresses, leaks and undefined behaviour: `make sanitized`.
+"""Run the C extension's tests under the address, leak and undefined behavior sanitizers.
 
-    python -m tests.sanitized [pytest's arguments]
+Use `make sanitized`, or:
 
-In a copy of the package, so that the fast build stays. Needs a C compiler with its sanitizers, and takes half a minute.
+    python -m tests.sanitized [pytest arguments]
+
+The extension is built in a copy of the package, which leaves the optimized build in place. This requires a C
+compiler with sanitizers and takes about 30 seconds.
 """
 
 from __future__ import annotations
@@ -16,19 +19,20 @@ from shutil import copy, copytree, ignore_patterns
 
 HERE = Path(__file__).resolve().parents[1]
 TESTS = [
-    "tests/test_speedups.py",
-    "tests/test_speedups_columns.py",
+    "tests/_native/test_speedups.py",
+    "tests/_native/test_columns.py",
+    "tests/_native/test_interface.py",
+    "tests/test_reference_cycles.py",
     "tests/storage/test_records.py",
     "tests/client/consuming/test_iterating.py",
-    "tests/client/consuming/test_local_backend.py",
-    "tests/client/producing/test_writing_at_once.py",
-    "tests/broker/cluster/test_replica_writers.py",
+    "tests/backends/local/test_consumer.py",
+    "tests/client/producing/test_direct_writes.py",
 ]
 FLAGS = "-g -O1 -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=all -DSPARE_MAX=1"
 
 
 def library(compiler: str, name: str) -> str:
-    """Where the compiler has a library that must be loaded before the interpreter's own."""
+    """Return the path of a compiler library that must be preloaded."""
     asked = subprocess.run([compiler, f"-print-file-name={name}"], capture_output=True, text=True, check=True)
     return asked.stdout.strip()
 
@@ -49,10 +53,12 @@ def main() -> int:
         environment = {
             **os.environ,
             "PYTHONPATH": scratch,
-            "PYTHONMALLOC": "malloc",  # each object by itself, not in pools
+            "PYTHONMALLOC": "malloc",  # allocate each object separately, not from pools
             "LD_PRELOAD": f"{library(compiler, 'libasan.so')} {library(compiler, 'libstdc++.so.6')}",
         }
         program = [sys.executable, "-m", "pytest", "-q", "-n", "0", "-p", "no:cacheprovider"]
+        # Loading time-machine leaks a few objects, so its plugin and the tests that import it are left out.
+        program += ["-p", "no:time_machine"]
         return subprocess.run(program + (sys.argv[1:] or TESTS), cwd=root, env=environment).returncode
 
 

@@ -1,4 +1,4 @@
-"""Columns as values: what they say of themselves, and how parts become one."""
+"""Tests for constructing, printing and joining `Columns`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streamlog.errors import ConfigError
 from streamlog.record import Record
 
 
-def test_they_are_made_by_hand_and_shown_in_a_line() -> None:
+def test_columns_can_be_constructed_directly_and_have_a_short_repr() -> None:
     columns = streamlog.Columns("t", 3, range(5, 7), values=[b"a" * 1000, None])
     assert len(columns) == 2 and columns.keys is None and columns.timestamps is None
     assert repr(columns) == "<Columns t-3@5..6 2 records: values>"
@@ -23,7 +23,7 @@ def test_they_are_made_by_hand_and_shown_in_a_line() -> None:
 
 
 @given(st.lists(st.integers(0, 60), unique=True, min_size=1), st.data())
-def test_parts_become_what_the_records_in_one_would_be(numbers: list[int], data: Any) -> None:
+def test_joined_parts_equal_the_columns_of_all_records(numbers: list[int], data: Any) -> None:
     records = [
         Record("t", 0, number, 1000 + number, b"k%d" % number, None, (("h", b""),))
         for number in sorted(numbers)
@@ -40,6 +40,6 @@ def test_parts_become_what_the_records_in_one_would_be(numbers: list[int], data:
 
 
 @pytest.mark.parametrize("fields", ["value", ("values",), ("value", 3), 7, [["key"]], None])
-def test_what_are_no_fields(fields: Any) -> None:
+def test_invalid_fields_are_rejected(fields: Any) -> None:
     with pytest.raises(ConfigError, match="'key', 'value', 'timestamp', 'headers'"):
         checked_fields(fields)

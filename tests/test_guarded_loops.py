@@ -1,14 +1,18 @@
-"""No loop of the library loses an interrupt's handlers: the compiler leaves some jumps back out of `try` and `with`.
+"""Check that an interrupt in a library loop cannot bypass an enclosing `try` or `with`.
 
-An interrupt that strikes where a loop jumps back to its head runs the handlers of *the place CPython takes it to be
-raised at*, and that is not always inside the `try` or `with` around the loop: then no `finally` runs, no lock is let go.
+When an interrupt arrives at a loop's backward jump, CPython attributes it to an instruction that is not
+always covered by the enclosing handler. In that case `finally` does not run and locks are not released.
 
-    3.11, 3.12    the bytecode before the loop's head: a `while True` that a `try` begins with   (python/cpython#108214)
-    3.13          the jump itself: one on a condition has no entry in the table of handlers      (python/cpython#130279):
-                  `while condition`, a `for` whose body ends with an `if`, a comprehension with an `if`
+On Python 3.11 and 3.12, that is the instruction before the head of the loop. This affects a `while True` at
+the start of a `try` (python/cpython#108214).
 
-What helps: the loop in a function of its own (an interrupt comes out of the call, which is inside), `while True` with
-`if ...: break`, `if not ...: continue`.
+On 3.13, it is the jump itself, and a conditional jump has no exception table entry (python/cpython#130279).
+This affects `while condition`, a `for` whose body ends with an `if`, and a comprehension with an `if`.
+
+3.14 behaves like 3.13, and also affects a `while True` whose body ends with an `if` and the inlined loops of
+`any` and `all`.
+
+Move such a loop into its own function. The interrupt then propagates from the call, which the handler covers.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ EXEMPT = {
     "streams/": "an interrupted commit is aborted, and the application goes on from the last one",
     "sql/": "as streams/",
     "connectors/": "as streams/",
-    "testing/workload.py": "an interrupt ends the whole simulation",
+    "testing/fuzz/workload.py": "an interrupt ends the whole simulation",
 }
 _OUTSIDE_EXCEPTION = {"BaseException", "KeyboardInterrupt", "Interrupt", "CancelledError"}
 
@@ -43,14 +47,14 @@ pytestmark = pytest.mark.skipif(
 
 
 class Handler(NamedTuple):
-    """What an interrupt runs on its way out."""
+    """A handler that runs while an interrupt propagates."""
 
     kind: str
     offset: int
 
 
 class Handlers:
-    """The table of handlers of one code object, and what stands in them."""
+    """The exception table of one code object, and the handlers that it refers to."""
 
     def __init__(self, code: CodeType) -> None:
         parse: Any = dis._parse_exception_table  # type: ignore[attr-defined]
@@ -59,13 +63,13 @@ class Handlers:
         self.index = {step.offset: index for index, step in enumerate(self.steps)}
 
     def met_at(self, offset: int, among: frozenset[int] = frozenset()) -> list[Handler]:
-        """The handlers that an interrupt raised at this bytecode meets, inner ones first."""
+        """Return the handlers for an interrupt raised at this bytecode offset, innermost first."""
         target = next((entry.target for entry in self.entries if entry.start <= offset < entry.end), None)
         if target is None or target in among:
             return []
         among |= {target}
         index = self.index[target]
-        if self.steps[index].opname != "PUSH_EXC_INFO":  # only puts things in order
+        if self.steps[index].opname != "PUSH_EXC_INFO":  # compiler-generated cleanup only
             return self._behind(index, among)
         index += 1
         if self.steps[index].opname == "WITH_EXCEPT_START":
@@ -101,7 +105,7 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 
 
 def unguarded(source: str, path: str) -> list[str]:
-    """The loops at whose jump back an interrupt meets fewer handlers than at their head."""
+    """Return the loops whose backward jump is covered by fewer handlers than their head."""
     found = []
     for code in codes_in(compile(source, path, "exec")):
         handlers, line = Handlers(code), code.co_firstlineno
@@ -151,8 +155,8 @@ SHAPES = {
     threading.current_thread() is not threading.main_thread(), reason="signals need the main thread"
 )
 @pytest.mark.parametrize("shape", SHAPES)
-def test_what_is_said_of_a_loop_is_what_an_interrupt_does(shape: str) -> None:
-    """Struck by a real signal: the `finally` runs if and only if nothing was found."""
+def test_static_check_agrees_with_a_real_interrupt(shape: str) -> None:
+    """With a real signal, the `finally` always runs if and only if the check reports nothing."""
     source = FRAME.format(SHAPES[shape])
     names: dict[str, Any] = {}
     exec(compile(source, "shape.py", "exec"), names)
@@ -166,7 +170,7 @@ def test_what_is_said_of_a_loop_is_what_an_interrupt_does(shape: str) -> None:
             ):
                 signal.setitimer(signal.ITIMER_REAL, 0)
                 raise Interrupt
-            frame = frame.f_back  # not in the loop yet: the next signal will find it there
+            frame = frame.f_back  # not in the loop yet; wait for the next signal
 
     skipped = set()
     before = signal.signal(signal.SIGALRM, strike)

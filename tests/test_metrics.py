@@ -1,4 +1,4 @@
-"""metrics.py: counts, rates and distributions under Kafka's names."""
+"""Tests for counters, rates and histograms with Kafka's metric names."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import statistics
 import pytest
 
 from streamlog import metrics
-from streamlog.clock import ManualClock
 from streamlog.errors import ResourceNotFoundError
 from streamlog.metrics import (
     RESERVOIR_VALUES_MAX,
@@ -20,6 +19,7 @@ from streamlog.metrics import (
     full_name,
     parse_name,
 )
+from streamlog.runtime.clock import ManualClock
 
 MESSAGES_IN = "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec"
 TOTAL_TIME = "kafka.network:type=RequestMetrics,name=TotalTimeMs"
@@ -35,17 +35,17 @@ def registry(clock: ManualClock) -> MetricsRegistry:
     return MetricsRegistry(clock)
 
 
-def test_names_are_kafkas_with_tags_appended(registry: MetricsRegistry) -> None:
+def test_tags_are_appended_to_the_kafka_metric_name(registry: MetricsRegistry) -> None:
     registry.meter(MESSAGES_IN, topic="orders").count += 3
     metrics = registry.snapshot()
     assert list(metrics) == [MESSAGES_IN + ",topic=orders"]
     assert metrics[MESSAGES_IN + ",topic=orders"]["Count"] == 3
 
 
-def test_asking_again_returns_the_same_metric(registry: MetricsRegistry) -> None:
+def test_same_name_and_tags_return_the_same_metric(registry: MetricsRegistry) -> None:
     assert registry.meter(MESSAGES_IN, topic="a") is registry.meter(MESSAGES_IN, topic="a")
     assert registry.meter(MESSAGES_IN, topic="a") is not registry.meter(MESSAGES_IN, topic="b")
-    with pytest.raises(TypeError, match="is a Meter already"):
+    with pytest.raises(TypeError, match="is already registered as a Meter"):
         registry.histogram(MESSAGES_IN, topic="a")
 
 
@@ -60,12 +60,12 @@ def test_a_steady_rate_is_seen_by_every_window(registry: MetricsRegistry, clock:
         assert attributes[name] == pytest.approx(10.0), name
 
 
-def test_rates_forget_at_their_own_speed(registry: MetricsRegistry, clock: ManualClock) -> None:
+def test_each_rate_decays_with_its_own_window(registry: MetricsRegistry, clock: ManualClock) -> None:
     meter = registry.meter(MESSAGES_IN)
     meter.count += 600
     clock.advance(60_000)
     registry.tick()
-    for _ in range(12):  # one silent minute
+    for _ in range(12):  # one idle minute
         clock.advance(5_000)
         registry.tick()
     attributes = registry.snapshot()[MESSAGES_IN]
@@ -75,7 +75,7 @@ def test_rates_forget_at_their_own_speed(registry: MetricsRegistry, clock: Manua
     assert attributes["MeanRate"] == pytest.approx(5.0)
 
 
-def test_how_often_somebody_reads_does_not_change_the_rate() -> None:
+def test_rate_does_not_depend_on_how_often_it_is_read() -> None:
     readings = []
     for step_ms in (100, 1_000, 20_000):
         clock = ManualClock()
@@ -98,7 +98,7 @@ def test_reading_twice_in_one_millisecond_is_harmless(registry: MetricsRegistry,
     assert registry.snapshot() == registry.snapshot()
 
 
-def test_a_histogram_describes_its_values() -> None:
+def test_histogram_reports_summary_statistics() -> None:
     histogram = Histogram()
     values = list(range(1, 100))
     random.Random(1).shuffle(values)
@@ -114,7 +114,7 @@ def test_a_histogram_describes_its_values() -> None:
     }
 
 
-def test_percentiles_lie_between_neighbours_as_yammers_do() -> None:
+def test_percentiles_are_interpolated_like_yammer_metrics() -> None:
     histogram = Histogram()
     for value in (10, 20, 30, 40):
         histogram.update(value)
@@ -133,7 +133,7 @@ def test_a_histogram_keeps_the_last_values_only() -> None:
     assert (read["Min"], read["Max"]) == (10, RESERVOIR_VALUES_MAX + 9)
 
 
-def test_an_empty_histogram_reads_zero_and_one_value_has_no_spread() -> None:
+def test_empty_histogram_reads_zero_and_one_value_has_zero_deviation() -> None:
     histogram = Histogram()
     assert set(histogram.read(0).values()) == {0.0}
     histogram.update(7)
@@ -141,7 +141,7 @@ def test_an_empty_histogram_reads_zero_and_one_value_has_no_spread() -> None:
     assert read["StdDev"] == 0 and read["50thPercentile"] == 7 and read["Min"] == 7
 
 
-def test_gauges_are_read_when_asked_and_may_share_a_name(registry: MetricsRegistry) -> None:
+def test_gauges_are_evaluated_on_read_and_can_share_a_name(registry: MetricsRegistry) -> None:
     lags = [5]
     fetch = "kafka.consumer:type=consumer-fetch-manager-metrics"
     registry.gauge(fetch, lambda: lags[0], attribute="records-lag-max")
@@ -157,7 +157,7 @@ def test_a_later_gauge_replaces_the_earlier(registry: MetricsRegistry) -> None:
     assert registry.snapshot().value("a:type=b") == 2
 
 
-def test_remove_forgets_what_has_all_the_tags(registry: MetricsRegistry) -> None:
+def test_remove_deletes_metrics_that_match_all_tags(registry: MetricsRegistry) -> None:
     for topic in ("orders", "clicks"):
         for partition in (0, 1):
             registry.gauge("kafka.log:type=Log,name=Size", lambda: 1, topic=topic, partition=partition)
@@ -169,7 +169,7 @@ def test_remove_forgets_what_has_all_the_tags(registry: MetricsRegistry) -> None
         registry.remove()
 
 
-def test_value_takes_tags_in_any_order_and_picks_the_plain_attribute(registry: MetricsRegistry) -> None:
+def test_value_accepts_tags_in_any_order_and_uses_the_default_attribute(registry: MetricsRegistry) -> None:
     registry.gauge("kafka.log:type=Log,name=Size", lambda: 77, topic="orders", partition=0)
     registry.histogram(TOTAL_TIME, request="Produce").update(4)
     metrics = registry.snapshot()
@@ -179,16 +179,18 @@ def test_value_takes_tags_in_any_order_and_picks_the_plain_attribute(registry: M
     assert metrics.value(TOTAL_TIME, "99thPercentile", request="Produce") == 4
 
 
-def test_an_unknown_metric_is_named_with_a_suggestion(registry: MetricsRegistry) -> None:
+def test_unknown_metric_error_includes_a_suggestion(registry: MetricsRegistry) -> None:
     registry.meter(MESSAGES_IN)
     metrics = registry.snapshot()
     with pytest.raises(ResourceNotFoundError, match=r"did you mean 'kafka\.server:type=BrokerTopicMetrics"):
         metrics.value(MESSAGES_IN.replace("Messages", "Message"))
-    with pytest.raises(ResourceNotFoundError, match="no attribute Median; it has Count, MeanRate"):
+    with pytest.raises(
+        ResourceNotFoundError, match="no attribute Median; available attributes: Count, MeanRate"
+    ):
         metrics.value(MESSAGES_IN, "Median")
 
 
-def test_a_reading_is_a_mapping_that_does_not_move(registry: MetricsRegistry) -> None:
+def test_snapshot_is_a_mapping_that_does_not_change(registry: MetricsRegistry) -> None:
     meter = registry.meter(MESSAGES_IN)
     before = registry.snapshot()
     meter.count += 1
@@ -202,7 +204,7 @@ NASTY = ["orders", "a,b=c:d", 'say "hi"', "back\\slash", "star*?", "line\nbreak"
 
 
 @pytest.mark.parametrize("value", NASTY)
-def test_any_tag_value_survives_the_name(value: str) -> None:
+def test_any_tag_value_round_trips_through_the_name(value: str) -> None:
     name = full_name("kafka.server:type=T", {"group": value, "topic": "orders"})
     assert parse_name(name) == ("kafka.server", (("group", value), ("topic", "orders"), ("type", "T")))
 
@@ -240,7 +242,7 @@ def test_a_timer_is_a_meter_and_a_distribution(registry: MetricsRegistry, clock:
     assert (read["Count"], read["MeanRate"], read["Mean"], read["Max"]) == (3, 3, 2, 3)
 
 
-def test_a_windowed_rate_is_kafkas() -> None:
+def test_windowed_rate_matches_kafka() -> None:
     rate = WindowedRate(0)
     assert rate.read(30, 0) == 1  # the window before the first counts as empty
     assert rate.read(60, 30_000) == 2
@@ -254,13 +256,13 @@ def test_a_windowed_rate_is_kafkas() -> None:
     assert found == 0
 
 
-def test_a_windowed_rate_nobody_read_for_long_is_that_of_the_pause() -> None:
+def test_windowed_rate_after_a_long_pause_averages_over_the_pause() -> None:
     rate = WindowedRate(0)
     rate.read(0, 1_000)
     assert rate.read(3_600, 3_601_000) == pytest.approx(1, rel=0.01)
 
 
-def test_collectors_are_asked_at_each_snapshot_until_forgotten(registry: MetricsRegistry) -> None:
+def test_collectors_are_called_for_each_snapshot_until_unregistered(registry: MetricsRegistry) -> None:
     there = ["a", "b"]
 
     def collect(now_ms: int) -> list[tuple[str, dict[str, float]]]:
@@ -276,13 +278,13 @@ def test_collectors_are_asked_at_each_snapshot_until_forgotten(registry: Metrics
     assert registry.snapshot()["d:type=T,topic=a"] == {"Other": 2}
 
 
-def test_numbers_are_given_once(registry: MetricsRegistry) -> None:
+def test_next_number_counts_per_name_without_repeats(registry: MetricsRegistry) -> None:
     assert [registry.next_number("producer") for _ in range(3)] == [1, 2, 3]
     assert registry.next_number("consumer") == 1
 
 
-def test_prometheus_text_of_odd_names(registry: MetricsRegistry) -> None:
-    """Tags in any place, quoted or not, type and name among them: a label each, but for type and name."""
+def test_prometheus_text_handles_unusual_names(registry: MetricsRegistry) -> None:
+    """Every tag except `type` and `name` becomes a label, regardless of order and quoting."""
     registry.gauge("d:name=N,type=T", lambda: 1, z="1", a="2")
     registry.gauge("d:type=T,topic=x,name=M", lambda: 2, b="3")
     registry.gauge('d:type=T,name="a,b"', lambda: 3, client='we"ird,=\\')
@@ -302,7 +304,7 @@ def test_prometheus_text_of_odd_names(registry: MetricsRegistry) -> None:
     )
 
 
-def test_prometheus_text_parses_what_partitions_have_in_common_once(
+def test_prometheus_text_parses_shared_name_parts_once(
     registry: MetricsRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for partition in range(50):

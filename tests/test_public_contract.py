@@ -1,4 +1,7 @@
-"""How the public names behave, and the programs of the guide's first pages. That all are there: `tests/promises`."""
+"""Behavior of the public names and the introductory examples.
+
+`tests/promises` checks that all of the names exist.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +24,13 @@ from streamlog.errors import ConfigError
 from tests.promises.interface import imported_for_types
 
 
-def test_the_names_of_the_package() -> None:
+def test_exported_names_exist_and_are_sorted() -> None:
     assert all(hasattr(streamlog, name) for name in streamlog.__all__)
     assert list(streamlog.__all__) == sorted(streamlog.__all__)
 
 
 LATE = (
-    # What takes milliseconds to import and is not needed to open a cluster and read it as bytes.
+    # Modules that take milliseconds to import and are not needed to open a cluster and read bytes.
     *(
         "pathlib",
         "random",
@@ -48,7 +51,7 @@ LATE = (
 )
 
 
-def test_importing_and_reading_load_nothing_that_takes_long(tmp_path: Path) -> None:
+def test_importing_and_reading_load_no_slow_modules(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         cluster.create_topic("t", partitions=1)
         with cluster.producer() as producer:
@@ -73,7 +76,7 @@ def test_importing_and_reading_load_nothing_that_takes_long(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("before", ["", "gc.disable()", "gc.freeze()"])
-def test_importing_leaves_the_collector_as_it_was(before: str) -> None:
+def test_importing_leaves_garbage_collector_settings_unchanged(before: str) -> None:
     program = f"""if True:
         import gc, msgspec
         {before}
@@ -86,7 +89,7 @@ def test_importing_leaves_the_collector_as_it_was(before: str) -> None:
 
 
 def _public() -> dict[str, object]:
-    """Everything a user can ask for help with, by its name."""
+    """Return every public object that supports `help()`, keyed by qualified name."""
     found: dict[str, object] = {}
     for module in (streamlog, streamlog.aio):
         for name in set(module.__all__) - {"__version__"}:
@@ -99,16 +102,16 @@ def _public() -> dict[str, object]:
 PUBLIC = _public()
 
 
-def test_help_is_there_for_every_public_name() -> None:
+def test_help_works_for_every_public_name() -> None:
     assert {"streamlog.Producer.transaction", "streamlog.aio.Cluster.process"} <= set(PUBLIC)
     for what in PUBLIC.values():
-        pydoc.render_doc(what)  # which raises
+        pydoc.render_doc(what)  # must not raise
         if inspect.isroutine(what) and not inspect.isbuiltin(what):
             inspect.signature(what)
 
 
 def test_type_hints_resolve_for_every_public_name() -> None:
-    """With what a module imports for the type checker only, as tools that write documentation do it."""
+    """Include the names imported only for type checking, as documentation tools do."""
     guarded: dict[str, dict[str, object]] = {}
     for name, what in PUBLIC.items():
         function = what.fget if isinstance(what, property) else what
@@ -120,14 +123,14 @@ def test_type_hints_resolve_for_every_public_name() -> None:
         assert "return" in typing.get_type_hints(function, localns=guarded[module]), name
 
 
-def test_what_comes_later_is_there_when_asked_for() -> None:
+def test_lazy_names_are_loaded_on_access() -> None:
     assert {"Producer", "Topic", "serde", "connect"} <= set(dir(streamlog))
     assert streamlog.serde.json().name == "json" and streamlog.Producer.__name__ == "Producer"
     with pytest.raises(AttributeError, match="no attribute 'Produzer'"):
         _ = streamlog.Produzer  # type: ignore[attr-defined]
 
 
-def test_the_code_block(tmp_path: Path) -> None:
+def test_main_api_works_end_to_end(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data/", brokers=1, sync="full") as cluster:
         orders = cluster.create_topic(
             "orders", partitions=4, replication_factor=1, config={"retention.ms": 3_600_000}, exist_ok=True
@@ -213,7 +216,7 @@ def test_the_code_block(tmp_path: Path) -> None:
         assert memory.topics == []
 
 
-def test_the_second_example_of_iterating() -> None:
+def test_iterating_with_stop_at_end_reads_all_records() -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders", partitions=2)
         with cluster.producer() as producer:
@@ -222,7 +225,7 @@ def test_the_second_example_of_iterating() -> None:
             assert len(list(consumer)) == 50
 
 
-def test_records() -> None:
+def test_records_are_immutable_picklable_and_have_a_short_repr() -> None:
     record = Record(
         topic="t", partition=1, offset=2, timestamp=3, key=b"k", value=b"v", headers=(("h", None),)
     )
@@ -234,7 +237,7 @@ def test_records() -> None:
     assert Record().key is None and Record().headers == ()
 
 
-def test_every_place_that_takes_options_takes_kafkas_names() -> None:
+def test_kafka_option_names_are_accepted_everywhere() -> None:
     with streamlog.open(":memory:", config={"num.partitions": "3"}) as cluster:
         assert len(cluster.create_topic("t", config={"retention.ms": "5"})) == 3
         assert cluster.producer(config={"linger.ms": 7}).config.linger_ms == 7
@@ -247,7 +250,7 @@ def test_every_place_that_takes_options_takes_kafkas_names() -> None:
             assert "lingerr.ms" in str(caught.value)
 
 
-def test_known_options_that_mean_nothing_here_are_accepted() -> None:
+def test_known_but_inapplicable_options_are_accepted() -> None:
     ported = {"bootstrap.servers": "x:9092"}
     with streamlog.open(":memory:") as cluster:
         cluster.producer(config={"ssl.ca.location": "/x", "socket.timeout.ms": 5, "client.id": "a"}).close()
@@ -259,8 +262,8 @@ def test_known_options_that_mean_nothing_here_are_accepted() -> None:
 @pytest.mark.parametrize(
     "name", ["KafkaProducer", "KafkaConsumer", "AIOKafkaProducer", "AdminClient", "NewTopic"]
 )
-def test_classes_of_other_clients_say_what_it_is_here(name: str) -> None:
-    with pytest.raises(AttributeError, match=r"here it is `.*cluster\."):
+def test_class_names_from_other_clients_suggest_the_streamlog_equivalent(name: str) -> None:
+    with pytest.raises(AttributeError, match=r"use `.*cluster\."):
         getattr(streamlog, name)
     with pytest.raises(AttributeError, match=r"no attribute 'opn'$"):
         getattr(streamlog, "opn")  # noqa: B009

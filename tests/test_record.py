@@ -1,4 +1,4 @@
-"""record.py: frozen, picklable, short when printed, cheap to build."""
+"""Records are immutable, picklable and cheap to construct, and have a short repr."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def test_values_are_frozen(value: object) -> None:
         value.partition = 7
 
 
-def test_a_record_to_send_needs_only_what_it_carries() -> None:
+def test_record_fields_have_defaults() -> None:
     record = Record(value=b"x")
     assert (record.topic, record.partition, record.offset, record.timestamp) == ("", -1, -1, -1)
     assert record.key is None and record.headers == ()
 
 
-def test_field_order_is_the_contract() -> None:
+def test_field_order_is_stable() -> None:
     assert Record.__struct_fields__ == (
         "topic",
         "partition",

@@ -1,4 +1,4 @@
-"""The version is one, everywhere."""
+"""The package and the project metadata have the same version."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import streamlog
 from streamlog.version import VERSION
 
 
-def test_the_module_and_the_project_agree() -> None:
+def test_package_version_matches_pyproject() -> None:
     assert streamlog.__version__ == VERSION
     project = (Path(__file__).parent.parent / "pyproject.toml").read_text()
     static = re.search(r'^version = "([^"]+)"', project, re.M)
@@ -18,5 +18,5 @@ def test_the_module_and_the_project_agree() -> None:
     )
 
 
-def test_it_is_a_version() -> None:
+def test_version_has_a_valid_format() -> None:
     assert re.fullmatch(r"\d+\.\d+(\.\d+)?([ab]|rc|\.dev|\.post)?\d*", VERSION)

@@ -1,4 +1,4 @@
-"""Waiting for what another thread has to do."""
+"""Helpers for waiting on other threads."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from types import FrameType
+
+from streamlog.runtime import ThreadWaiter
 
 SECONDS_MAX = 25.0
-"""Below every timeout of the library that would end a wait by itself (30 s), far above what a loaded machine needs."""
+"""A timeout that is below the library's own (30 s) and far above what a loaded machine needs."""
 LOOKS_A_SECOND = 1_000
 
 
@@ -17,9 +20,9 @@ def until(
     what: str | Callable[[], str] = "it never became true",
     seconds: float = 10.0,
 ) -> None:
-    """Come back when something is true. what: what is said if it does not become so.
+    """Poll until a condition is true, or raise `AssertionError` with the message `what`.
 
-    seconds: counted in looks, a thousand each. A machine that has no time for us has as many more as it takes.
+    `seconds` is converted to 1,000 checks per second, so a busy machine gets proportionally more time.
     """
     for _ in range(int(seconds * LOOKS_A_SECOND)):
         if is_true():
@@ -32,13 +35,21 @@ _left_behind: set[threading.Thread] = set()
 
 
 def ignore_threads_of_others() -> None:
-    """Before a test opens its cluster: `all_others_wait` is not about the threads that other tests have left behind."""
+    """Make `all_others_wait` ignore threads left by other tests. Call this before opening a cluster."""
     _left_behind.update(threading.enumerate())
 
 
 def all_others_wait() -> bool:
-    """Whether none of the library's threads runs, and so has the lock of a producer or a broker."""
+    """Return whether all library threads are blocked, so that none holds a producer or broker lock."""
     threads = set(threading.enumerate()) - _left_behind
     ours = [thread.ident for thread in threads if thread.name.startswith("streamlog-")]
     frames = sys._current_frames()
-    return all(frames[thread].f_code.co_name == "wait" for thread in ours if thread in frames)
+    return all(_is_blocked(frames[thread]) for thread in ours if thread in frames)
+
+
+def _is_blocked(frame: FrameType) -> bool:
+    """Return whether a thread is blocked. A woken thread stays in `wait` until it is scheduled."""
+    if frame.f_code is ThreadWaiter.wait.__code__:
+        waiter = frame.f_locals.get("self")
+        return waiter is not None and waiter._lock.locked()
+    return frame.f_code.co_name == "wait"

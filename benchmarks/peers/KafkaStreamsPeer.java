@@ -25,11 +25,11 @@ import org.apache.kafka.streams.kstream.Produced;
 import org.apache.kafka.streams.kstream.TimeWindows;
 
 /**
- * Kafka Streams: reads and writes over the wire, with its own state and changelog.
+ * The Kafka Streams programs, which read from and write to a broker and keep their own state and changelog.
  *
- * <p>{@code KafkaStreamsPeer words|windows|join BROKER RECORDS STATE_DIR}: prints the records and the processor time of the
- * whole process, from the start of Java to the last result. One thread, one partition, at least once, stores as they are by
- * default (RocksDB behind a cache of 10 MB).
+ * <p>{@code KafkaStreamsPeer words|windows|join BROKER RECORDS STATE_DIR} prints the record count and the CPU time of the
+ * whole process, from JVM startup to the last result. It uses one thread, one partition, at-least-once processing and
+ * the default stores (RocksDB with a 10 MB cache).
  */
 public final class KafkaStreamsPeer {
     private static final int LIMIT_MINUTES = 12;
@@ -63,7 +63,7 @@ public final class KafkaStreamsPeer {
                 });
     }
 
-    /** Sees all results, and when they are complete: counts replace those of their key, rows of a join are one each. */
+    /** Detects when all results have arrived. A count replaces its key's previous count; a joined row counts as one. */
     private static final class Results {
         private final CountDownLatch complete = new CountDownLatch(1);
         private final HashMap<String, Long> counts = new HashMap<>();
@@ -93,7 +93,7 @@ public final class KafkaStreamsPeer {
         options.put("bootstrap.servers", arguments[1]);
         options.put("state.dir", arguments[3]);
         options.put("auto.offset.reset", "earliest");
-        options.put("commit.interval.ms", "1000"); // the cache is written then, too: the end is seen a second late at most
+        options.put("commit.interval.ms", "1000"); // Commits flush the cache, so the last result is at most 1 s late.
 
         Serde<String> text = Serdes.String();
         var builder = new StreamsBuilder();

@@ -1,4 +1,7 @@
-"""Bytewax: reads lists, writes nothing. `python bytewax.py PROGRAM LINES CLICKS USERS`, in an environment of its own."""
+"""The Bytewax programs, which read lists and write nothing.
+
+Run `python bytewax.py PROGRAM LINES CLICKS USERS` in an environment that has Bytewax installed.
+"""
 
 import json
 import sys
@@ -6,7 +9,7 @@ import time
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
-sys.path.pop(0)  # this folder: its files are called as the libraries are
+sys.path.pop(0)  # Remove this directory, where this file would shadow the library of the same name.
 
 import bytewax.operators as op
 from bytewax.dataflow import Dataflow
@@ -49,6 +52,6 @@ else:
         lambda one, other: (one[0] + other[0], one[1] + other[1]),
     ).down
 op.output("out", stream, TestingSink([]))
-begun = time.process_time()
+started = time.process_time()
 run_main(flow)
-print(json.dumps({"records": len(items), "processor_s": time.process_time() - begun}))
+print(json.dumps({"records": len(items), "processor_s": time.process_time() - started}))

@@ -1,11 +1,14 @@
-"""Pathway: reads a file, writes nothing. `python pathway.py PROGRAM LINES CLICKS USERS`, in an environment of its own."""
+"""The Pathway programs, which read files and write nothing.
+
+Run `python pathway.py PROGRAM LINES CLICKS USERS` in an environment that has Pathway installed.
+"""
 
 import json
 import os
 import sys
 import time
 
-sys.path.pop(0)  # this folder: its files are called as the libraries are
+sys.path.pop(0)  # Remove this directory, where this file would shadow the library of the same name.
 os.environ["PATHWAY_THREADS"] = "1"
 
 import pathway as pw
@@ -33,8 +36,8 @@ if program == "words":
 else:
     table = pw.io.jsonlines.read(clicks, schema=Click, mode="static")
     if program == "join":
-        others = pw.io.jsonlines.read(users, schema=User, mode="static")
-        result = table.join(others, pw.left.user == pw.right.user).select(
+        user_table = pw.io.jsonlines.read(users, schema=User, mode="static")
+        result = table.join(user_table, pw.left.user == pw.right.user).select(
             pw.left.user, pw.left.page, pw.right.country
         )
     else:
@@ -46,6 +49,6 @@ else:
 pw.io.null.write(result)
 with open(lines if program == "words" else clicks) as file:
     records = sum(1 for _ in file)
-begun = time.process_time()
+started = time.process_time()
 pw.run(monitoring_level=pw.MonitoringLevel.NONE)
-print(json.dumps({"records": records, "processor_s": time.process_time() - begun}))
+print(json.dumps({"records": records, "processor_s": time.process_time() - started}))

@@ -1,6 +1,8 @@
-"""Quix Streams: reads over the wire, with its own state and changelog. `python quix.py PROGRAM BROKER RECORDS`.
+"""The Quix Streams programs, which read from a broker and keep their own state and changelog.
 
-Word count stays within one key, which spares it a move between partitions. Counted is from the 1,000th record on.
+Run `python quix.py PROGRAM BROKER RECORDS STATE_DIR` in an environment that has Quix Streams installed.
+
+The word count uses a single key, which avoids repartitioning. Timing starts at the 1,000th record.
 """
 
 import json
@@ -25,18 +27,18 @@ def topic(name):
 
 
 frame = app.dataframe(topic("lines" if program == "words" else "clicks"))
-seen, begun, ended = 0, 0.0, 0.0
+seen, started, ended = 0, 0.0, 0.0
 
 
-def look(value):
-    global seen, begun, ended
+def track_progress(value):
+    global seen, started, ended
     seen += 1
     if seen == 1_000:
-        begun = time.process_time()
+        started = time.process_time()
     ended = time.process_time()
 
 
-frame.update(look)
+frame.update(track_progress)
 if program == "words":
 
     def counted(word, state):
@@ -59,4 +61,4 @@ else:
             lambda state, click: [state[0] + 1, state[1] + click["ms"]], lambda click: [1, click["ms"]]
         ).current()
 app.run(count=count, timeout=60, collect=False)
-print(json.dumps({"records": seen - 1_000, "processor_s": ended - begun}))
+print(json.dumps({"records": seen - 1_000, "processor_s": ended - started}))

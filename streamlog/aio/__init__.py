@@ -1,31 +1,37 @@
-"""streamlog for asyncio: the same names, thin over the blocking API.
+"""The asyncio API of streamlog, a thin layer over the blocking API with the same names.
 
-    import streamlog.aio
+```python
+import streamlog.aio
 
-    async with streamlog.aio.open("data/") as cluster:
-        await cluster.create_topic("orders", partitions=4, exist_ok=True)
-        async with cluster.producer() as producer:
-            metadata = await producer.send("orders", b"value", key=b"alice")
-        async with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
-            async for record in consumer:
-                ...
+async with streamlog.aio.open("data/") as cluster:
+    await cluster.create_topic("orders", partitions=4, exist_ok=True)
+    async with cluster.producer() as producer:
+        metadata = await producer.send("orders", b"value", key=b"alice")
+    async with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
+        async for record in consumer:
+            ...
+```
 
-The law of this package: no turn of a broker, no commit, no wait ever runs in the event loop's thread. What might do so
-goes to a few threads of the package's own; who waits for records or for acks holds no thread at all, who flushes or ends
-a transaction one of some others.
+Broker work, commits and blocking waits never run in the event loop's thread; they run in a small thread pool.
+A task that waits for records or acknowledgements occupies no thread. Flushes and the ends of transactions use
+a second pool.
 
-`connect("kafka://...")` gives the same for a Kafka cluster; there each consumer has a thread.
+`connect("kafka://...")` provides the same API for an Apache Kafka cluster, where each consumer has its own
+thread.
 
-    waiting    what carries a wake-up into the loop; the threads
-    producer   send without a turn; awaiting room in the buffer
-    deferred   records that wait for that room
-    consumer, consumer_calls    a poll that waits in the loop, not in a thread
-    group      members, offsets, `run` with coroutines
-    transactions    begun and ended in threads
-    processing `process` with coroutine handlers
-    cluster    open, topics, partitions
-    sql        `await` a statement for all rows, or `async for` each
-    missing_await   what is said to who leaves an `async` or `await` out
+The package contains these modules:
+
+    cluster          `open`, `connect`, clusters, topics and partitions
+    producer         non-blocking sends and backpressure
+    deferred         records that are waiting for buffer space
+    consumer         the public consumer class
+    consumer_calls   polls that wait in the event loop instead of in a thread
+    group            consumer groups, and `run` with coroutine handlers
+    transactions     transactions, which begin and end in worker threads
+    processing       `process` with coroutine handlers
+    sql              SQL statements for `await` and `async for`
+    waiting          the thread pools, and wake-ups from threads into the loop
+    missing_await    error messages for a missing `async` or `await`
 """
 
 from streamlog.aio.cluster import Cluster, Partition, Topic, connect, open

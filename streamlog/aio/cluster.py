@@ -1,10 +1,10 @@
-"""The cluster for asyncio: open, topics, partitions, and the clients made from it.
+"""The asyncio cluster, its topics and partitions, and the factory methods for clients.
 
-What is read from memory (names, positions of a partition that is loaded, who leads) is a plain attribute as
-in the blocking API; everything that may write, wait or read the disk is a coroutine. Of a Kafka cluster such an
-attribute is a request, which the loop waits for.
+Values that are read from memory (names, the offsets of a loaded partition, leaders) are plain attributes, as
+in the blocking API. Operations that may write, wait or read the disk are coroutines. On an Apache Kafka
+cluster, reading such an attribute makes a request that blocks the event loop.
 
-Invariant: a cluster belongs to the loop it was opened in, and its threads end with it.
+Invariant: a cluster belongs to the event loop in which it was opened, and its threads end with it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from re import Pattern
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
 from streamlog.aio.group import ConsumerGroup
@@ -24,19 +25,20 @@ from streamlog.aio.processing import in_loop, in_thread
 from streamlog.aio.producer import Producer
 from streamlog.aio.sql import Statement
 from streamlog.aio.waiting import Workers
+from streamlog.backends.connecting import connect as blocking_connect
+from streamlog.backends.local.opening import open_cluster
+from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
-from streamlog.client.cluster.connecting import connect as blocking_connect
 from streamlog.client.cluster.internals import backend_of, make_producer, process_run, runtime_of
-from streamlog.client.cluster.opening import open_cluster
-from streamlog.client.cluster.remote import KAFKA
 from streamlog.client.cluster.topic import Partition as BlockingPartition
 from streamlog.client.cluster.topic import PartitionInfo, TopicInfo
 from streamlog.client.cluster.topic import Topic as BlockingTopic
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
-from streamlog.client.groups.consumer_group import carry_out
+from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
+from streamlog.client.report import Report
 from streamlog.client.suggestions import SuggestsNames
 from streamlog.metrics import Metrics
 from streamlog.record import Record
@@ -46,26 +48,50 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from streamlog.broker.cluster.housekeeping import CleanerReport
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.listening import Listener
+    from streamlog.storage.cleaner_report import CleanerReport
 
 
 def connect(url: str, **options: Any) -> Opening:
-    """Open what a URL names, `kafka://host:port` too, as `streamlog.connect`; use it as `open`."""
+    """Connect to a cluster by URL. This is the asyncio version of `streamlog.connect()`.
+
+    Args:
+        url: A path, `streamlog:///path`, `":memory:"` or `kafka://host:port`.
+        **options: The options of `streamlog.connect()`.
+
+    Returns:
+        An object to use with `async with` or `await`, as for `open()`. Errors are raised at that point.
+    """
     return Opening(url, options, blocking_connect, isinstance(url, str) and url.startswith(KAFKA))
 
 
 def open(path: str | os.PathLike[str], **options: Any) -> Opening:
-    """Open the cluster in a directory; options as `streamlog.open`.
+    """Open the cluster in a directory. This is the asyncio version of `streamlog.open()`.
 
-    `async with open(path) as cluster` closes it at the end; `cluster = await open(path)` leaves that to you.
+    Args:
+        path: The data directory, which is created if necessary, or `":memory:"` for a temporary cluster.
+        **options: The options of `streamlog.open()`.
+
+    Returns:
+        An object that opens the `Cluster` when it is entered or awaited. `async with open(path)` closes the
+            cluster at the end of the block. After `await open(path)`, you must close it yourself.
+
+    Raises:
+        ClusterLockedError: On opening, another process has the directory open for writing.
+        ConfigError: On opening, an option is invalid.
+
+    Example:
+        ```python
+        async with streamlog.aio.open("data/") as cluster:
+            await cluster.create_topic("orders", exist_ok=True)
+        ```
     """
     return Opening(path, options, open_cluster)
 
 
 class Opening(NeedsAsyncWith, NeedsAwait):
-    """A cluster that will be open once awaited or entered."""
+    """The result of `open()` or `connect()`, which opens the cluster when it is awaited or entered."""
 
     _how_to_await = (
         "`async with streamlog.aio.open(...) as cluster:`, or `cluster = await streamlog.aio.open(...)`"
@@ -81,7 +107,7 @@ class Opening(NeedsAsyncWith, NeedsAwait):
         self._path = path
         self._options = options
         self._opener = opener
-        self._is_elsewhere = is_remote
+        self._is_remote = is_remote
         self._cluster: Cluster | None = None
 
     def __repr__(self) -> str:
@@ -99,9 +125,9 @@ class Opening(NeedsAsyncWith, NeedsAwait):
             await self._cluster.__aexit__(kind, exception, traceback)
 
     async def _open(self) -> Cluster:
-        workers = Workers(is_remote=self._is_elsewhere)
+        workers = Workers(is_remote=self._is_remote)
         try:
-            blocking = await workers.made(
+            blocking = await workers.create(
                 lambda: self._opener(self._path, **self._options), lambda blocking: blocking.close()
             )
         except BaseException:
@@ -111,13 +137,20 @@ class Opening(NeedsAsyncWith, NeedsAwait):
 
 
 class Cluster(NeedsAsyncWith, SuggestsNames):
-    """A cluster in a directory. Made by `streamlog.aio.open`; leaving `async with` closes it."""
+    """The asyncio version of `streamlog.Cluster`.
+
+    Create one with `streamlog.aio.open()` or `streamlog.aio.connect()`, and use it only in the event loop
+    that opened it. Leaving the `async with` block closes the cluster and its clients.
+    """
 
     def __init__(self, workers: Workers, blocking: BlockingCluster) -> None:
         self._workers = workers
         self._blocking = blocking
-        self._producers: dict[Producer, None] = {}
-        self._consumers: dict[Consumer, None] = {}
+        # Weak references, because the blocking cluster closes clients that the application no longer uses.
+        self._producers: WeakKeyDictionary[Producer, None] = WeakKeyDictionary()
+        self._consumers: WeakKeyDictionary[Consumer, None] = WeakKeyDictionary()
+        self._failed_producers: set[Producer] = set()
+        """Producers that are kept alive so that closing the cluster reports their failed records."""
         self._closed = False
 
     def __repr__(self) -> str:
@@ -129,7 +162,7 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
 
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         try:
-            await self._close(left_by=exception)
+            await self._close(exit_exception=exception)
         except Exception as error:
             if exception is None:
                 raise
@@ -137,26 +170,36 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the cluster is closed."""
         return self._closed or self._blocking.closed
 
     @property
     def path(self) -> Path:
-        """The directory (of a cluster in memory: where it lives while it is open)."""
+        """The data directory. For an in-memory cluster, this directory exists only while it is open."""
         return self._blocking.path
 
     @property
     def brokers(self) -> list[BrokerHandle]:
-        """The brokers, by id."""
+        """The cluster's brokers, indexed by broker ID."""
         return self._blocking.brokers
 
     @property
     def topics(self) -> list[str]:
-        """The names of all topics but the internal ones, sorted."""
+        """The sorted names of all topics, excluding internal ones."""
         return self._blocking.topics
 
     def topic(self, name: str) -> Topic:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return an existing topic.
+
+        Args:
+            name: The name of the topic.
+
+        Returns:
+            The topic.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         return self._topic(self._blocking.topic(name))
 
     def _topic(self, blocking: BlockingTopic) -> Topic:
@@ -171,7 +214,28 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         exist_ok: bool = False,
         **options: Any,
     ) -> Topic:
-        """Create a topic; arguments and errors as the blocking `create_topic`."""
+        """Create a topic.
+
+        Args:
+            name: The name of the topic.
+            partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
+            replication_factor: The number of replicas. Defaults to the cluster's
+                `default_replication_factor`.
+            config: Topic options by their Kafka names, such as `{"retention.ms": 3_600_000}`.
+            exist_ok: Whether to accept an existing topic that has the same partition count, replication
+                factor and given options.
+            **options: Topic options as keywords, such as `retention_ms=3_600_000`. They override `config`.
+
+        Returns:
+            The topic.
+
+        Raises:
+            TopicAlreadyExistsError: The topic exists, and `exist_ok` is false or its settings differ.
+            InvalidTopicError: The name is invalid.
+            InvalidPartitionsError: The number of partitions is invalid.
+            InvalidReplicationFactorError: The replication factor is invalid.
+            ConfigError: An option is unknown or invalid.
+        """
         topic = await self._workers.call(
             self._blocking.create_topic, name, partitions, replication_factor, config, exist_ok, **options
         )
@@ -179,46 +243,107 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
 
     @property
     def config(self) -> dict[str, str]:
-        """All options in force for all brokers, by Kafka's dotted names."""
+        """The effective cluster-wide options, keyed by their dotted Kafka names."""
         return self._blocking.config
 
     async def alter_config(self, config: Mapping[str, Any], broker: int | None = None) -> None:
-        """Change options while the cluster is open; as the blocking `alter_config`."""
+        """Change cluster options while the cluster is open. The changes persist when it is reopened.
+
+        Args:
+            config: The options to change. A value of None resets an option.
+            broker: The ID of the broker to change. Defaults to all brokers.
+
+        Raises:
+            ConfigError: An option is unknown, is out of range, or cannot be changed without reopening.
+            BrokerIdNotRegisteredError: The broker does not exist.
+        """
         await self._workers.call(self._blocking.alter_config, config, broker)
 
     async def delete_topic(self, name: str) -> None:
-        """Delete a topic and its records. Raises UnknownTopicOrPartitionError."""
+        """Delete a topic and its records.
+
+        Args:
+            name: The name of the topic.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         await self._workers.call(self._blocking.delete_topic, name)
 
     def listen(self, host: str = "127.0.0.1", port: int = 0, **options: Any) -> Listener:
-        """Let real Kafka clients in; as the blocking `listen`. Leaving `with` closes it."""
+        """Start a Kafka-protocol server so that Kafka clients can connect to this cluster.
+
+        Args:
+            host: The address to bind to.
+            port: The port to bind to. With 0, a free port is chosen.
+            **options: The options of `streamlog.Cluster.listen()`.
+
+        Returns:
+            The running listener. Use it in a plain `with` statement to close it at the end of the block.
+        """
         return self._blocking.listen(host, port, **options)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:
-        """The quotas of real clients; as the blocking `client_quotas`."""
+        """The quotas for Kafka-protocol clients, keyed by `(user, client_id)`."""
         return self._blocking.client_quotas
 
     async def alter_client_quotas(
         self, quotas: Mapping[str, float | None], user: str | None = None, client_id: str | None = None
     ) -> None:
-        """Say how much real clients may use; as the blocking `alter_client_quotas`."""
+        """Change the per-broker quotas for Kafka-protocol clients (KIP-546).
+
+        Clients that exceed a quota are throttled. The quotas persist when the cluster is reopened.
+
+        Args:
+            quotas: `producer_byte_rate` and `consumer_byte_rate` in bytes per second, and
+                `request_percentage` as a share of one thread. A value of None removes a quota, and omitted
+                quotas are unchanged.
+            user: The user that the quotas apply to, or `""` for all users without their own quotas.
+            client_id: The client ID that the quotas apply to, or `""` for all IDs without their own quotas.
+                If `user` is also given, the quotas apply to that combination.
+
+        Raises:
+            InvalidRequestError: The request is invalid. Nothing is changed.
+        """
         await self._workers.call(self._blocking.alter_client_quotas, quotas, user, client_id)
 
     # -- clients ---------------------------------------------------------------------------------------------
 
     def producer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Producer:
-        """A producer; options as the blocking `producer`. Raises ConfigError.
+        """Create a producer.
 
-        With a `transactional_id` it fences who had that before as `async with` begins, or the first transaction.
+        A producer with a `transactional_id` fences the previous owner of that ID when you enter its
+        `async with` block or begin its first transaction.
+
+        Args:
+            config: Producer options by their Kafka names, such as `{"linger.ms": 10}`.
+            **options: Producer options as keywords; see `ProducerConfig`.
+
+        Returns:
+            The new producer.
+
+        Raises:
+            ConfigError: An option is unknown or invalid.
         """
         blocking = make_producer(self._blocking, config, options, CallersLoop())
-        producer = Producer(self._workers, blocking, self._forget_producer)
+        producer = Producer(self._workers, blocking, self._unregister_producer, self._failed_producers.add)
         self._producers[producer] = None
         return producer
 
     def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
-        """A consumer that reads what it is told to with `assign` (or `subscribe`). Raises ConfigError."""
+        """Create a consumer. Call `assign()` on it or, if it has a `group_id`, `subscribe()`.
+
+        Args:
+            config: Consumer options by their Kafka names, such as `{"max.poll.records": 100}`.
+            **options: Consumer options as keywords; see `ConsumerConfig`.
+
+        Returns:
+            The new consumer.
+
+        Raises:
+            ConfigError: An option is unknown or invalid.
+        """
         blocking = self._blocking.consumer(config=config, **options)
         return self._adopt(lambda: blocking)
 
@@ -230,7 +355,17 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         config: Mapping[str, Any] | None = None,
         **options: Any,
     ) -> ConsumerGroup:
-        """A group of consumers that share topics; options as the blocking `consumer_group`."""
+        """Return a handle for a consumer group, whose members share the partitions of its topics.
+
+        Args:
+            group_id: The name of the group.
+            topics: A topic name, several names, or a compiled regular expression.
+            config: Options for the group's consumers, by their Kafka names.
+            **options: Options for the group's consumers, as keywords; see `ConsumerConfig`.
+
+        Returns:
+            The consumer group.
+        """
         blocking = self._blocking.consumer_group(group_id, topics, config=config, **options)
         return ConsumerGroup(self._workers, blocking, self._adopt)
 
@@ -246,11 +381,28 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         stop_at_end: bool = False,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
-    ) -> None:
-        """Read, process, write: as the blocking `process`. handler, on_error: coroutine functions, or plain ones, which
-        block the loop while they run.
+    ) -> Report:
+        """Run a consume-transform-produce loop, like `streamlog.Cluster.process()`.
 
-        Cancelling it finishes the records in hand, commits what is finished, and leaves the group.
+        The loop runs until `group.stop()` is called, an error occurs or the task is cancelled. Cancellation
+        finishes the records that are being handled, commits the completed work and leaves the group.
+
+        Args:
+            group: The consumer group to read from.
+            handler: A coroutine function that is called with each record. It returns None, a value (sent with
+                the input's key), a `(key, value)` pair, a `Record`, or a list or generator of those. A plain
+                function also works, but blocks the event loop while it runs.
+            to: The output topic. A returned `Record` that names a topic is sent there instead.
+            exactly_once: If true, the output and offsets of each poll are committed in one transaction, and
+                only committed records are read. If false, processing is at-least-once.
+            workers: The number of group members to run.
+            on_error: `"raise"`, `"skip"`, or a function or coroutine function; see `ConsumerGroup.run()`.
+            stop_at_end: Whether to return once all records that existed at the start are processed.
+            producer: Options for the producers, such as `{"value_serializer": "json"}`.
+            **options: Options for the consumers.
+
+        Returns:
+            The throughput and latency of the run.
         """
         blocking_group: Any = group._blocking if isinstance(group, ConsumerGroup) else group
         options["stop_at_end"] = stop_at_end
@@ -265,57 +417,111 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
             producer,
             options,
         )
-        await in_thread(runtime_of(self._blocking).spawn, partial(carry_out, blocking_group, run), run.stop)
+        await in_thread(runtime_of(self._blocking).spawn, partial(execute_run, blocking_group, run), run.stop)
+        return run.report()
 
-    async def run(self, app: Any, stop_at_end: bool = False) -> None:
-        """Run a streams application of this cluster, `Streams(cluster, "name")`, in a thread; cancelling ends it cleanly.
+    async def run(self, app: Any, stop_at_end: bool = False) -> Report:
+        """Run a streams application in a background thread. Cancelling the task stops it cleanly.
 
-        Its functions are called in that thread. Its stores are in memory: the loop may ask `app.store(name)[key]`.
+        Plain functions are called in that thread, and `async def` functions run in this event loop. The
+        application's stores can be read as soon as the task has been created. If the application fails, the
+        error is logged immediately and its stores raise.
+
+        Args:
+            app: An application created with `Streams(cluster, "name")` on this cluster.
+            stop_at_end: Whether to return once the existing input has been processed.
+
+        Returns:
+            The report of the run. After a cancellation, get it from `app.report()`.
         """
-        run = app.program.threaded_run(stop_at_end)
+        run = app.program.background_run(stop_at_end, asyncio.get_running_loop())
         await in_thread(runtime_of(self._blocking).spawn, run.run, run.stop)
+        report: Report = app.report()
+        return report
 
     def _adopt(self, make: Callable[[], BlockingConsumer]) -> Consumer:
-        consumer = Consumer(self._workers, make, self._forget_consumer)
+        consumer = Consumer(self._workers, make, self._unregister_consumer)
         self._consumers[consumer] = None
         return consumer
 
-    def _forget_producer(self, closed: Producer) -> None:
+    def _unregister_producer(self, closed: Producer) -> None:
         self._producers.pop(closed, None)
+        self._failed_producers.discard(closed)
 
-    def _forget_consumer(self, closed: Consumer) -> None:
+    def _unregister_consumer(self, closed: Consumer) -> None:
         self._consumers.pop(closed, None)
 
-    # -- the rest --------------------------------------------------------------------------------------------
+    # -- administration ------------------------------------------------------------------------------------
 
     async def groups(self) -> list[str]:
-        """The names of all groups that have members or committed offsets, sorted."""
+        """List the consumer groups.
+
+        Returns:
+            The sorted names of all groups that have members or committed offsets.
+        """
         return await self._workers.call(lambda: self._blocking.groups)
 
     async def metrics(self) -> Metrics:
-        """Every metric now, by Kafka's MBean name; `.prometheus()` has them as text."""
+        """Take a snapshot of all metrics.
+
+        Returns:
+            The metrics, keyed by Kafka's MBean names. Call `prometheus()` on the result for Prometheus text
+                format.
+        """
         return await self._workers.call(self._blocking.metrics)
 
     async def clean(self) -> CleanerReport:
-        """Enforce retention and compact, now, instead of when the cleaner would."""
+        """Apply retention and compaction now instead of waiting for the log cleaner.
+
+        Returns:
+            A report of the work that was done.
+        """
         return await self._workers.call(self._blocking.clean)
 
     def sql(self, text: str, *parameters: Any) -> Statement:
-        """The rows of a statement, as `cluster.sql(...)` of the blocking API: `await` it, or `async for` its rows.
+        """Create a SQL statement, which runs when it is awaited or iterated.
 
-        Raises   SqlError.
+        Args:
+            text: The SQL statement.
+            *parameters: Values for the statement's placeholders.
+
+        Returns:
+            A statement. Await it to get all rows, or iterate over it with `async for`. A push query
+                (`EMIT CHANGES`) supports only `async for`.
+
+        Raises:
+            SqlError: On running, the statement is invalid or fails.
+
+        Example:
+            ```python
+            rows = await cluster.sql("SELECT page, COUNT(*) FROM clicks GROUP BY page")
+            ```
         """
         return Statement(self._workers, lambda: self._blocking.sql(text, *parameters), text)
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
-        """Copy the cluster into a new directory while it is in use."""
+        """Copy the cluster to a new directory while it remains in use.
+
+        Args:
+            path: The directory to create.
+
+        Raises:
+            StorageError: The directory already exists.
+        """
         await self._workers.call(self._blocking.backup, path)
 
     async def close(self) -> None:
-        """Flush the producers, close the consumers, and close the cluster. Idempotent."""
+        """Close the consumers, flush and close the producers, and close the cluster.
+
+        Closing a closed cluster has no effect.
+
+        Raises:
+            DeliveryError: A producer has failed records whose errors were not retrieved. The cluster is
+                closed nevertheless.
+        """
         await self._close()
 
-    async def _close(self, *, left_by: BaseException | None = None) -> None:
+    async def _close(self, *, exit_exception: BaseException | None = None) -> None:
         if self._closed or self._workers.is_foreign:
             return
         self._closed = True
@@ -323,7 +529,7 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         try:
             for consumer in list(self._consumers):
                 try:
-                    await consumer._close(left_by=left_by)
+                    await consumer._close(exit_exception=exit_exception)
                 except Exception as error:
                     first = first or error
             for producer in list(self._producers):
@@ -331,9 +537,9 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
                     await producer.close()
                 except Exception as error:
                     first = first or error
-        finally:  # cancelled, too: the directory must not stay locked
+        finally:  # even on cancellation, the directory must not stay locked
             try:
-                await self._workers.call(self._blocking._close, left_by=left_by)
+                await self._workers.call(self._blocking._close, exit_exception=exit_exception)
             finally:
                 self._workers.close()
         if first is not None:
@@ -341,14 +547,18 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
 
 
 class Topic(TopicInfo):
-    """One topic. `topic[0]` is its first partition, `len(topic)` how many it has."""
+    """The asyncio version of `streamlog.Topic`.
+
+    Get one from `cluster.topic()` or `cluster.create_topic()`. `topic[0]` is the first partition, and
+    `len(topic)` is the number of partitions.
+    """
 
     __slots__ = ("_blocking", "_make_partition", "_workers")
 
     def __init__(
         self, workers: Workers, backend: Backend, name: str, make_consumer: Callable[..., BlockingConsumer]
     ) -> None:
-        """make_consumer: the blocking `Cluster.consumer`."""
+        """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
         super().__init__(backend, name, make_consumer)
         self._blocking = BlockingTopic(backend, name, make_consumer)
         self._make_partition = partial(Partition, workers, backend, name)
@@ -362,14 +572,32 @@ class Topic(TopicInfo):
 
     @property
     def partitions(self) -> tuple[Partition, ...]:
+        """The topic's partitions, in order."""
         return tuple(self[number] for number in range(len(self)))
 
     async def add_partitions(self, total: int) -> None:
-        """Grow to `total` partitions."""
+        """Increase the number of partitions.
+
+        Existing records are not moved, so a key may map to a different partition afterwards.
+
+        Args:
+            total: The new total number of partitions.
+
+        Raises:
+            InvalidPartitionsError: `total` is not greater than the current number.
+        """
         await self._workers.call(self._blocking.add_partitions, total)
 
     async def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
-        """Set options, as the blocking `alter_config`."""
+        """Change the topic's options. A value of None resets an option to its default.
+
+        Args:
+            config: Topic options by their Kafka names.
+            **options: Topic options as keywords.
+
+        Raises:
+            ConfigError: An option is unknown or invalid. Nothing is changed.
+        """
         await self._workers.call(self._blocking.alter_config, config, **options)
 
     async def to_arrow(
@@ -381,7 +609,25 @@ class Topic(TopicInfo):
         end: int | datetime | None = None,
         latest: bool = False,
     ) -> Any:
-        """The topic's committed records as an Arrow table, as the blocking `to_arrow`; made in a thread."""
+        """Read the topic's committed records into an Arrow table, in a worker thread.
+
+        This requires the `arrow` extra.
+
+        Args:
+            value: `"json"` for one column per field of the values, or `"str"` or `"bytes"` for a single
+                `value` column.
+            key: The type of the key column, `"str"` or `"bytes"`.
+            start: The offset (in every partition) or time to start at. Defaults to the beginning.
+            end: The offset or time to stop before. Defaults to the current end.
+            latest: Whether to keep only the latest record of each key, omitting deleted keys and records
+                without a key.
+
+        Returns:
+            The Arrow table.
+
+        Raises:
+            DeserializationError: A record does not match the requested format.
+        """
 
         def make() -> Any:
             return self._blocking.to_arrow(value, key=key, start=start, end=end, latest=latest)
@@ -394,7 +640,10 @@ class Topic(TopicInfo):
 
 
 class Partition(PartitionInfo):
-    """One partition. Get it by `topic[number]`; reading needs no consumer."""
+    """The asyncio version of `streamlog.Partition`.
+
+    Get one with `topic[number]`. You can read from it without a consumer.
+    """
 
     __slots__ = ("_blocking", "_workers")
 
@@ -407,14 +656,39 @@ class Partition(PartitionInfo):
         return f"<aio {super().__repr__()[1:]}"
 
     async def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
-        """The records from `offset` on, at most `max_records`; as the blocking `read`."""
+        """Read records from the partition, skipping control records.
+
+        Args:
+            offset: The offset to start at. If compaction removed that record, reading starts at the next one.
+            max_records: The maximum number of records to return.
+
+        Returns:
+            The records, in offset order.
+
+        Raises:
+            OffsetOutOfRangeError: The offset is past the end, or is below the log start offset and not 0.
+            CorruptRecordError: The first batch is corrupt.
+            LeaderNotAvailableError: The partition had no leader for a minute.
+        """
         return await self._workers.call(self._blocking.read, offset, max_records)
 
     async def delete_records(self, before_offset: int) -> int:
-        """Give up everything below an offset (-1: everything readable now). Returns the new start."""
+        """Delete all records before an offset.
+
+        Args:
+            before_offset: The first offset to keep, or -1 to delete all records that are currently readable.
+
+        Returns:
+            The new log start offset.
+
+        Raises:
+            OffsetOutOfRangeError: The offset is above the high watermark.
+            PolicyViolationError: The topic is compacted.
+            StreamlogTimeoutError: A follower did not delete its records within 30 seconds.
+        """
         return await self._workers.call(self._blocking.delete_records, before_offset)
 
 
 async def with_blocking(cluster: Cluster, work: Callable[[BlockingCluster], Any]) -> Any:
-    """The result of something that is done with the blocking API, in a thread."""
+    """Call `work` with the blocking cluster in a worker thread and return its result."""
     return await cluster._workers.submit(lambda: work(cluster._blocking), waits=True)

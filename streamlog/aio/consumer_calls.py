@@ -1,18 +1,20 @@
-"""The calls of one consumer in an event loop: each looks in a thread, and waits in the loop.
+"""Execution of an asyncio consumer's calls, which work in a thread and wait in the event loop.
 
-    poll:  look (in a thread: join, listeners, auto-commit, fetch, decode) --WouldBlock--> wait in the loop
-           --news--> look ...
+    poll:  attempt (in a thread: join, listeners, auto-commit, fetch, decode) --WouldBlock--> wait in the loop
+           --notification--> next attempt ...
 
-The blocking consumer's `poll` does the looking; only its latch is ours, and raises WouldBlock where a thread would wait.
-So a waiting consumer is a future in the loop, and a thousand of them need no more threads than one. Only that of a Kafka
-cluster waits in a thread, its own, as librdkafka has no other way, and comes out as soon as another call wants in.
+Each attempt calls the blocking consumer's `poll`, with the object that it waits on replaced by a
+`LoopWaiter`, which raises WouldBlock instead of blocking. A waiting consumer is therefore only a future in
+the loop, and a thousand consumers need no more threads than one. The exception is a consumer of an Apache
+Kafka cluster, which waits in its own thread because librdkafka offers no alternative. That wait ends as soon
+as another call needs the consumer.
 
 Invariants:
- 1. One call at a time is inside the blocking consumer; others wait their turn, except those of a rebalance listener,
-    which belong to the call they run in.
- 2. A cancelled poll loses nothing: what it had taken is put back before anybody else gets in, so neither the
-    next poll nor a commit passes it.
- 3. Between two looks, iterating hands out what is decoded without leaving the loop's thread.
+ 1. Only one call at a time uses the blocking consumer, and the others queue. Calls made by a rebalance
+    listener count as part of the call that runs the listener.
+ 2. A cancelled poll loses no records. They are put back before any other call runs, so neither the next poll
+    nor a commit skips them.
+ 3. Between attempts, iteration returns decoded records without leaving the loop's thread.
 """
 
 from __future__ import annotations
@@ -23,42 +25,44 @@ from typing import Any, Final, TypeVar
 
 from streamlog.aio.waiting import ListenerThread, Workers, WouldBlock, listener_thread
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.clock import monotonic_seconds
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
+from streamlog.runtime.clock import monotonic_seconds
 
 ResultT = TypeVar("ResultT")
 Handler = Callable[[list[TopicPartition]], Any]
 
 ITERATION_RECORDS_MAX: Final = 500
 ITERATION_SECONDS_MAX: Final = 0.05
-"""While iterating over decoded records, the group and the clock are looked at after so many, or so long."""
+"""After this many records or seconds, iteration makes a new attempt, which checks the group and timers."""
+ATTEMPT_SECONDS_MAX: Final = 60
+"""Limit on the timeout of one attempt, since the blocking consumer warns about very long timeouts."""
 
 
 class ConsumerCalls:
-    """Carries out what the tasks of a loop ask of one consumer."""
+    """Runs the calls that tasks make on one consumer, one call at a time."""
 
     def __init__(self, workers: Workers, make: Callable[[], Consumer]) -> None:
-        """make: makes the blocking consumer, at the first use, in a thread: subscribing may create a topic."""
+        """Store `make`, which is called in a thread on first use because subscribing may create a topic."""
         self.workers = workers.of_consumer()
         self.make = make
         self.blocking: Consumer | None = None
         self.waiter = workers.waiter()
         self.commit_waiter = workers.waiter()
-        self.inside = asyncio.Lock()
+        self.call_lock = asyncio.Lock()
         self.is_closed = False
-        self.look_at = 0.0
-        """While iterating: when to look again."""
-        self._unlooked = 0
+        self.next_attempt_at = 0.0
+        """The time at which iteration must make its next attempt."""
+        self._records_until_attempt = 0
         self._is_polling = False
-        self._thread: ListenerThread | None = None  # the listener of ours that runs now
+        self._thread: ListenerThread | None = None  # set while one of this consumer's listeners is running
 
     @property
-    def is_over(self) -> bool:
-        """Whether there is nothing to close: any more, or here."""
+    def is_finished(self) -> bool:
+        """Whether there is nothing to close, because the consumer is closed or this is a forked child."""
         return self.is_closed or self.workers.is_foreign
 
-    # -- one at a time ---------------------------------------------------------------------------------------
+    # -- serializing calls ---------------------------------------------------------------------------------
 
     async def run(
         self,
@@ -67,63 +71,64 @@ class ConsumerCalls:
         *,
         waits: bool = False,
     ) -> ResultT:
-        """Do `work` in a thread, alone. If the caller is cancelled, `undo` its result before the next.
+        """Run `work` in a thread, with exclusive access to the consumer.
 
-        waits:  it may wait for more than a turn.
+        If the caller is cancelled, pass the result to `undo` before the next call runs. Set `waits` if `work`
+        may wait for longer than one broker turn.
         """
         self._check_open()
         thread = listener_thread()
         if thread is not None and thread is self._thread and self.blocking is not None:
             blocking = self.blocking
             return await thread.submit(lambda: work(blocking))  # part of the call that runs the listener
-        if self.inside.locked():
-            self._let_in()
-        await self.inside.acquire()
+        if self.call_lock.locked():
+            self._wake_running_call()
+        await self.call_lock.acquire()
         try:
             self._check_open()
-            future = self.workers.submit(lambda: work(self._made()), waits=waits)
+            future = self.workers.submit(lambda: work(self._get_or_create()), waits=waits)
         except BaseException:
-            self.inside.release()
+            self.call_lock.release()
             raise
         try:
             result = await asyncio.shield(future)
         except asyncio.CancelledError:
-            self._let_in()
+            self._wake_running_call()
             future.add_done_callback(lambda done: self._after_cancel(done, undo))
             raise
         except BaseException:
-            self.inside.release()
+            self.call_lock.release()
             raise
-        self.inside.release()
+        self.call_lock.release()
         return result
 
     def _check_open(self) -> None:
         if self.is_closed:
             raise ClosedError(
-                "this consumer is closed; make another with group.consumer() or cluster.consumer()"
+                "this consumer is closed; create a new one with group.consumer() or cluster.consumer()"
             )
 
-    def _let_in(self) -> None:
-        """Have the call that is inside come out, if it waits for news."""
+    def _wake_running_call(self) -> None:
+        """Wake the running call if it is waiting for records, so that it releases the consumer."""
         if self.blocking is not None:
             engine_of(self.blocking).backend.wake()
 
     def _after_cancel(self, done: asyncio.Future[ResultT], undo: Callable[[ResultT], None] | None) -> None:
         if undo is None or done.cancelled() or done.exception() is not None:
-            self.inside.release()
+            self.call_lock.release()
             return
 
         def undone(undoing: asyncio.Future[None]) -> None:
-            self.inside.release()
+            self.call_lock.release()
             undoing.exception()
 
         result = done.result()
-        try:  # in a thread: the consumer of a Kafka cluster asks librdkafka to go back
+        try:  # use a thread, because on Apache Kafka this makes librdkafka seek
             self.workers.submit(lambda: undo(result)).add_done_callback(undone)
         except ClosedError:
-            self.inside.release()
+            self.call_lock.release()
 
-    def _made(self) -> Consumer:
+    def _get_or_create(self) -> Consumer:
         blocking = self.blocking
         if blocking is None:
             blocking = self.make()
@@ -134,67 +139,71 @@ class ConsumerCalls:
     # -- reading ---------------------------------------------------------------------------------------------
 
     async def poll(self, wait_ms: int, poll: Callable[[Consumer, float], list[ResultT]]) -> list[ResultT]:
-        """What `poll` finds, which gets the blocking consumer and how many seconds are left."""
+        """Call `poll(consumer, seconds_left)` until it returns a result, waiting in the loop in between."""
         self._begin_polling()
         try:
             deadline = monotonic_seconds() + wait_ms / 1000
             while True:
                 left = max(0.0, deadline - monotonic_seconds())
 
-                def look(blocking: Consumer, left: float = min(left, 60)) -> list[ResultT] | WouldBlock:
+                def attempt(blocking: Consumer, left: float = left) -> list[ResultT] | WouldBlock:
+                    clock = engine_of(blocking).clock
+                    limit_ms = clock.monotonic_ms() + ATTEMPT_SECONDS_MAX * 1000
                     try:
-                        return poll(blocking, left)
+                        found = poll(blocking, min(left, ATTEMPT_SECONDS_MAX))
                     except WouldBlock as parked:
                         return parked
+                    if not found and left > ATTEMPT_SECONDS_MAX and clock.monotonic_ms() >= limit_ms:
+                        return WouldBlock(0)  # only the attempt has timed out, not the poll
+                    return found
 
-                found = await self.run(look, self._put_back)
+                found = await self.run(attempt, self._put_back)
                 if not isinstance(found, WouldBlock):
-                    if found or left <= 60:
-                        return found
-                    continue
+                    return found
                 await self._park(found, deadline - monotonic_seconds())
         finally:
             self._is_polling = False
 
     async def next(self) -> Record | None:
-        """The next record, None at the end."""
+        """Return the next record, or None at the end."""
         self._begin_polling()
         try:
             while True:
-                found = await self.run(_look_for_one, self._put_back)
+                found = await self.run(_try_next_record, self._put_back)
                 if not isinstance(found, WouldBlock):
                     break
                 await self._park(found, None)
         finally:
             self._is_polling = False
-        self._unlooked = ITERATION_RECORDS_MAX
-        self.look_at = monotonic_seconds() + ITERATION_SECONDS_MAX
+        self._records_until_attempt = ITERATION_RECORDS_MAX
+        self.next_attempt_at = monotonic_seconds() + ITERATION_SECONDS_MAX
         return found[0] if found else None
 
     def next_decoded(self) -> Record | None:
-        """A record that is decoded already, while it is not time for a look."""
+        """Return an already decoded record, or None if there is none or a full attempt is due."""
         blocking = self.blocking
-        if blocking is None or self.inside.locked() or self.is_closed:
+        if blocking is None or self.call_lock.locked() or self.is_closed:
             return None
-        if self._unlooked <= 0 or monotonic_seconds() >= self.look_at:
+        if self._records_until_attempt <= 0 or monotonic_seconds() >= self.next_attempt_at:
             return None
-        self._unlooked -= 1
+        self._records_until_attempt -= 1
         return engine_of(blocking).next_record()
 
     def _begin_polling(self) -> None:
         if self._is_polling:
             raise IllegalStateError(
-                "another task polls this consumer already; one poll at a time, or one consumer each"
+                "another task is already polling this consumer; poll from one task at a time, or use one "
+                "consumer per task"
             )
         self._is_polling = True
-        self._unlooked = 0  # should it be cancelled: a look comes before the next record
+        self._records_until_attempt = 0  # if this poll is cancelled, the next record requires a full attempt
 
     async def _park(self, parked: WouldBlock, left: float | None) -> None:
-        """Wait in the loop for news, the consumer's next look, or the end of the time."""
-        look = None if parked.timeout_ms is None else parked.timeout_ms / 1000
-        bounds = [seconds for seconds in (look, left) if seconds is not None]
+        """Wait in the loop for a notification, the consumer's next scheduled check, or the timeout."""
+        next_check = None if parked.timeout_ms is None else parked.timeout_ms / 1000
+        bounds = [seconds for seconds in (next_check, left) if seconds is not None]
         blocking = self.blocking
-        assert blocking is not None  # it was inside that it parked
+        assert blocking is not None  # WouldBlock was raised inside it
         engine = engine_of(blocking)
         membership, waiting = engine.membership, engine.backend.waiting
         if membership is not None:
@@ -208,7 +217,7 @@ class ConsumerCalls:
                 membership.is_waiting = False
 
     def _put_back(self, found: object) -> None:
-        """Nobody gets these records: stand before them again."""
+        """Rewind the consumer, so that the records of a cancelled call are returned again."""
         if self.blocking is not None and isinstance(found, list):
             engine_of(self.blocking).put_back(found)
 
@@ -217,7 +226,7 @@ class ConsumerCalls:
     async def commit(
         self, given: dict[TopicPartition, OffsetAndMetadata] | None, timeout_ms: int | None
     ) -> None:
-        """As `Consumer.commit`. A rebalance that is in the way is waited for in the loop."""
+        """Implement `Consumer.commit`, waiting in the loop for any rebalance that blocks it."""
         deadline = None if timeout_ms is None else monotonic_seconds() + timeout_ms / 1000
         lost_before: frozenset[TopicPartition] | None = None
         moved: dict[TopicPartition, int] = {}
@@ -231,18 +240,18 @@ class ConsumerCalls:
                 lost_before = frozenset(commits.lost)
             owned = blocking.assignment
             try:
-                blocking.commit(given, min(max(0.0, deadline - monotonic_seconds()), 60))
+                blocking.commit(given, min(max(0.0, deadline - monotonic_seconds()), ATTEMPT_SECONDS_MAX))
             except WouldBlock as parked:
                 if given is not None:
                     moved.update(
                         {tp: given.pop(tp).offset for tp in owned - blocking.assignment if tp in given}
                     )
                 return parked
-            # An attempt before this one may have had to give partitions up.
+            # An earlier attempt may have had to give up partitions.
             if given is None:
-                commits.check_kept(commits.lost - lost_before)
+                commits.check_not_reassigned(commits.lost - lost_before)
             else:
-                commits.check_kept(
+                commits.check_not_reassigned(
                     [tp for tp, offset in moved.items() if (blocking.committed(tp) or 0) < offset]
                 )
             return None
@@ -251,7 +260,7 @@ class ConsumerCalls:
             await self.commit_waiter.park(None if parked.timeout_ms is None else parked.timeout_ms / 1000)
 
     def listeners(self, **handlers: Handler | None) -> dict[str, Any]:
-        """Rebalance listeners that run in the loop while the thread that polls waits and serves them."""
+        """Wrap rebalance listeners to run in the loop. The polling thread executes the calls they make."""
         return {name: self._listener(handler) for name, handler in handlers.items()}
 
     def _listener(self, handler: Handler | None) -> Callable[..., None] | None:
@@ -269,22 +278,23 @@ class ConsumerCalls:
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    async def close(self, left_by: BaseException | None) -> None:
-        """left_by: the exception that leaves `async with`."""
+    async def close(self, exit_exception: BaseException | None) -> None:
+        """Close the consumer. `exit_exception` is the exception that ended the `async with` block."""
         try:
-            if self.blocking is not None or self.inside.locked():  # a cancelled first call may be making it
-                await self.run(lambda blocking: engine_of(blocking).close(left_by=left_by))
+            # A cancelled first call may still be creating the consumer.
+            if self.blocking is not None or self.call_lock.locked():
+                await self.run(lambda blocking: engine_of(blocking).close(exit_exception=exit_exception))
         except ClosedError:
             if not self.is_closed:
-                raise  # else another task has closed it meanwhile
+                raise  # otherwise another task has closed it in the meantime
         finally:
             self.is_closed = True
             self.waiter.set()
             self.workers.end_consumer()
 
 
-def _look_for_one(blocking: Consumer) -> list[Record] | WouldBlock:
-    """One record, or none at the end; what was decoded with it stays in the buffer."""
+def _try_next_record(blocking: Consumer) -> list[Record] | WouldBlock:
+    """Return a list of one record, or an empty list at the end. Other decoded records stay buffered."""
     try:
         for record in blocking:
             return [record]

@@ -1,9 +1,10 @@
-"""Records that cannot be batched at once: they wait outside of the batches, in the order they were sent.
+"""Deferred sends: records that cannot be batched immediately and wait in a queue, in sending order.
 
-    send --no room, a topic to be made--> DeferredSend }  placed, one after the other, in the producer's
-    send_many --too much at once--------> SendingMany  }  task --> what the plain `send` returns
+    send --buffer full, or topic must be created--> DeferredSend }  batched one after another by the
+    send_many --too much for one call-------------> SendingMany  }  producer's background task
 
-Invariant: `placed` is settled once: with what the blocking `send` returned, or with why the record was not batched.
+Invariant: `batching` is resolved exactly once, with the result of the blocking `send` or with the error that
+prevented batching.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.aio.missing_await import NeedsAwait
-from streamlog.client.producing.awaiting import refuse_asyncio_wait, refuse_blocking
+from streamlog.client.producing.awaiting import raise_would_block, reject_asyncio_wait
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.producer_batch import SendFuture, SentMany, joined
 from streamlog.record import Record, RecordMetadata
@@ -24,78 +25,81 @@ if TYPE_CHECKING:
 
 PORTION_RECORDS_MAX: Final = 1000
 PORTION_BYTES_MAX: Final = 1024 * 1024
-"""`send_many` batches so many records, or bytes of values, before it looks for room and lets the loop go on."""
+"""The number of records, or bytes of values, that `send_many` batches before it yields to the loop.
+
+It also checks for buffer space before each such portion.
+"""
 
 
 class DeferredSend:
-    """The promise of a record that could not be batched at once. Awaitable, as the SendFuture it will be."""
+    """The pending result of a record that could not be batched immediately. Awaitable like a SendFuture."""
 
     def __init__(self, record: tuple[Any, ...]) -> None:
         self.topic: str = record[0]
         self.record = record
-        self.placed: asyncio.Future[SendFuture] = asyncio.get_running_loop().create_future()
-        self.is_known = False
+        self.batching: asyncio.Future[SendFuture] = asyncio.get_running_loop().create_future()
+        self.is_reported = False
 
     def __repr__(self) -> str:
         return f"<DeferredSend to {self.topic} {'done' if self.done() else 'pending'}>"
 
     def done(self) -> bool:
-        """Whether the record was written or has failed."""
-        placed = self.placed
-        return placed.done() and (placed.exception() is not None or placed.result().done())
+        """Return whether the record was written or has failed."""
+        batching = self.batching
+        return batching.done() and (batching.exception() is not None or batching.result().done())
 
     def result(self, timeout: float | None = None) -> RecordMetadata:
-        """As `SendFuture.result`, which in an event loop is there once `done()` is."""
-        if not self.placed.done():
-            refuse_blocking()
-        self.is_known = True
-        return self.placed.result().result(timeout)
+        """Return the result like `SendFuture.result`. In an event loop, `done()` must be true first."""
+        if not self.batching.done():
+            raise_would_block()
+        self.is_reported = True
+        return self.batching.result().result(timeout)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """As `SendFuture.exception`."""
-        if not self.placed.done():
-            refuse_blocking()
-        self.is_known = True
-        return self.placed.exception() or self.placed.result().exception(timeout)
+        """Return the record's error, like `SendFuture.exception`."""
+        if not self.batching.done():
+            raise_would_block()
+        self.is_reported = True
+        return self.batching.exception() or self.batching.result().exception(timeout)
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
-        """Call `callback(future)` once the fate of the record is known."""
-        refuse_asyncio_wait(callback)
+        """Call `callback(future)` when the record is written or has failed."""
+        reject_asyncio_wait(callback)
 
-        def chain(placed: asyncio.Future[SendFuture]) -> None:
-            if placed.exception() is not None:
+        def chain(batching: asyncio.Future[SendFuture]) -> None:
+            if batching.exception() is not None:
                 callback(self)
             else:
-                placed.result().add_done_callback(callback)
+                batching.result().add_done_callback(callback)
 
-        self.placed.add_done_callback(chain)
+        self.batching.add_done_callback(chain)
 
-    async def place(self, producer: Producer) -> None:
-        """Gather the record once there is room for it."""
-        await producer._room()
-        self.placed.set_result(producer._blocking.send(*self.record))
+    async def add_to_batches(self, producer: Producer) -> None:
+        """Add the record to its batch once there is buffer space."""
+        await producer._wait_for_space()
+        self.batching.set_result(producer._blocking.send(*self.record))
 
     def records(self) -> list[Record]:
-        """What is to be sent, for who is told that it was not."""
+        """Return the unsent record, for inclusion in an error."""
         return [Record(self.topic, value=self.record[1], key=self.record[2])]
 
     def __await__(self) -> Generator[Any, None, RecordMetadata]:
         try:
-            future = yield from asyncio.shield(self.placed).__await__()
+            future = yield from asyncio.shield(self.batching).__await__()
         finally:
-            self.is_known = self.placed.done()
+            self.is_reported = self.batching.done()
         return (yield from future.__await__())
 
 
 class SendingMany(NeedsAwait):
-    """What `send_many` returns. Awaiting it waits until all records are written, and gives their futures."""
+    """The result of `send_many`. Awaiting it returns the records' futures once all are written."""
 
     _how_to_await = "`sent = await producer.send_many(...)`"
 
     def __init__(self, topic: str, items: list[Any]) -> None:
         self.topic = topic
-        self.placed: asyncio.Future[SentMany] = asyncio.get_running_loop().create_future()
-        self.is_known = False
+        self.batching: asyncio.Future[SentMany] = asyncio.get_running_loop().create_future()
+        self.is_reported = False
         self._items = items
         self._batched = 0
         self._count = len(items)
@@ -103,11 +107,11 @@ class SendingMany(NeedsAwait):
     def __repr__(self) -> str:
         return f"<SendingMany {self._count} records to {self.topic}>"
 
-    async def place(self, producer: Producer) -> None:
-        """Gather the records, a portion at a time, as soon as there is room for it."""
+    async def add_to_batches(self, producer: Producer) -> None:
+        """Add the records to their batches in portions, waiting for buffer space before each."""
         portions: list[SentMany] = []
         while self._batched < self._count or not portions:
-            await producer._room()
+            await producer._wait_for_space()
             portion = portion_of(self._items, self._batched)
             portions.append(producer._blocking.send_many(self.topic, portion))
             self._batched += len(portion)
@@ -115,46 +119,46 @@ class SendingMany(NeedsAwait):
         self.batched(joined(portions))
 
     def batched(self, sent: SentMany) -> None:
-        """All records are in their batches."""
+        """Record that all records have been added to their batches."""
         self._items = []
-        self.placed.set_result(sent)
+        self.batching.set_result(sent)
 
     def records(self) -> list[Record]:
-        """What is not batched yet, for who is told that it never was."""
+        """Return the records that have not been batched, for inclusion in an error."""
         pairs = map(_key_and_value, self._items[self._batched :])
         return [Record(self.topic, value=value, key=key) for key, value in pairs]
 
     def __await__(self) -> Generator[Any, None, SentMany]:
         try:
-            sent = yield from asyncio.shield(self.placed).__await__()
+            sent = yield from asyncio.shield(self.batching).__await__()
         finally:
-            self.is_known = self.placed.done()
+            self.is_reported = self.batching.done()
         yield from sent.wait().__await__()
         sent.result()
         return sent
 
 
 class SendingColumns(SendingMany):
-    """What `send_columns` returns."""
+    """The result of `send_columns`."""
 
     _how_to_await = "`sent = await producer.send_columns(...)`"
 
     def __init__(self, topic: str, columns: tuple[Any, ...], partition: int | None) -> None:
-        """columns:  as `send_columns` takes them; the topic may have to be made before they can be checked."""
+        """Store the arguments of `send_columns`, which cannot be validated until the topic exists."""
         super().__init__(topic, [])
         self._columns = columns
         self._partition = partition
         self._outgoing: Outgoing | None = None
 
-    async def place(self, producer: Producer) -> None:
-        """Gather the records, a portion at a time, as soon as there is room for it. None, if any is wrong."""
+    async def add_to_batches(self, producer: Producer) -> None:
+        """Validate all columns, then batch the records in portions as buffer space allows."""
         backend = producer._backend
         records = self._outgoing = checked_outgoing(backend.buffer_of(self.topic), *self._columns)
         self._count = len(records.values)
         step = max(1, PORTION_BYTES_MAX * self._count // max(1, records.size_bytes()))
         portions: list[SentMany] = []
         while self._batched < self._count or not portions:
-            await producer._room()
+            await producer._wait_for_space()
             portion = records.between(self._batched, self._batched + step)
             portions.append(backend.append_columns(self.topic, portion, self._partition))
             self._batched += len(portion.values)
@@ -162,7 +166,7 @@ class SendingColumns(SendingMany):
         self.batched(joined(portions))
 
     def records(self) -> list[Record]:
-        """What is not batched yet, also of columns that were refused."""
+        """Return the records that have not been batched, even if the columns were invalid."""
         if self._outgoing is None:
             given = self._columns[0]
             return [Record(self.topic, value=value) for value in given] if isinstance(given, list) else []
@@ -175,7 +179,7 @@ class SendingColumns(SendingMany):
 
 
 def portion_of(items: list[Any], start: int = 0) -> list[Any]:
-    """The items from `start` on that are batched in one go; one at least."""
+    """Return the next portion of items to batch, starting at `start`. It is empty only at the end."""
     portion = items[start : start + PORTION_RECORDS_MAX]
     total_bytes = 0
     for count, item in enumerate(portion, 1):
@@ -188,7 +192,7 @@ def portion_of(items: list[Any], start: int = 0) -> list[Any]:
 
 
 def _key_and_value(item: Any) -> tuple[Any, Any]:
-    """Of a pair or something like a Record; (None, None) of what `send_many` will refuse."""
+    """Return the key and value of a pair or a record-like object, or (None, None) for an invalid item."""
     if type(item) is tuple and len(item) == 2:
         return item
     return getattr(item, "key", None), getattr(item, "value", None)

@@ -1,14 +1,14 @@
-"""A consumer group for asyncio: members, lag, offsets, resets, and `run` with coroutines.
+"""The asyncio consumer group: members, lag, offsets, resets, and `run` with coroutine handlers.
 
-Each worker of `run` is a member and a task: it handles the records of one poll one by one, commits what
-finished, polls again. In order per partition, at least once.
+Each worker of `run` is a task with its own group member. It handles the records of one poll in order, commits
+the finished ones and polls again. Processing is at-least-once and ordered within each partition.
 
 Invariants:
- 1. A record whose handler did not finish, or that cannot be deserialized, is never committed past (unless
-    `on_error` says to skip it).
- 2. When one worker fails, all stop after the record in hand, commit what they finished, and the first error
-    is raised.
- 3. Cancelling `run` cancels the handlers, commits what finished, and leaves the group.
+ 1. The committed offset never moves past a record whose handler did not finish or that cannot be
+    deserialized, unless `on_error` skips it.
+ 2. When one worker fails, all workers stop after their current record and commit their finished work. The
+    first error is then raised.
+ 3. Cancelling `run` cancels the handlers, commits the finished work and leaves the group.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
-from streamlog.client.groups.handling import check_run, too_slow, unread_record
+from streamlog.client.groups.consumer_group import clock_of
+from streamlog.client.groups.handling import check_run, poll_interval_error, undeserializable_record
+from streamlog.client.recording import HandlerRecorder
+from streamlog.client.report import Report
 from streamlog.config import ConsumerConfig
 from streamlog.errors import (
     CommitFailedError,
@@ -38,12 +41,21 @@ POLL_SECONDS: Final = 30.0
 
 
 class ConsumerGroup:
-    """Consumers that share the partitions of topics. Make it with `cluster.consumer_group(...)`."""
+    """The asyncio version of `streamlog.ConsumerGroup`, whose members share the partitions of its topics.
+
+    Get one with `cluster.consumer_group(...)`.
+    """
 
     def __init__(
         self, workers: Workers, blocking: BlockingGroup, adopt: Callable[[Callable[..., Any]], Consumer]
     ) -> None:
-        """adopt: makes a consumer of this loop out of what makes a blocking one."""
+        """Create a group handle. Applications call `cluster.consumer_group()` instead.
+
+        Args:
+            workers: The cluster's thread pools.
+            blocking: The blocking group to wrap.
+            adopt: Creates an asyncio consumer from a factory for a blocking one.
+        """
         self._workers = workers
         self._blocking = blocking
         self._adopt = adopt
@@ -54,10 +66,12 @@ class ConsumerGroup:
 
     @property
     def group_id(self) -> str:
+        """The name of the group."""
         return self._blocking.group_id
 
     @property
     def config(self) -> ConsumerConfig:
+        """The configuration of the group's consumers."""
         return self._blocking.config
 
     def consumer(
@@ -69,9 +83,20 @@ class ConsumerGroup:
         on_lost: Handler | None = None,
         **options: Any,
     ) -> Consumer:
-        """One more member. It joins at its first poll; options override the group's for this member.
+        """Create a consumer that joins the group at its first poll.
 
-        on_...: functions or coroutine functions, run in the loop, see `Consumer.subscribe`.
+        The rebalance listeners can be plain functions or coroutine functions, and run in the event loop. See
+        `Consumer.subscribe()`.
+
+        Args:
+            config: Consumer options by their Kafka names, which override those of the group.
+            on_assigned: Called after partitions are assigned to the consumer.
+            on_revoked: Called before partitions are revoked.
+            on_lost: Called when the consumer was removed from the group. Defaults to `on_revoked`.
+            **options: Consumer options as keywords, which override those of the group.
+
+        Returns:
+            The new consumer.
         """
         blocking = self._blocking
 
@@ -85,23 +110,45 @@ class ConsumerGroup:
         return consumer
 
     async def state(self) -> str:
-        """Kafka's name of the group's state: Empty, PreparingRebalance, CompletingRebalance, Stable, Dead."""
+        """Return the group's state.
+
+        Returns:
+            Kafka's name for the state: `"Empty"`, `"PreparingRebalance"`, `"CompletingRebalance"`, `"Stable"`
+                or `"Dead"`.
+        """
         return await self._workers.call(lambda: self._blocking.state)
 
     async def topics(self) -> list[str]:
-        """The topics the group reads, as far as it is told here or its members say."""
+        """Return the topics that the group reads.
+
+        Returns:
+            The sorted names of the topics passed to `cluster.consumer_group()` or assigned to live members.
+        """
         return await self._workers.call(lambda: self._blocking.topics)
 
     async def members(self) -> list[GroupMember]:
-        """The live members and what they own."""
+        """Return the group's live members.
+
+        Returns:
+            A description of each member, including its assigned partitions.
+        """
         return await self._workers.call(self._blocking.members)
 
     async def offsets(self) -> dict[TopicPartition, int]:
-        """The committed offsets: for each partition the next record to read."""
+        """Return the group's committed offsets.
+
+        Returns:
+            The offset of the next record to read in each partition.
+        """
         return await self._workers.call(self._blocking.offsets)
 
     async def lag(self) -> dict[TopicPartition, int]:
-        """For each partition, how many offsets are behind what is committed; see the blocking group's."""
+        """Return the group's lag, like `streamlog.ConsumerGroup.lag()`.
+
+        Returns:
+            The number of offsets between the committed offset and the end of each partition. For a partition
+                without a commit, the count starts where `auto_offset_reset` would start reading.
+        """
         return await self._workers.call(self._blocking.lag)
 
     async def reset_offsets(
@@ -111,11 +158,32 @@ class ConsumerGroup:
         topics: Iterable[str] | None = None,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
-        """Move the committed offsets; see the blocking group's. The group must have no live members."""
+        """Reset the group's committed offsets. The group must have no live members.
+
+        Args:
+            to: `"earliest"`, `"latest"`, `"timestamp:MS"`, `"shift:N"` (relative to the committed offset),
+                one offset for all partitions, or a mapping from partitions to offsets. The results are
+                clamped to the range of the log.
+            topics: The topics to reset. Defaults to the group's topics and all topics that it has committed
+                offsets for.
+            dry_run: Whether to compute the new offsets without committing them.
+
+        Returns:
+            The new offset of each partition.
+
+        Raises:
+            NonEmptyGroupError: The group has live members.
+            ConfigError: `to` is invalid.
+        """
         return await self._workers.call(self._blocking.reset_offsets, to, topics=topics, dry_run=dry_run)
 
     async def delete(self) -> None:
-        """Forget the group and its offsets. Raises NonEmptyGroupError, GroupIdNotFoundError."""
+        """Delete the group and its committed offsets.
+
+        Raises:
+            NonEmptyGroupError: The group has live members.
+            GroupIdNotFoundError: The group does not exist.
+        """
         await self._workers.call(self._blocking.delete)
 
     async def run(
@@ -126,33 +194,58 @@ class ConsumerGroup:
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         stop_at_end: bool = False,
         **options: Any,
-    ) -> None:
-        """`await handler(record)` for every record, in order per partition; commit after handling.
+    ) -> Report:
+        """Call a handler for every record and commit the offsets of the handled records.
 
-        handler:  a coroutine function; a plain function works too, and blocks the loop while it runs.
-        on_error: "raise" stops everybody, commits what finished and raises; "skip" goes on behind the
-                  record; a function or coroutine function gets (record, exception) and may raise. A record
-                  that cannot be deserialized is judged like one whose handler failed, its key and value as
-                  bytes.
-        Runs until `stop()`, an error, or - with `stop_at_end` - until everything there was at the start is
-        handled.
+        Processing is at-least-once and ordered within each partition. It continues until `stop()` is called,
+        an error occurs or the task is cancelled. Cancellation also cancels the running handlers. In each
+        case, finished records are committed and the members leave the group.
+
+        Args:
+            handler: A coroutine function that is called with each record. A plain function also works, but
+                blocks the event loop while it runs.
+            workers: The number of group members to run, each in its own task.
+            on_error: What to do if the handler raises an exception. `"raise"` stops all workers and raises
+                it. `"skip"` continues with the next record. A function or coroutine function is called with
+                `(record, exception)`, and the record is skipped unless it raises. A record that cannot be
+                deserialized is treated the same way, with its key and value as bytes.
+            stop_at_end: Whether to return once all records that existed at the start are handled.
+            **options: Consumer options, which override those of the group.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            IllegalStateError: `run()` is already running on this object.
+            ConfigError: An argument is invalid.
+
+        Example:
+            ```python
+            async def handle(record):
+                print(record.value)
+
+            await cluster.consumer_group("billing", ["orders"]).run(handle, workers=4)
+            ```
         """
         check_run(handler, workers, on_error)
         if self._run is not None:
-            raise IllegalStateError(f"group {self.group_id!r} is running already; stop() it first")
+            raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
         members = [
             self.consumer(enable_auto_commit=False, stop_at_end=stop_at_end, **options)
             for _ in range(workers)
         ]
-        self._run = _Run(members, handler, on_error)
+        recorder = HandlerRecorder(self.group_id, clock_of(self._blocking))
+        self._run = _Run(members, handler, on_error, recorder)
         try:
             await self._run.run()
         finally:
             self._run = None
+        return recorder.report()
 
     def stop(self) -> None:
-        """End what runs, also by `cluster.process`; records being handled are finished and committed. From the loop's
-        thread.
+        """Stop a running `run()` or `cluster.process()`.
+
+        Records that are being handled are finished and committed. Call this from the event loop's thread.
         """
         if self._run is not None:
             self._run.stop()
@@ -160,9 +253,17 @@ class ConsumerGroup:
 
 
 class _Run:
-    """One run of a handler."""
+    """The state of one call of `ConsumerGroup.run`."""
 
-    def __init__(self, members: list[Consumer], handler: Callable[[Record], Any], on_error: Any) -> None:
+    def __init__(
+        self,
+        members: list[Consumer],
+        handler: Callable[[Record], Any],
+        on_error: Any,
+        recorder: HandlerRecorder,
+    ) -> None:
+        self._recorder = recorder
+        self._now_us = recorder.clock.monotonic_us
         self._members = members
         self._handler = handler
         self._on_error = on_error
@@ -193,69 +294,81 @@ class _Run:
     async def _work(self, consumer: Consumer) -> None:
         try:
             async with consumer:
-                while True:
-                    if self._stopping:
-                        return
-                    try:
-                        records = await consumer.poll(POLL_SECONDS)
-                    except DeserializationError as error:
-                        await self._pass_over(consumer, error)
-                        continue
-                    if records:
-                        await self._handle(consumer, records)
-                        if consumer in self._expelled:
-                            self._expelled.discard(consumer)
-                            late = too_slow(calls_of(consumer).blocking, self._on_error)
-                            if late is not None:
-                                raise late
-                        continue
-                    await self._commit(consumer)  # no lag stays behind a transaction's marker
-                    if await consumer.at_end():
-                        return
+                await self._consume(consumer)
         except BaseException:
             self.stop()
             raise
 
+    async def _consume(self, consumer: Consumer) -> None:
+        while True:
+            if self._stopping:
+                return
+            try:
+                records = await consumer.poll(POLL_SECONDS)
+            except DeserializationError as error:
+                await self._skip_undeserializable(consumer, error)
+                continue
+            if records:
+                await self._handle(consumer, records)
+                if consumer in self._expelled:
+                    self._expelled.discard(consumer)
+                    removal_error = poll_interval_error(calls_of(consumer).blocking, self._on_error)
+                    if removal_error is not None:
+                        raise removal_error
+                continue
+            await self._commit(consumer)  # commit past transaction markers, so that the lag reaches zero
+            if await consumer.at_end():
+                return
+
     async def _handle(self, consumer: Consumer, records: list[Record]) -> None:
-        """Handle one poll's records and commit what finished, whatever the handler does."""
+        """Handle one poll's records and commit the finished ones, even if the handler raises."""
         finished: dict[TopicPartition, int] = {}
+        skipped, started_us = 0, self._now_us()
         try:
             for record in records:
                 if self._stopping:
+                    records = records[: records.index(record)]
                     break
-                consumer.note_alive()  # each record handled is a sign of life, not only each poll
+                consumer.note_alive()  # restart the max_poll_interval_ms timer for each record
                 try:
                     await _maybe_await(self._handler(record))
                 except Exception as error:
-                    await self._judge(record, error)
+                    await self._apply_on_error(record, error)
+                    skipped += 1
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
         finally:
-            if finished:
-                await self._commit(consumer, finished)
+            handled_us = self._now_us()
+            is_committed = bool(finished) and await self._commit(consumer, finished)
+        if is_committed:
+            self._recorder.add_poll(records, started_us, handled_us, skipped)
 
-    async def _pass_over(self, consumer: Consumer, error: DeserializationError) -> None:
-        """Go on behind a record that cannot be read, if `on_error` says so."""
-        record = unread_record(error)
-        await self._judge(record, error)
-        place = TopicPartition(record.topic, record.partition)
-        await consumer.seek(place, record.offset + 1)
-        await self._commit(consumer, {place: record.offset + 1})
+    async def _skip_undeserializable(self, consumer: Consumer, error: DeserializationError) -> None:
+        """Skip a record that cannot be deserialized, if `on_error` allows it."""
+        record = undeserializable_record(error)
+        await self._apply_on_error(record, error)
+        tp = TopicPartition(record.topic, record.partition)
+        await consumer.seek(tp, record.offset + 1)
+        skipped_us = self._now_us()
+        if await self._commit(consumer, {tp: record.offset + 1}):
+            self._recorder.add_poll([record], skipped_us, skipped_us, skipped=1)
 
-    async def _judge(self, record: Record, error: Exception) -> None:
+    async def _apply_on_error(self, record: Record, error: Exception) -> None:
         if self._on_error == "raise":
             raise error
         if callable(self._on_error):
             await _maybe_await(self._on_error(record, error))
 
-    async def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> None:
-        """None: the positions, if they have moved."""
+    async def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> bool:
+        """Commit the `finished` offsets or, if None, any positions that have changed. Return success."""
         try:
             await consumer.commit(finished)
         except CommitFailedError:
-            # the partitions moved on: their new owner handles these records again (at least once)
+            # The partitions were reassigned. Their new owner handles these records again (at-least-once).
             self._expelled.add(consumer)
+            return False
         except UnknownTopicOrPartitionError:
-            pass  # a topic was deleted meanwhile; the offsets of the others are stored
+            pass  # a topic was deleted; the other topics' offsets were stored
+        return True
 
 
 async def _maybe_await(result: object) -> None:

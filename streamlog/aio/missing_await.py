@@ -1,9 +1,10 @@
-"""What is said to who leaves an `async` or an `await` out, as those who come from the blocking API do.
+"""Helpful errors for a missing `async` or `await`, a common mistake when porting from the blocking API.
 
     with cluster.producer() as producer:      TypeError: use `async with`, ...
     streamlog.aio.open("data/").topics        UnknownNameError: ...; await it first: ...
 
-Type checkers do not see these methods, so they still say that there is no `__enter__` and no such attribute.
+The methods that raise these errors are hidden from type checkers, which therefore still report the missing
+`__enter__` or attribute.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from streamlog.errors import UnknownNameError
 
 
 class NeedsAsyncWith:
-    """Base of what `async with` takes."""
+    """Base class for objects that require `async with`."""
 
     if not TYPE_CHECKING:
 
@@ -22,11 +23,11 @@ class NeedsAsyncWith:
             raise TypeError(f"use `async with`, not `with`, for {self!r}")
 
         def __exit__(self, *_: object) -> None:
-            """Never called; without it `with` would complain of that before it enters."""
+            """Do nothing. This exists only so that `with` gets as far as calling `__enter__`."""
 
 
 class NeedsAsyncFor:
-    """Base of what `async for` takes."""
+    """Base class for objects that require `async for`."""
 
     if not TYPE_CHECKING:
 
@@ -35,7 +36,7 @@ class NeedsAsyncFor:
 
 
 class NeedsAwait:
-    """Base of what must be awaited for what one really wants, and then has its attributes."""
+    """Base class for awaitables that are easily mistaken for their result."""
 
     _how_to_await: str
 
@@ -45,7 +46,7 @@ class NeedsAwait:
             if name.startswith("_"):
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
             raise UnknownNameError(
-                f"{self!r} has no {name!r}; await it first: {self._how_to_await}",
+                f"{self!r} has no attribute {name!r}; await it first: {self._how_to_await}",
                 name=name,
                 suggestion="await",
             )

@@ -1,11 +1,13 @@
-"""`process` in an event loop: the blocking loop in threads of its own, the handler in the loop.
+"""`process` for asyncio: the blocking workers run in their own threads, and the handler in the loop.
 
-    worker's thread --record--> handler in the loop --output--> worker's thread --> transaction
+    worker thread --record--> handler in the loop --output--> worker thread --> transaction
 
 Invariants:
- 1. A handler runs in the loop, one record at a time for each worker; no turn of a broker ever does.
- 2. Cancelling stops the workers: the record in hand is finished, what is finished is committed, and only then it is over.
- 3. A record whose handler was cancelled itself, as all tasks are at the end of a loop, is neither finished nor at fault.
+ 1. Handlers run in the loop, one record at a time per worker. Broker work never runs in the loop.
+ 2. Cancellation stops the workers, and propagates only after the current records are finished and the
+    finished work is committed.
+ 3. If a handler itself is cancelled, as all tasks are at loop shutdown, its record counts as neither finished
+    nor failed.
 """
 
 from __future__ import annotations
@@ -17,16 +19,16 @@ from typing import Any
 
 
 async def in_thread(
-    spawn: Callable[[str, Callable[[], None]], object], run: Callable[[], None], stop: Callable[[], None]
+    spawn: Callable[[str, Callable[[], None]], object], run: Callable[[], object], stop: Callable[[], None]
 ) -> None:
-    """Wait for what blocks, in a thread of its own; cancelled, `stop` it and wait for its end.
+    """Call the blocking `run` in a new thread and wait for it. On cancellation, `stop` it and wait.
 
-    spawn:  begins a thread: name, and what it does.
+    `spawn(name, function)` starts the thread.
     """
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[None] = loop.create_future()
 
-    def tell(error: BaseException | None) -> None:
+    def report(error: BaseException | None) -> None:
         if not ended.done():
             if error is None:
                 ended.set_result(None)
@@ -39,7 +41,7 @@ async def in_thread(
             run()
         except BaseException as failure:
             error = failure
-        loop.call_soon_threadsafe(tell, error)
+        loop.call_soon_threadsafe(report, error)
 
     spawn("streamlog-aio-process", work)
     try:
@@ -48,12 +50,15 @@ async def in_thread(
         stop()
         await asyncio.wait([ended])
         if not ended.cancelled():
-            ended.exception()  # what stopping brought: the cancellation is the news
+            ended.exception()  # discard any error from stopping; the cancellation takes precedence
         raise
 
 
 def in_loop(function: Any) -> Any:
-    """A function, or coroutine function, of the loop as one that a thread may call. What is no function stays."""
+    """Wrap a function or coroutine function so that a thread can call it and have it run in the loop.
+
+    Values that are not callable are returned unchanged.
+    """
     if not callable(function):
         return function
     loop = asyncio.get_running_loop()
@@ -68,7 +73,7 @@ def in_loop(function: Any) -> Any:
         try:
             return asyncio.run_coroutine_threadsafe(called(arguments), loop).result()
         except futures.CancelledError as error:
-            # an Exception, unlike asyncio's: `on_error` would judge the record
+            # Unlike asyncio's CancelledError, this one is an Exception, so it would be passed to `on_error`.
             raise asyncio.CancelledError from error
 
     return call

@@ -1,16 +1,16 @@
-"""The producer for asyncio: batching happens in the loop's thread, everything behind it elsewhere.
+"""The asyncio producer, which batches records in the loop's thread and does all later work elsewhere.
 
-    send --loop--> open batch --full--> aside --producer's thread--> seal, turn, callbacks --> await
+    send --loop--> open batch --full--> ready --producer's thread--> encode, write, callbacks --> await
 
-`send` and `send_many` are no coroutines: they put records into their batches and return something to await.
-Only where that would block (no room in the buffer, a topic that must be made first, too many records at once)
-do records wait outside, in order, see `deferred`.
+`send` and `send_many` are not coroutines: they add records to batches and return an awaitable. If that would
+block (the buffer is full, the topic must be created, or there are too many records for one call), the records
+wait in an ordered queue; see `deferred`.
 
 Invariants:
- 1. Batches of a partition are sealed in the order they were opened: full batches set aside are sealed before
-    any other.
- 2. Records that wait outside go before any sent after them.
- 3. Cancelling an `await` never withdraws a record; `flush` and leaving `async with` still report its failure.
+ 1. The batches of a partition are encoded in the order in which they were opened, so full batches that are
+    waiting to be sent come before the open one.
+ 2. Deferred records are batched before any record that is sent after them.
+ 3. Cancelling an `await` never withdraws a record. `flush` and leaving `async with` still report its failure.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from streamlog.aio.deferred import (
 from streamlog.aio.missing_await import NeedsAsyncWith
 from streamlog.aio.waiting import Workers
 from streamlog.client.producing.awaiting import settled
-from streamlog.client.producing.buffer_pool import ROOM_LOOK_MS
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
+from streamlog.client.producing.gate import SPACE_POLL_MS
 from streamlog.client.producing.producer import Producer as BlockingProducer
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
-from streamlog.clock import monotonic_seconds
 from streamlog.config import ProducerConfig
 from streamlog.errors import BufferExhaustedError, DeliveryError
+from streamlog.errors.wording import plural
 from streamlog.record import Headers, RecordMetadata
-from streamlog.wording import plural
+from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -52,23 +52,47 @@ if TYPE_CHECKING:
     from streamlog.client.producing.backend import LoopBackend
     from streamlog.client.transactions.backend import TransactionBackend
 
-Headered = Iterable[tuple[str, bytes | None]]
+HeaderPairs = Iterable[tuple[str, bytes | None]]
 
 
 class Producer(NeedsAsyncWith, SuggestsNames):
-    """Sends records. Make it with `cluster.producer(...)`; leaving `async with` flushes."""
+    """The asyncio version of `streamlog.Producer`.
+
+    Create one with `cluster.producer(...)`. The send methods are not coroutines: they queue records
+    immediately and return an awaitable for the result. Leaving the `async with` block flushes and closes the
+    producer.
+
+    Example:
+        ```python
+        async with cluster.producer() as producer:
+            metadata = await producer.send("orders", b"2 coffees", key=b"alice")
+            print(metadata.offset)
+        ```
+    """
 
     def __init__(
-        self, workers: Workers, blocking: BlockingProducer, on_close: Callable[[Producer], object]
+        self,
+        workers: Workers,
+        blocking: BlockingProducer,
+        on_close: Callable[[Producer], object],
+        on_failure: Callable[[Producer], object],
     ) -> None:
-        """blocking: made in this loop."""
+        """Create a producer. Applications call `cluster.producer()` instead.
+
+        Args:
+            workers: The cluster's thread pools.
+            blocking: The blocking producer to wrap, which must have been created in this event loop.
+            on_close: Called with the producer once it is closed.
+            on_failure: Called with the producer when a record fails before it reaches `blocking`.
+        """
         backend: Any = backend_of(blocking)
         self._backend: LoopBackend = backend
         self._workers = workers
         self._blocking = blocking
         self._on_close = on_close
+        self._on_failure = on_failure
         self._deferred: deque[DeferredSend | SendingMany] = deque()
-        self._placing: asyncio.Task[None] | None = None
+        self._batching_task: asyncio.Task[None] | None = None
         self._failed_deferred: list[DeferredSend | SendingMany] = []
         self._transaction: Transaction | None = None
         self._ending: asyncio.Future[Any] | None = None
@@ -78,11 +102,15 @@ class Producer(NeedsAsyncWith, SuggestsNames):
 
     @property
     def config(self) -> ProducerConfig:
+        """The producer's configuration."""
         return self._blocking.config
 
     @property
     def pending_records(self) -> int:
-        """Records taken whose fate is not known yet."""
+        """The number of accepted records that are not yet known to be written or to have failed.
+
+        A `send_many()` or `send_columns()` call that is still queued counts as one.
+        """
         return len(self._deferred) + self._blocking.pending_records
 
     async def __aenter__(self) -> Self:
@@ -97,11 +125,11 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         return self
 
     async def _take_over(self, transactions: TransactionBackend) -> None:
-        """Cancelled, it goes on; what is begun next waits for it."""
-        await self._all_ended()
-        taking = self._workers.submit(transactions.take_over, waits=True)
-        self._note_ending(taking)
-        await asyncio.shield(taking)
+        """Acquire the transactional ID, even if the task is cancelled. The next transaction waits for it."""
+        await self._wait_for_transitions()
+        acquiring = self._workers.submit(transactions.take_over, waits=True)
+        self._track_transition(acquiring)
+        await asyncio.shield(acquiring)
 
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         try:
@@ -109,25 +137,43 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         except Exception as error:
             if exception is None:
                 raise
-            attach(exception, error)  # the user's own exception is the news; ours goes along with it
+            attach(exception, error)  # keep the user's exception as the primary one
 
     def send(
         self,
         topic: str,
         value: Any = None,
         key: Any = None,
-        headers: Headered | Headers | None = None,
+        headers: HeaderPairs | Headers | None = None,
         partition: int | None = None,
         timestamp: int | None = None,
         on_delivery: None = None,
     ) -> Awaitable[RecordMetadata]:
-        """Put one record into its partition's open batch, at once. Serializers run here, in the loop.
+        """Queue a record for sending and return an awaitable for its result.
 
-        Returns  a future: `await` it for where the record is, or `flush` later. Awaiting sends the batch.
-        Raises   as the blocking `send`, except that a full buffer never blocks: then the record waits
-                 outside, and what you await may raise BufferExhaustedError after `max_block_ms`. Who sends
-                 without awaiting anything should `await producer.drain()` now and then, or what waits
-                 outside grows.
+        Awaiting the result sends the record's batch immediately. You can instead ignore it and call `flush()`
+        later. Serializers run in the event loop.
+
+        This method raises the same errors as `streamlog.Producer.send()`, but never blocks. If the buffer is
+        full or the topic must be created, the record waits in an unbounded queue, and its errors are raised
+        when you await it. If you send many records without awaiting them, call `await producer.drain()`
+        periodically to apply backpressure.
+
+        Args:
+            topic: The name of the topic.
+            value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
+            key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
+            headers: `(name, value)` pairs, where each name is a `str` and each value is bytes or None.
+            partition: The partition to write to. By default the partitioner chooses.
+            timestamp: The record's timestamp in milliseconds since the epoch. Defaults to the current time.
+            on_delivery: Not supported; any value but None raises an error. Use
+                `send(...).add_done_callback(callback)` instead.
+
+        Returns:
+            An awaitable that resolves to the record's `RecordMetadata`.
+
+        Raises:
+            BufferExhaustedError: On awaiting, the buffer was still full after `max_block_ms`.
         """
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
@@ -140,14 +186,21 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         return deferred
 
     def send_many(self, topic: str, items: Iterable[Any]) -> Awaitable[SentMany]:
-        """Send many records, several times faster than one by one. As with `send`, they are on their way at
-        once; awaiting waits until all are written.
+        """Queue many records in one call, which is several times faster than calling `send()` for each.
 
-        items:   (key, value) pairs, or Records.
-        Returns  what to await for a sequence of futures that are done, in the order of `items`; `.result()`
-                 is where the records are. Cancelling the await withdraws nothing.
-        Raises   as `send`; awaited, the first record's error, if any failed. Records before the one at fault
-                 may have been sent.
+        As with `send()`, the records are sent whether or not you await the result, and cancelling the await
+        does not withdraw them. The errors are those of `send()`, and records before the offending one may
+        already have been sent.
+
+        Args:
+            topic: The name of the topic.
+            items: `(key, value)` pairs or `Record` objects. A `Record` supplies its key, value, headers,
+                timestamp and partition.
+
+        Returns:
+            An awaitable that waits until all records are written, and raises the first error if any failed.
+                It resolves to a sequence of completed futures in the order of `items`, whose `result()`
+                method returns the metadata of all records.
         """
         blocking, backend = self._blocking, self._backend
         listed = items if isinstance(items, list) else list(items)
@@ -157,7 +210,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             sending.batched(blocking.send_many(topic, listed))
             return sending
         backend.check_sending()
-        sending = SendingMany(topic, list(listed))  # a copy: the caller may go on with the list
+        sending = SendingMany(topic, list(listed))  # copy, because the caller may modify the list
         self._defer(sending)
         return sending
 
@@ -171,15 +224,33 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         headers: Sequence[Headers] | None = None,
         partition: int | None = None,
     ) -> Awaitable[SentMany]:
-        """Send many records at once, given as columns, as the blocking `send_columns`. What to await is `send_many`'s.
+        """Queue many records given as columns, which is much faster than `send_many()`.
 
-        Raises   what is wrong with a column; awaited, where the topic has to be made first.
+        Serializers are not applied. Invalid columns raise an error immediately or, if the topic must be
+        created first, when you await the result.
+
+        Args:
+            topic: The name of the topic.
+            values: The value of each record, as bytes or None.
+            keys: The key of each record, as bytes or None. By default no record has a key.
+            timestamps: Milliseconds since the epoch, as one value for all records or one per record. Defaults
+                to the current time.
+            headers: The headers of each record, as `(name, value)` pairs of a `str` and bytes or None.
+            partition: The partition for all records. By default the partitioner chooses for each record.
+
+        Returns:
+            An awaitable like the one that `send_many()` returns.
+
+        Raises:
+            SerializationError: A column or one of its elements has the wrong type.
+            ConfigError: The columns differ in length.
+            InvalidTimestampError: A timestamp is invalid or outside the range that the topic accepts.
         """
         backend = self._backend
         backend.check_sending()
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
         if backend.needs_topic(topic):
-            # copies: the caller may go on with the lists
+            # Copy the lists, because the caller may modify them.
             copies = tuple([list(one) if isinstance(one, list) else one for one in columns])
             sending = SendingColumns(topic, copies, partition)
             self._defer(sending)
@@ -194,49 +265,79 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         return sending
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
-        """A transaction, for an `async with`: committed at its end, aborted on an exception and if its task is cancelled.
+        """Create a transaction for use in an `async with` statement.
 
-        consumer:  of streamlog.aio; its positions are committed with the transaction, and after an abort it stands again
-                   before everything it has handed out and not committed. Its group has `enable_auto_commit=False`.
-        What any task sends with this producer meanwhile belongs to the transaction.
-        Raises     as the blocking `transaction`; its errors of the consumer and of the id come as `async with` begins.
+        The transaction is committed when the block ends. It is aborted if the block raises an exception or
+        the task is cancelled. While it is open, it includes the records that any task sends with this
+        producer.
+
+        Args:
+            consumer: A `streamlog.aio` consumer whose offsets are committed atomically with the records. If
+                the transaction is aborted, the consumer rewinds so that it returns its uncommitted records
+                again. It must belong to a group and have `enable_auto_commit=False`.
+
+        Returns:
+            A transaction that has not begun yet.
+
+        Raises:
+            IllegalStateError: The producer has no `transactional_id` or, on entering the block, another
+                transaction is open.
+            ConfigError: The consumer is not an asyncio consumer or, on entering the block, has no group or
+                has auto-commit enabled.
+            ProducerFencedError: On entering the block, a newer producer has the same `transactional_id`.
+
+        Example:
+            ```python
+            async with producer.transaction(consumer):
+                for record in await consumer.poll():
+                    producer.send("shouted", record.value.upper())
+            ```
         """
         from streamlog.aio.transactions import Transaction, checked
 
         self._backend.check_open()
         if self._backend.transactions is None:
-            self._blocking.transaction()  # which says so
+            self._blocking.transaction()  # raises IllegalStateError
         if consumer is not None:
             checked(consumer)
         return Transaction(self, consumer)
 
-    def _note_ending(self, ending: asyncio.Future[Any]) -> None:
-        """A transaction begins or ends; what comes next waits for it."""
+    def _track_transition(self, ending: asyncio.Future[Any]) -> None:
+        """Track the beginning or end of a transaction, so that the next operation waits for it."""
 
         def ended(one: asyncio.Future[Any]) -> None:
             if self._ending is one:
                 self._ending = None
             if not one.cancelled():
-                one.exception()  # told to who waits for it; nobody may
+                one.exception()  # mark as retrieved, since there may be no task awaiting it
 
         self._ending = ending
         ending.add_done_callback(ended)
 
-    async def _all_ended(self) -> None:
+    async def _wait_for_transitions(self) -> None:
         while self._ending is not None:
             await asyncio.wait([self._ending])
 
     async def drain(self) -> None:
-        """Wait until there is room in the buffer for more records."""
-        await self._all_placed()
+        """Wait until all queued records are batched and the buffer has space for more.
+
+        Call this periodically to apply backpressure when you send records without awaiting them.
+        """
+        await self._wait_until_batched()
         while self._backend.is_full:
             oldest = self._backend.oldest()
             await (asyncio.sleep(0) if oldest is None else settled(oldest))
 
     async def flush(self, timeout: float | None = None, **others: NoReturn) -> None:
-        """Send everything so far and wait until its fate is known.
+        """Send all buffered records and wait until each one is written or has failed.
 
-        Raises   DeliveryError if records failed whose futures nobody awaited; StreamlogTimeoutError.
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Raises:
+            DeliveryError: Some records failed, and their errors were not retrieved from their futures.
+            StreamlogTimeoutError: Some records were not written in time. They may still be written.
+            ClosedError: The producer or the cluster is closed.
         """
         if others:
             raise unknown_argument(self.flush, others)
@@ -244,7 +345,17 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         await self._finish(self._blocking.flush, timeout)
 
     async def close(self, timeout: float | None = None, **others: NoReturn) -> None:
-        """Flush and end. Raises as `flush`; the producer is closed in any case. Closing twice is harmless."""
+        """Abort any open transaction, flush buffered records and close the producer.
+
+        The producer is closed even if one of the errors below is raised. Closing it again has no effect.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Raises:
+            DeliveryError: Some records failed, and their errors were not retrieved from their futures.
+            StreamlogTimeoutError: Some records were not written in time.
+        """
         if others:
             raise unknown_argument(self.close, others)
         if self._backend.is_closed or self._workers.is_foreign:
@@ -254,78 +365,89 @@ class Producer(NeedsAsyncWith, SuggestsNames):
                 self._backend.transactions.close_within(timeout)
                 await self._transaction._abandon()
         finally:
-            await self._all_ended()
+            await self._wait_for_transitions()
             try:
                 await self._finish(self._blocking.close, timeout)
             finally:
                 self._on_close(self)
 
     def partitions_for(self, topic: str) -> list[int]:
-        """The partition numbers of a topic."""
+        """Return the partition numbers of a topic.
+
+        Args:
+            topic: The name of the topic.
+
+        Returns:
+            The partition numbers in ascending order.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         return self._blocking.partitions_for(topic)
 
-    # -- records that wait outside ---------------------------------------------------------------------------
+    # -- deferred records ----------------------------------------------------------------------------------
 
     async def _finish(self, finish: Callable[[float | None], None], timeout: float | None) -> None:
         try:
-            await self._all_placed()
+            await self._wait_until_batched()
         finally:
             await asyncio.shield(self._workers.submit(lambda: finish(timeout), waits=True))
         self._raise_deferred()
 
-    async def _all_placed(self) -> None:
+    async def _wait_until_batched(self) -> None:
         while self._deferred:
-            if self._placing is None:  # it was cancelled, as all tasks are at the end of `asyncio.run`
-                self._placing = asyncio.get_running_loop().create_task(self._place())
-            await asyncio.wait([self._placing])
+            if self._batching_task is None:  # it was cancelled, as all tasks are at the end of `asyncio.run`
+                self._batching_task = asyncio.get_running_loop().create_task(self._batch_deferred())
+            await asyncio.wait([self._batching_task])
 
     def _drop_deferred(self, error: Exception) -> None:
-        """What waits outside is not sent any more."""
-        if self._placing is not None:
-            self._placing.cancel()
-            self._placing = None
+        """Fail all deferred records with `error` instead of sending them."""
+        if self._batching_task is not None:
+            self._batching_task.cancel()
+            self._batching_task = None
         for deferred in self._deferred:
-            if not deferred.placed.done():
-                deferred.placed.set_exception(error)
-                deferred.placed.exception()  # no complaint at collection
+            if not deferred.batching.done():
+                deferred.batching.set_exception(error)
+                deferred.batching.exception()  # avoid asyncio's "never retrieved" warning
         self._deferred.clear()
 
-    def _unknown_deferred(self) -> list[DeferredSend | SendingMany]:
-        """What could not be batched, and nobody was told of; forgotten now."""
+    def _take_unreported_failures(self) -> list[DeferredSend | SendingMany]:
+        """Return the failed deferred sends that have not been reported, and clear the list."""
         failed, self._failed_deferred = self._failed_deferred, []
-        return [deferred for deferred in failed if not deferred.is_known]
+        return [deferred for deferred in failed if not deferred.is_reported]
 
     def _defer(self, deferred: DeferredSend | SendingMany) -> None:
         self._deferred.append(deferred)
-        if self._placing is None:
-            self._placing = asyncio.get_running_loop().create_task(self._place())
+        if self._batching_task is None:
+            self._batching_task = asyncio.get_running_loop().create_task(self._batch_deferred())
 
-    async def _place(self) -> None:
+    async def _batch_deferred(self) -> None:
         try:
-            await self._place_each()
+            await self._batch_each()
         finally:
-            if self._placing is asyncio.current_task():
-                self._placing = None
+            if self._batching_task is asyncio.current_task():
+                self._batching_task = None
 
-    async def _place_each(self) -> None:
+    async def _batch_each(self) -> None:
         count = 0
         while self._deferred:
             deferred = self._deferred[0]
             try:
                 if self._backend.needs_topic(deferred.topic):
                     await self._workers.call(self._backend.look_up, deferred.topic)
-                await deferred.place(self)
+                await deferred.add_to_batches(self)
             except Exception as error:
                 self._failed_deferred.append(deferred)
-                deferred.placed.set_exception(error)
-                # flush tells of it, if nobody awaits it: no complaint at collection
-                deferred.placed.exception()
+                self._on_failure(self)
+                deferred.batching.set_exception(error)
+                # Avoid asyncio's "never retrieved" warning. `flush` reports the error if no task awaits it.
+                deferred.batching.exception()
             self._deferred.popleft()
             count += 1
             if count % PORTION_RECORDS_MAX == 0:
-                await asyncio.sleep(0)  # the loop's other work goes on
+                await asyncio.sleep(0)  # let other tasks run
 
-    async def _room(self) -> None:
+    async def _wait_for_space(self) -> None:
         config = self._blocking.config
         deadline = monotonic_seconds() + config.max_block_ms / 1000
         while self._backend.is_full:
@@ -335,24 +457,25 @@ class Producer(NeedsAsyncWith, SuggestsNames):
                 if oldest is None:
                     await asyncio.sleep(0)
                     continue
-                await asyncio.wait_for(settled(oldest), min(left, ROOM_LOOK_MS / 1000))
+                await asyncio.wait_for(settled(oldest), min(left, SPACE_POLL_MS / 1000))
             except asyncio.TimeoutError:
                 if left > 0 or not self._backend.is_full:
                     continue
                 raise BufferExhaustedError(
-                    f"more than buffer_memory={config.buffer_memory} bytes wait to be written, and none was "
-                    f"within max_block_ms={config.max_block_ms}",
+                    f"the producer's buffer is full: more than buffer_memory={config.buffer_memory} bytes "
+                    "are waiting to be written, and no space became available within "
+                    f"max_block_ms={config.max_block_ms}",
                     allowed_bytes=config.buffer_memory,
                 ) from None
 
     def _raise_deferred(self) -> None:
-        unknown = self._unknown_deferred()
-        if not unknown:
+        unreported = self._take_unreported_failures()
+        if not unreported:
             return
-        first = unknown[0].placed.exception()
-        records = [record for deferred in unknown for record in deferred.records()]
+        first = unreported[0].batching.exception()
+        records = [record for deferred in unreported for record in deferred.records()]
         raise DeliveryError(
-            f"{plural(len(records), 'record')} could not be sent; the first, for {unknown[0].topic}: {first}",
+            f"{plural(len(records), 'record')} could not be sent; first error, for {unreported[0].topic}: {first}",
             count=len(records),
             failed=records,
         ) from first

@@ -1,9 +1,9 @@
-"""`cluster.sql` in an event loop: `await` it for all rows, `async for` those that come.
+"""`cluster.sql` for asyncio: await a statement for all rows, or iterate over it with `async for`.
 
     rows = await cluster.sql("SELECT page, COUNT(*) FROM clicks GROUP BY page")
     async for row in cluster.sql("SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES"): ...
 
-Who loops over rows without end has a thread for them, which waits there for the next one.
+Each running push query has its own thread, which blocks until the next row arrives.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 
 class Statement(NeedsAsyncFor, NeedsAwait):
-    """A statement on its way."""
+    """A SQL statement that runs when it is awaited or iterated with `async for`."""
 
     _how_to_await = "`rows = await cluster.sql(...)`, or `async for row in cluster.sql(...)`"
 
-    def __init__(self, workers: Workers, ask: Callable[[], Rows], text: str) -> None:
-        self._workers, self._ask, self._text = workers, ask, text
+    def __init__(self, workers: Workers, execute: Callable[[], Rows], text: str) -> None:
+        self._workers, self._execute, self._text = workers, execute, text
 
     def __repr__(self) -> str:
         return f"<statement {self._text!r:.60}, not awaited>"
@@ -36,29 +36,30 @@ class Statement(NeedsAsyncFor, NeedsAwait):
         return self._rows().__await__()
 
     async def _rows(self) -> Rows:
-        rows = await self._workers.call(self._ask)
+        rows = await self._workers.call(self._execute)
         if not rows.is_finite:
             raise UnsupportedOperationError(
-                "EMIT CHANGES has no last row, so nobody can await them all: `async for row in cluster.sql(...)`"
+                "a push query (EMIT CHANGES) never ends, so it cannot be awaited; use `async for row in "
+                "cluster.sql(...)`"
             )
         return rows
 
     async def __aiter__(self) -> AsyncIterator[Row]:
-        rows: Any = await self._workers.call(self._ask)
+        rows: Any = await self._workers.call(self._execute)
         if rows.is_finite:
             for row in rows:
                 yield row
             return
         thread = thread_pool("streamlog-aio-sql", 1)
         loop = asyncio.get_running_loop()
-        coming = iter(rows)
+        iterator = iter(rows)
         try:
             while True:
-                row = await loop.run_in_executor(thread, next, coming, None)
+                row = await loop.run_in_executor(thread, next, iterator, None)
                 if row is None:
                     break
                 yield row
         finally:
             rows.close()
-            thread.submit(coming.close)
+            thread.submit(iterator.close)
             thread.shutdown(wait=False)

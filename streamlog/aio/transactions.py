@@ -1,14 +1,14 @@
-"""Transactions for asyncio: the blocking ones, begun and ended in threads.
+"""Transactions for asyncio, which wrap the blocking ones and begin and end them in worker threads.
 
-    async with producer.transaction(consumer):  begin in a thread -> the body in the loop -> end in a thread
+    async with producer.transaction(consumer):  begin in a thread -> body in the loop -> end in a thread
 
 Invariants:
- 1. One begin or end of a producer runs at a time, to its own end, also when who waits for it is cancelled; whatever is
-    begun next waits for it. So no record of one transaction gets into another.
- 2. An end that has to do with a consumer runs as a call of that consumer, alone. Consumers whose offsets were committed
-    by hand are told afterwards, in a call of their own.
- 3. Records that waited for room are in their batches, or have failed, before a transaction is committed; those of an
-    aborted one fail.
+ 1. A producer runs only one begin, commit or abort at a time. Each runs to completion even if the awaiting
+    task is cancelled, and the next one waits for it, so a record never ends up in the wrong transaction.
+ 2. A commit or abort has exclusive access to the consumer passed to `producer.transaction()`. Other
+    consumers passed to `commit_offsets` are then notified of their committed offsets, one at a time.
+ 3. Deferred records are those that `send` queued because batching them would have blocked. A commit waits
+    until all of them have been batched or have failed. An abort fails them.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from streamlog.errors import (
     ProducerFencedError,
     TransactionAbortableError,
 )
+from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -38,7 +39,12 @@ if TYPE_CHECKING:
 
 
 class Transaction(NeedsAsyncWith):
-    """One transaction of a producer, for an `async with`. Ends once."""
+    """The asyncio version of a producer transaction.
+
+    Create one with `producer.transaction()` and use it in an `async with` statement. It is committed when the
+    block ends, and aborted if the block raises an exception or the task is cancelled. A transaction can be
+    used only once.
+    """
 
     def __init__(self, producer: Producer, consumer: Consumer | None) -> None:
         self._producer = producer
@@ -55,12 +61,14 @@ class Transaction(NeedsAsyncWith):
     async def __aenter__(self) -> Self:
         producer = self._producer
         if self._blocking is not None or producer._transaction is self:
-            raise IllegalStateError("a transaction is begun once; ask the producer for another")
+            raise IllegalStateError(
+                "a transaction can be used only once; call producer.transaction() to create a new one"
+            )
         if producer._transaction is not None:
-            raise IllegalStateError("a transaction of this producer is open already; end it first")
-        producer._transaction = self  # at once: another task may come while this one waits
+            raise IllegalStateError("this producer already has an open transaction; commit or abort it first")
+        producer._transaction = self  # set before awaiting, because another task may try to begin one
         try:
-            await producer._all_ended()
+            await producer._wait_for_transitions()
             await self._begin()
         except BaseException:
             if producer._transaction is self:
@@ -75,12 +83,14 @@ class Transaction(NeedsAsyncWith):
         )
         blocking = producer._blocking.transaction(blocking_consumer)
         beginning = producer._workers.submit(blocking.__enter__, waits=True)
-        producer._note_ending(beginning)
+        producer._track_transition(beginning)
         try:
             await asyncio.shield(beginning)
         except asyncio.CancelledError:
-            blocking.forget_consumer()  # nothing was handed out in it: nobody has to go back
-            producer._note_ending(asyncio.ensure_future(_undone(producer, beginning, blocking)))
+            blocking.forget_consumer()  # no records were read, so there is nothing to rewind
+            producer._track_transition(
+                asyncio.ensure_future(_abort_cancelled_begin(producer, beginning, blocking))
+            )
             raise
         self._blocking = blocking
 
@@ -89,7 +99,7 @@ class Transaction(NeedsAsyncWith):
             return
         if not self._is_open:
             if self._ending is not None and exception is None:
-                await asyncio.wait([self._ending])  # another task's call; it gets what that raises
+                await asyncio.wait([self._ending])  # another task is ending it and receives any error
             return
         if exception is None:
             await self.commit()
@@ -97,12 +107,29 @@ class Transaction(NeedsAsyncWith):
         try:
             await self.abort()
         except Exception as error:
-            attach(exception, error)  # the user's own exception is the news
+            attach(exception, error)  # keep the user's exception as the primary one
 
     async def commit_offsets(
         self, consumer: Consumer, offsets: Mapping[TopicPartition, Any] | None = None
     ) -> None:
-        """Commit a consumer's positions with this transaction; as the blocking `commit_offsets`."""
+        """Add a consumer's offsets to this transaction.
+
+        The offsets are committed only if the transaction commits. Offsets from several calls are combined.
+        For the consumer passed to `producer.transaction()`, you need this method only to commit offsets other
+        than its current positions.
+
+        Args:
+            consumer: A consumer that belongs to a group and has `enable_auto_commit=False`.
+            offsets: The next offset to read for each partition, as an `int` or an `OffsetAndMetadata`.
+                Defaults to the position after the last record that the consumer has returned from each
+                partition.
+
+        Raises:
+            ConfigError: The consumer has no group or has auto-commit enabled.
+            IllegalStateError: The transaction is not open, or it already has offsets from another member of
+                the same group.
+            CommitFailedError: The consumer lost partitions while their records were being processed.
+        """
         blocking = self._open()
         checked(consumer)
         await calls_of(consumer).run(lambda one: blocking.commit_offsets(one, offsets))
@@ -110,26 +137,36 @@ class Transaction(NeedsAsyncWith):
             self._others.append(consumer)
 
     async def commit(self) -> None:
-        """End it: everything that was sent is read from now on, and the offsets are committed.
+        """Commit the transaction's records and offsets.
 
-        Cancelled while records wait for room, it is aborted; later it is committed all the same, if it can be.
-        Raises   as the blocking `commit`. Nothing of the transaction is read then: it is aborted.
+        The records become visible to `read_committed` consumers. If the commit fails with one of the first
+        three errors below, the transaction is aborted.
+
+        If the task is cancelled while records are still waiting for buffer space, the transaction is aborted.
+        After that point, cancellation does not stop the commit.
+
+        Raises:
+            TransactionAbortableError: A record could not be written.
+            CommitFailedError: The consumer lost its partitions.
+            ProducerFencedError: A newer producer has the same `transactional_id`.
+            IllegalStateError: The transaction is not open.
         """
         blocking, producer = self._open(), self._producer
         try:
-            await producer._all_placed()
-            unwritten = producer._unknown_deferred()
+            await producer._wait_until_batched()
+            unwritten = producer._take_unreported_failures()
             if unwritten:
                 count, first = (
                     sum(len(deferred.records()) for deferred in unwritten),
-                    unwritten[0].placed.exception(),
+                    unwritten[0].batching.exception(),
                 )
                 raise TransactionAbortableError(
-                    f"records of this transaction could not be written ({count}), so it was aborted; the first: {first}",
+                    f"the transaction was aborted because {plural(count, 'record')} could not be written; "
+                    f"first error: {first}",
                     count=count,
                 ) from first
         except BaseException as error:
-            if self._is_open:  # else another task has ended it meanwhile
+            if self._is_open:  # otherwise another task has already ended it
                 try:
                     await self.abort()
                 except Exception as another:
@@ -139,24 +176,29 @@ class Transaction(NeedsAsyncWith):
         await self._end(blocking.commit)
 
     async def abort(self) -> None:
-        """End it: nobody who reads committed records sees any of it, and the consumer gives again what it gave.
+        """Abort the transaction.
 
-        Cancelled, it goes on; what is begun next waits for it.
+        Its records are never visible to `read_committed` consumers. The consumer passed to
+        `producer.transaction()` rewinds so that it returns its uncommitted records again. Cancelling the task
+        does not stop the abort, and the next transaction waits for it to finish.
+
+        Raises:
+            IllegalStateError: The transaction is not open.
         """
         blocking = self._open()
         self._producer._drop_deferred(
-            TransactionAbortableError("its transaction ended before this record was sent")
+            TransactionAbortableError("the transaction ended before this record was sent")
         )
         await self._end(blocking.abort)
 
     async def _abandon(self) -> None:
-        """Its producer is being closed."""
-        await self._producer._all_ended()  # it may be beginning
+        """Abort the transaction because its producer is being closed."""
+        await self._producer._wait_for_transitions()  # the transaction may still be beginning
         if self._is_open:
             try:
                 await self.abort()
             except (ClosedError, ProducerFencedError, InvalidProducerIdMappingError):
-                pass  # the coordinator has done so, or will
+                pass  # the coordinator has aborted it, or will
 
     @property
     def _is_open(self) -> bool:
@@ -165,7 +207,7 @@ class Transaction(NeedsAsyncWith):
     def _open(self) -> BlockingTransaction:
         blocking = self._blocking
         if blocking is None:
-            raise IllegalStateError("this transaction has not begun: use `async with`")
+            raise IllegalStateError("this transaction has not begun; use it in an `async with` statement")
         if not self._is_open:
             raise IllegalStateError("this transaction has ended")
         return blocking
@@ -174,17 +216,17 @@ class Transaction(NeedsAsyncWith):
         producer = self._producer
         producer._transaction = None
         if producer._backend.transactions is not None:
-            producer._backend.transactions.current = None  # what is sent from now on is refused
-        producer._unknown_deferred()  # its failures are its own
+            producer._backend.transactions.current = None  # reject further sends
+        producer._take_unreported_failures()  # do not report this transaction's failures later
         self._ending = asyncio.ensure_future(self._ended(end))
-        producer._note_ending(self._ending)
+        producer._track_transition(self._ending)
         await asyncio.shield(self._ending)
 
     async def _ended(self, end: Callable[[], None]) -> None:
         blocking = self._blocking
         assert blocking is not None
         try:
-            await _alone(self._producer, self._consumer, end)
+            await _run_exclusively(self._producer, self._consumer, end)
         finally:
             for other in self._others:
                 try:
@@ -193,8 +235,8 @@ class Transaction(NeedsAsyncWith):
                     pass
 
 
-async def _alone(producer: Producer, consumer: Consumer | None, end: Callable[[], None]) -> None:
-    """Run an end in a thread; of a consumer that is open, as a call of it."""
+async def _run_exclusively(producer: Producer, consumer: Consumer | None, end: Callable[[], None]) -> None:
+    """Run `end` in a thread, with exclusive access to the consumer if there is one and it is open."""
     has_begun = False
 
     def run(blocking: object) -> None:
@@ -212,18 +254,20 @@ async def _alone(producer: Producer, consumer: Consumer | None, end: Callable[[]
     await asyncio.shield(producer._workers.submit(end, waits=True))
 
 
-async def _undone(producer: Producer, beginning: asyncio.Future[Any], blocking: BlockingTransaction) -> None:
-    """Abort a transaction whose `async with` was cancelled before it had begun."""
+async def _abort_cancelled_begin(
+    producer: Producer, beginning: asyncio.Future[Any], blocking: BlockingTransaction
+) -> None:
+    """Abort a transaction whose task was cancelled while it was beginning."""
     await asyncio.wait([beginning])
     if not beginning.cancelled() and beginning.exception() is None:
         await asyncio.shield(producer._workers.submit(blocking.abort, waits=True))
 
 
 def checked(consumer: object) -> None:
-    """Raises ConfigError for what is no consumer of this package."""
+    """Raise ConfigError unless `consumer` is an asyncio consumer."""
     if not isinstance(consumer, Consumer):
         raise ConfigError(
-            f"consumer={consumer!r:.80}: allowed: a consumer of streamlog.aio, of a group",
+            f"invalid consumer={consumer!r:.80}: expected a streamlog.aio consumer that belongs to a group",
             option="consumer",
             value=consumer,
             allowed="a consumer of streamlog.aio, of a group",

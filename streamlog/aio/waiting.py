@@ -1,17 +1,20 @@
-"""How the blocking API and an event loop get along: wake-ups into the loop, and a few threads out of it.
+"""The bridge between the blocking API and an event loop: thread pools, and wake-ups into the loop.
 
-    publish --LoopWaiter.set--> LoopWaker --one call_soon_threadsafe--> a parked task looks again, in a thread
-    a thread that would wait --LoopWaiter.wait--> WouldBlock --> the task parks in the loop, the thread goes home
+    publish --LoopWaiter.set--> LoopWaker --one call_soon_threadsafe--> a parked task retries in a thread
+    a thread would block --LoopWaiter.wait--> WouldBlock --> the task parks in the loop; the thread is freed
+
+A task "parks" when it waits in the loop, without a thread, for its latch (a `LoopWaiter`) to be set.
 
 Invariants:
- 1. No lost wake-up: a latch is shut before the look it guards; what is set after that ends the next park at
-    once.
- 2. A thousand wake-ups before the loop gets round to them cost one call into the loop.
- 3. A thread never waits for news. It waits for a turn, or for a listener of the user's that runs in the
-    loop; what that listener asks of us is then done by the very thread that waits for it, so few threads are
-    always enough. What may wait for replicas or coordinators has threads beside these, so that it holds up
-    nobody who reads.
- 4. Of a Kafka cluster each consumer waits for news in a thread of its own: librdkafka has no other way.
+ 1. No wake-up is lost. A task clears its latch before it checks for new work. If the latch is set after
+    that, the next `park` returns immediately.
+ 2. Any number of wake-ups that arrive before the loop handles them cost one call into the loop.
+ 3. A worker thread never waits for new records. It waits only for a broker turn, or for a rebalance listener
+    that runs in the loop. That same thread executes any calls that the listener makes, so a few threads are
+    always enough. Work that may wait for replicas or coordinators uses a separate pool, so that it does not
+    delay readers.
+ 4. On an Apache Kafka cluster, each consumer waits for records in its own thread, because librdkafka offers
+    no alternative.
 """
 
 from __future__ import annotations
@@ -31,15 +34,18 @@ ResultT = TypeVar("ResultT")
 Call = Callable[[], object]
 
 THREADS_MAX: Final = 4
-"""Turns are exclusive and Python runs one thread at a time: more threads would only wait for each other."""
+"""Size of the main pool. More threads would only contend for the broker's turn lock and the GIL."""
 
 WAITING_THREADS_MAX: Final = 32
-"""Of those that wait for replicas, or for a coordinator: flushes, and the beginnings and ends of transactions. Of a Kafka
-cluster, whose brokers answer when they can, all calls do."""
+"""Size of the pool for work that waits for replicas or a coordinator.
+
+That includes flushes and beginning or ending transactions. On an Apache Kafka cluster, where any call may
+wait for a broker, the main pool has this size too.
+"""
 
 
 class WouldBlock(BaseException):
-    """There is nothing to do for `timeout_ms` (None: until there is news). Control flow, not an error."""
+    """Signal that the caller should wait for a notification, or at most `timeout_ms`. Not an error."""
 
     def __init__(self, timeout_ms: int | None) -> None:
         super().__init__(timeout_ms)
@@ -47,7 +53,7 @@ class WouldBlock(BaseException):
 
 
 class LoopWaker:
-    """Wakes parked tasks of one loop from any thread, one call into the loop for all of them."""
+    """Helper that wakes parked tasks from any thread, with one call into the loop for all of them."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -59,19 +65,19 @@ class LoopWaker:
         if not self._is_waking:
             self._is_waking = True
             try:
-                self._loop.call_soon_threadsafe(self._answer)
+                self._loop.call_soon_threadsafe(self._wake_all)
             except RuntimeError:
-                pass  # the loop is closed: nobody is parked any more
+                pass  # the loop is closed, so no task is parked
 
-    def _answer(self) -> None:
-        self._is_waking = False  # first: what wakes from now on makes another call
+    def _wake_all(self) -> None:
+        self._is_waking = False  # clear first, so that a later wake-up schedules another call
         woken = self._woken
         while woken:
             woken.popleft().wake()
 
 
 class LoopWaiter:
-    """A latch as `ThreadWaiter` is, for a task: `wait` raises WouldBlock instead of waiting; `park` waits."""
+    """A latch like `ThreadWaiter`, but for a task: `wait` raises WouldBlock, and `park` does the waiting."""
 
     __slots__ = ("_waker", "_is_set", "_sleeper")
 
@@ -81,20 +87,20 @@ class LoopWaiter:
         self._sleeper: asyncio.Future[None] | None = None
 
     def set(self) -> None:
-        """Let one wait or park through, now or later. By any thread, inside turns too: never blocks."""
+        """End the current or next `wait` or `park`. Never blocks; safe in any thread and inside turns."""
         if not self._is_set:
             self._is_set = True
             self._waker.wake(self)
 
     def wait(self, timeout_ms: int | None) -> bool:
-        """What is called where a thread would wait."""
+        """Clear the latch and return True if it is set. Otherwise raise WouldBlock instead of blocking."""
         if self._is_set:
             self._is_set = False
             return True
         raise WouldBlock(timeout_ms)
 
     async def park(self, seconds: float | None) -> None:
-        """Wait until set, or until the time is over. The latch is shut again."""
+        """Wait until the latch is set or the timeout expires, and then clear it."""
         if not self._is_set and (seconds is None or seconds > 0):
             loop = asyncio.get_running_loop()
             self._sleeper = loop.create_future()
@@ -108,20 +114,20 @@ class LoopWaiter:
         self._is_set = False
 
     def wake(self) -> None:
-        """End the park under way, if there is one. In the loop's thread."""
+        """End the current park, if there is one. Must be called in the loop's thread."""
         sleeper = self._sleeper
         if sleeper is not None and not sleeper.done():
             sleeper.set_result(None)
 
 
 class Workers:
-    """The threads of one cluster in one loop."""
+    """The thread pools of one cluster in one event loop."""
 
     def __init__(self, *, is_remote: bool = False) -> None:
-        """is_remote: the cluster is not in this process."""
+        """Create the pools. `is_remote` means that the cluster is not in this process."""
         self.loop = asyncio.get_running_loop()
         self.waker = LoopWaker(self.loop)
-        self._is_elsewhere = is_remote
+        self._is_remote = is_remote
         self._process = os.getpid()
         self._pool = thread_pool("streamlog-aio", WAITING_THREADS_MAX if is_remote else THREADS_MAX)
         self._waiting_pool = thread_pool("streamlog-aio-waiting", WAITING_THREADS_MAX)
@@ -129,23 +135,23 @@ class Workers:
 
     @property
     def is_foreign(self) -> bool:
-        """Whether this is a forked child: the threads are its parent's, and whatever waits for them waits for ever."""
+        """Whether this is a forked child, which would wait forever for the parent's threads."""
         return os.getpid() != self._process
 
     def of_consumer(self) -> Workers:
-        """Where the calls of one more consumer run, until its `end_consumer`."""
-        return ConsumerThread(self) if self._is_elsewhere else self
+        """Return the workers for a new consumer's calls. Call their `end_consumer` when it is closed."""
+        return ConsumerThread(self) if self._is_remote else self
 
     def end_consumer(self) -> None:
-        """The consumer is closed."""
+        """Release the resources of a closed consumer. The shared pools have none to release."""
 
     def waiter(self) -> LoopWaiter:
         return LoopWaiter(self.waker)
 
     def submit(self, work: Callable[[], ResultT], *, waits: bool = False) -> asyncio.Future[ResultT]:
-        """Run `work` in a thread. Cancelling the future does not stop what has begun.
+        """Run `work` in a thread. Cancelling the future does not stop work that has started.
 
-        waits:  it may wait for more than a turn.
+        Set `waits` if `work` may wait for longer than one broker turn.
         """
         thread = listener_thread()
         if thread is not None:
@@ -154,25 +160,29 @@ class Workers:
             raise ClosedError("the cluster is closed; open it again with streamlog.aio.open(...)")
         if self.loop.is_closed():
             raise IllegalStateError(
-                "this cluster was opened in an event loop that has ended; each asyncio.run() has one of its own"
+                "this cluster was opened in an event loop that is now closed; each asyncio.run() creates a "
+                "new loop, so open the cluster inside it"
             )
         return self.loop.run_in_executor(self._waiting_pool if waits else self._pool, work)
 
     async def call(self, function: Callable[..., ResultT], *arguments: Any, **options: Any) -> ResultT:
-        """Run a function in a thread and wait for it. A caller that is cancelled leaves it running."""
+        """Run a function in a thread and wait for it. It keeps running if the caller is cancelled."""
         return await asyncio.shield(self.submit(lambda: function(*arguments, **options)))
 
-    async def made(self, make: Callable[[], ResultT], undo: Callable[[ResultT], object]) -> ResultT:
-        """The result of `make`, in a thread. If the caller is cancelled, `undo` gets it there, even if the loop ends."""
-        making = self._pool.submit(make)
+    async def create(self, make: Callable[[], ResultT], undo: Callable[[ResultT], object]) -> ResultT:
+        """Call `make` in a thread and return its result.
+
+        If the caller is cancelled, pass the result to `undo` in a thread, even if the loop has ended.
+        """
+        creating = self._pool.submit(make)
         try:
-            return await asyncio.wrap_future(making)
+            return await asyncio.wrap_future(creating)
         except asyncio.CancelledError:
-            self._pool.submit(lambda: undo(making.result()))
+            self._pool.submit(lambda: undo(creating.result()))
             raise
 
     def listener(self, handler: Callable[..., Any] | None) -> Callable[..., None] | None:
-        """A function or coroutine function of the user's, to be called from a thread and run in the loop."""
+        """Wrap a user's function or coroutine function so that a thread can call it to run in the loop."""
         if handler is None:
             return None
         return lambda *arguments: ListenerThread(self.loop).run(handler, arguments)
@@ -184,7 +194,7 @@ class Workers:
 
 
 class ConsumerThread(Workers):
-    """The thread of one consumer, which waits in it."""
+    """The dedicated thread in which one consumer of an Apache Kafka cluster runs and blocks."""
 
     def __init__(self, workers: Workers) -> None:
         self.loop, self.waker, self._process = workers.loop, workers.waker, workers._process
@@ -192,12 +202,12 @@ class ConsumerThread(Workers):
         self._closed = False
 
     def end_consumer(self) -> None:
-        """End the thread."""
+        """Stop the thread."""
         self.close()
 
 
 class ListenerThread:
-    """A thread that waits for a listener running in the loop, and does what that one asks for meanwhile."""
+    """A thread that waits for a listener running in the loop and executes that listener's calls."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -206,7 +216,7 @@ class ListenerThread:
         self.is_waiting = True
 
     def run(self, handler: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-        """Have the loop run the handler; serve until it is done. Raises what it raised."""
+        """Run the handler in the loop, execute its calls until it finishes, and re-raise its exception."""
         self._loop.call_soon_threadsafe(self._start, handler, arguments)
         while (work := self._inbox.get()) is not None:
             work()
@@ -214,7 +224,7 @@ class ListenerThread:
             raise self._error
 
     def submit(self, work: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
-        """In the loop's thread: have this thread run `work`."""
+        """Queue `work` for this thread. Must be called in the loop's thread."""
         future: asyncio.Future[ResultT] = self._loop.create_future()
 
         def settle(result: ResultT | None, error: BaseException | None) -> None:
@@ -260,6 +270,6 @@ _listener_thread: contextvars.ContextVar[ListenerThread | None] = contextvars.Co
 
 
 def listener_thread() -> ListenerThread | None:
-    """The thread that waits for the running task, if that belongs to a listener still running."""
+    """Return the thread that is waiting for the current task, if the task belongs to a running listener."""
     thread = _listener_thread.get()
     return thread if thread is not None and thread.is_waiting else None

@@ -1,1 +1,1 @@
-"""The only place where rules meet bytes: partitions, coordinators, brokers and their cluster."""
+"""Brokers and their cluster: the layer that connects the rules in `core` to the logs in `storage`."""

@@ -1,15 +1,22 @@
-"""One broker: the only place where rules meet bytes.
+"""A single broker, which applies the rules in `core` to the logs in its store.
 
     Produce, group requests, deletions --turn--> decide, one LMDB transaction, apply, publish, reply
-    reads                              --no turn--> view, snapshot, view again (see `broker.partitions.reading`)
+    reads --no turn--> read the view, open a snapshot, recheck the view (`broker.partitions.reading`)
 
-Partitions and group coordinators load on first touch. The broker's own thread (`Service`) only serves deadlines:
-group sessions, slices of deletions, `flush.ms`; it is not started before there is one.
+Partitions and group coordinators are loaded on first use. The broker's own thread (a `Service`) only handles
+deadlines, such as group session timeouts, incremental deletion and `flush.ms`. It starts with the first
+deadline.
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction
+(`broker.turns.turn`). A view is the immutable state of a partition that readers see. The image is the
+in-memory copy of the cluster metadata. See the glossary in docs/internals/architecture.md for other terms.
 
 Invariants:
- 1. `partitions` holds at most one object per (topic, partition), and only for topics of the cluster image.
- 2. What a turn staged for a partition is written with its checkpoint in the same transaction.
- 3. Deciding changes nothing: what a turn changes besides partitions is in its effects.
+ 1. `partitions` holds at most one object per (topic, partition), and only for topics in the cluster image.
+ 2. A turn writes a partition's staged changes in the same transaction as the partition's checkpoint.
+ 3. Deciding a request (validating it and preparing its reply) changes no state. Changes to partitions are
+    staged in drafts (`PartitionDraft`), and all other changes are queued in `turn.effects`. Both are applied
+    after the commit.
 """
 
 from __future__ import annotations
@@ -27,7 +34,7 @@ from streamlog.broker.partitions.flushing import Flushing
 from streamlog.broker.partitions.maintenance import (
     TrimHead,
 )
-from streamlog.broker.partitions.partition import Partition, load_producers, load_state
+from streamlog.broker.partitions.partition import Partition, load_epochs, load_producers, load_state
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending, RequestHandler, Tick, Turn
@@ -44,16 +51,16 @@ from streamlog.runtime import Runtime, Service
 from streamlog.storage.env import Environment
 
 if TYPE_CHECKING:
-    from streamlog.broker.metrics.measuring import GroupCounters
+    from streamlog.broker.metrics.counters import GroupCounters
     from streamlog.broker.replication.replication import Replication
 
 CLOSE_WAIT_MS: Final = 1_000
-TICK_LOOK_MS: Final = 10  # how often the broker's thread looks whether somebody has run the tick it posted
+TICK_POLL_MS: Final = 10  # how often the broker's thread checks whether its tick has run
 TOPIC_METRICS: Final = "kafka.server:type=BrokerTopicMetrics,name="
 
 
 class Broker(RequestHandler):
-    """One broker with its own environment."""
+    """A broker with its own LMDB environment."""
 
     def __init__(
         self,
@@ -72,10 +79,10 @@ class Broker(RequestHandler):
         self.incarnation = incarnation
         self.metrics = metrics
         self.partitions: dict[tuple[str, int], Partition] = {}
-        self.topics = metadata.image.topics  # one object for good, that changes
+        self.topics = metadata.image.topics  # always the same dict, updated in place
         self.reader = LogReader(environment, runtime.waiter)
         self.coordinators = CoordinatorHost(self)
-        self._load_lock = runtime.turn_lock()  # taken again by a signal handler that strikes while we load
+        self._load_lock = runtime.turn_lock()  # reentrant: a signal handler may take it during a load
         self._topic_meters: dict[str, TopicMeters] = {}
         self._all_topics = TopicMeters(lambda name: metrics.meter(TOPIC_METRICS + name))
         self.group_counters: GroupCounters | None = None
@@ -85,11 +92,11 @@ class Broker(RequestHandler):
         self.deletions = Deletions(self)
         self.flushing = Flushing(self, config.flush_ms)
         self._down: StreamlogError | None = None
-        self.epoch = -1  # of this life, by the controller: `BrokerImage.broker_epoch`
-        self.replication: Replication | None = None  # of a cluster with one broker there is none
+        self.epoch = -1  # the controller assigns one at each start: `BrokerImage.broker_epoch`
+        self.replication: Replication | None = None  # None in a single-broker cluster
         self._service_deadline_ms: int | None = None
         self.has_earlier_deadline = False
-        """Something is due that whoever planned the next tick has not seen."""
+        """Whether a deadline was added since the next tick was scheduled."""
         self._tick: Pending | None = None
         self._is_serving = False
         self._service = Service(runtime, f"streamlog-broker-{broker_id}", self.serve)
@@ -97,10 +104,10 @@ class Broker(RequestHandler):
     def __repr__(self) -> str:
         return f"Broker({self.id}, {len(self.partitions)} partitions loaded, {self.turns_total} turns)"
 
-    # -- partitions --------------------------------------------------------------------------------------------------
+    # -- partitions ------------------------------------------------------------------------------------------
 
     def partition(self, topic: str, number: int) -> Partition:
-        """The partition, loaded at its first use. Raises UnknownTopicOrPartitionError."""
+        """Return a partition, loading it on first use. Raises UnknownTopicOrPartitionError."""
         partition = self.partitions.get((topic, number))
         image = self.topics.get(topic)
         if partition is None or image is None or image.topic_id != partition.topic_id:
@@ -116,24 +123,26 @@ class Broker(RequestHandler):
             if partition is not None:
                 if topic is not None and topic.topic_id == partition.topic_id:
                     return partition
-                # Its topic was deleted, perhaps made anew; its DropTopic has not come yet (or never will: interrupted).
+                # The topic was deleted and possibly recreated. Its DropTopic has not arrived yet, or was lost
+                # to an interrupt.
                 partition.stop_serving()
                 self.partitions.pop((name, number), None)
                 if self.replication is not None:
                     from streamlog.broker.requests.replica_requests import ForgetReplica
 
-                    self.slip_in(ForgetReplica(partition))  # in a turn: who waits for followers is told there
+                    self.force_enqueue(ForgetReplica(partition))  # fails the partition's parked requests
             topic = self.metadata.image.topic(name)
             if not 0 <= number < len(topic.partitions):
                 raise UnknownTopicOrPartitionError(
-                    f"topic {name!r} has no partition {number}; allowed: 0 to {len(topic.partitions) - 1}",
+                    f"topic {name!r} has no partition {number}; valid partitions: 0 to "
+                    f"{len(topic.partitions) - 1}",
                     topic=name,
                     partition=number,
                 )
             image = topic.partitions[number]
             if self.deletions.is_doomed(image.log_id):
                 raise ReplicaNotAvailableError(
-                    f"broker {self.id} is still deleting what it had of {name}-{number}",
+                    f"broker {self.id} is still deleting its previous replica of {name}-{number}",
                     topic=name,
                     partition=number,
                 )
@@ -148,9 +157,12 @@ class Broker(RequestHandler):
                 partition.state = partition.view = producers.stabilized(state)
             if self.replication is not None:
                 self.replication.on_loaded(partition, image)
+            elif image.leader_epoch:  # replication may start later, and needs the epoch history
+                with self.environment.snapshot() as snapshot:
+                    partition.epochs = load_epochs(snapshot, image.log_id, state)
             loaded = self.partitions.setdefault((name, number), partition)
             if is_untrimmed and loaded is partition:
-                self.slip_in(TrimHead(partition))
+                self.force_enqueue(TrimHead(partition))
             return loaded
 
     def topic_config(self, topic: TopicImage) -> TopicConfig:
@@ -170,25 +182,26 @@ class Broker(RequestHandler):
         return meters
 
     def meters_of(self, name: str) -> TopicMeters:
-        """What counts a topic's traffic; of one that nobody has met here, only all topics together."""
+        """Return a topic's meters, or the all-topics meters if this broker has not seen the topic."""
         return self._topic_meters.get(name) or self._all_topics
 
-    # -- deciding ----------------------------------------------------------------------------------------------------
+    # -- deciding --------------------------------------------------------------------------------------------
 
     def _decide(self, turn: Turn, pending: Pending, request: object) -> object:
         return maintenance.decide(self, turn, pending, request)
 
     def _coordinate(self, turn: Turn, pending: Pending, request: Any) -> object:
-        """The first request of its kind: from now on its coordinator gets them at once."""
+        """Handle the first request of a type, and route later ones directly to its coordinator."""
         decide = self.deciders[type(request)] = self.coordinators.of(type(request)).decide
         return decide(turn, pending, request)
 
     def begin_with_reserve(self, turn: Turn) -> None:
-        """Begin the turn's transaction for a record that others wait for, in a store that may be full.
+        """Begin the turn's transaction, using the reserved space if the store is full.
 
-        Part of the room is kept for deleting. Half of that part serves, too, for records that end something: that a
-        member is gone, who has which partitions now, that a transaction is over. Else the others of its group, and who
-        reads what is committed, would wait until somebody deletes. Raises what `transaction` raises.
+        Part of the store is reserved for deletions. Half of that reserve is also available to records that
+        unblock other clients, namely those written when a member leaves, a group gets a new assignment or a
+        transaction ends. Otherwise the rest of the group, and `read_committed` consumers, would be blocked
+        until records are deleted. Raises the same errors as `transaction`.
         """
         try:
             self.transaction(turn)
@@ -204,11 +217,11 @@ class Broker(RequestHandler):
             partition.is_cutting = False
 
     def _refuse(self, turn: Turn, requests: list[Pending], error: Exception) -> Turn:
-        told = super()._refuse(turn, requests, error)
+        failed_turn = super()._refuse(turn, requests, error)
         for pending in requests:
             if isinstance(pending.request, api.Produce) and isinstance(error, StreamlogError):
-                producing.count_refused(self, told, pending.request, error)
-        return told
+                producing.count_rejected(self, failed_turn, pending.request, error)
+        return failed_turn
 
     def _frees(self, request: object) -> bool:
         return type(request) is not api.Produce and type(request) not in COORDINATORS
@@ -247,7 +260,7 @@ class Broker(RequestHandler):
                 partition.configure(config)
 
     def configure(self, config: ClusterConfig) -> None:
-        """Other options are in force from now on."""
+        """Apply a new configuration to the broker and its loaded partitions."""
         self.config = config
         self.has_earlier_deadline = True
         if self.replication is not None:
@@ -255,7 +268,7 @@ class Broker(RequestHandler):
         for name in {topic for topic, _ in list(self.partitions)}:
             self.refresh(name)
 
-    # -- committing and applying -------------------------------------------------------------------------------------
+    # -- committing and applying -----------------------------------------------------------------------------
 
     def _before_commit(self, turn: Turn) -> None:
         if turn.shard_drafts:
@@ -265,9 +278,8 @@ class Broker(RequestHandler):
 
     def _apply(self, turn: Turn) -> None:
         if self.flushing.is_due and turn.transaction is not None:
-            self.flushing.committed(
-                turn
-            )  # first: who reads a record of a topic with such rules may rely on it
+            # Sync before publishing, because readers of a topic with flush options may rely on durability.
+            self.flushing.committed(turn)
         if self.replication is not None:
             self.replication.apply(turn)
         else:
@@ -276,14 +288,14 @@ class Broker(RequestHandler):
         if self.has_earlier_deadline:
             self.plan_service()
 
-    # -- deadlines ---------------------------------------------------------------------------------------------------
+    # -- deadlines -------------------------------------------------------------------------------------------
 
     def plan_service(self) -> None:
-        """Have the broker's thread awake in time for the next deadline."""
+        """Make sure that the broker's thread wakes up in time for the next deadline."""
         self.has_earlier_deadline = False
         deadline_ms = self._next_deadline_ms(self.clock.monotonic_ms())
         if self._is_serving:
-            return  # our own tick: its thread looks when it is done
+            return  # the broker's thread is running a tick and rechecks the deadlines afterwards
         if deadline_ms is not None and (
             self._service_deadline_ms is None or deadline_ms < self._service_deadline_ms
         ):
@@ -301,7 +313,7 @@ class Broker(RequestHandler):
         return min([deadline for deadline in deadlines if deadline is not None], default=None)
 
     def serve(self, now_ms: int) -> int | None:
-        """The broker's own thread: do what is due. Returns when to look again."""
+        """Do the work that is due, in the broker's thread. Return the time of the next deadline."""
         if self.closed:
             return None
         self._service_deadline_ms = None
@@ -311,19 +323,19 @@ class Broker(RequestHandler):
             failed = not self.flushing.flush()
         deadline_ms = self._next_deadline_ms(now_ms)
         if deadline_ms is not None and deadline_ms <= now_ms and not failed:
-            if self._tick is None or self._tick.done:  # else the turn is taken, and ours waits already
+            if self._tick is None or self._tick.done:  # otherwise the previous tick is still queued
                 self._is_serving = True
                 try:
                     self._tick = self.post(Tick())
                 except StreamlogError:
-                    return None  # closed meanwhile
+                    return None  # the broker was closed in the meantime
                 finally:
                     self._is_serving = False
             failed = self._tick.error is not None and not self.deletions.shrink()
             now_ms = self.clock.monotonic_ms()
             deadline_ms = self._next_deadline_ms(now_ms)
             if deadline_ms is not None and not self._tick.done:
-                deadline_ms = max(deadline_ms, now_ms + TICK_LOOK_MS)
+                deadline_ms = max(deadline_ms, now_ms + TICK_POLL_MS)
         if failed and deadline_ms is not None:
             deadline_ms = max(deadline_ms, now_ms + FAILED_PAUSE_MS)
         self._service_deadline_ms = deadline_ms
@@ -339,40 +351,41 @@ class Broker(RequestHandler):
         turn.reply(pending, None)
         return None
 
-    # -- for replication: what its parts ask of the turn -------------------------------------------------------------
+    # -- helpers for replication -----------------------------------------------------------------------------
 
     def log_ends(self) -> dict[int, int]:
-        """Where the loaded logs end, by log id."""
+        """Return the end offset of each loaded log, by log id."""
         return {
             partition.log_id: partition.state.log_end_offset for partition in list(self.partitions.values())
         }
 
     def due_by(self, deadline_ms: int) -> None:
-        """In a turn: there is something to be done by then."""
+        """Make sure that a tick runs by `deadline_ms`. Called inside a turn."""
         planned_ms = self._service_deadline_ms
         if planned_ms is None or deadline_ms < planned_ms:
             self.has_earlier_deadline = True
 
     def wake(self) -> None:
-        """Have our thread look at the clock, which may have leapt."""
+        """Wake the broker's thread to recheck its deadlines, since the clock may have jumped."""
         self._service.wake()
 
     def on_coordinator_moved(self, turn: Turn, partition: Partition) -> None:
-        """We no longer lead a partition of an internal topic: what is folded from it goes."""
+        """Unload the coordinator state of an internal partition that this broker no longer leads."""
         if partition.internal:
             turn.effects.append(lambda: self.coordinators.unload(partition))
 
     def after_turn(self, turn: Turn, call: Callable[[], None]) -> None:
-        """Have something done outside of the turn, once it is applied."""
+        """Schedule a call to run outside the turn, once the turn has been applied."""
         turn.effects.append(lambda: self.outbox.append(call))
 
-    # -- closing -----------------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------
 
     def close(self, refusal: StreamlogError | None = None, *, abruptly: bool = False) -> None:
-        """Finish what is under way, wake who waits, refuse everything later.
+        """Finish the requests in progress, wake all waiters and reject later requests.
 
-        refusal:  what later callers are told; None: that it is closed.
-        abruptly: crash: what waits in the inbox is refused as well.
+        Args:
+            refusal: The error that later callers get. Defaults to ClosedError.
+            abruptly: Simulate a crash, which also rejects the requests in the inbox.
         """
         if self.replication is not None and not abruptly and not self.paused:
             from streamlog.broker.requests.replica_requests import SaveHighWatermarks
@@ -380,7 +393,7 @@ class Broker(RequestHandler):
             try:
                 self.call(SaveHighWatermarks(), CLOSE_WAIT_MS)
             except StreamlogError:
-                pass  # a full disk, or closed before: the followers will tell at the next opening
+                pass  # disk full or closed; follower fetches restore the high watermarks after reopening
         self._down = refusal
 
         def withdraw() -> None:
@@ -396,7 +409,8 @@ class Broker(RequestHandler):
     def _on_stop(self, refusal: StreamlogError) -> None:
         for partition in list(self.partitions.values()):
             if partition.is_cutting:
-                # a truncation that could not be applied: readers would try again for ever
+                # A truncation was left unfinished. Readers would retry forever if the partition were still
+                # served.
                 partition.stop_serving()
         self.coordinators.close(refusal, self.answer)
         if self.replication is not None:

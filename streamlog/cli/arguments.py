@@ -1,6 +1,6 @@
-"""The parser: the table of commands, the options all of them share, and messages that help.
+"""The argument parser: the list of commands, their shared options, and usage errors with suggestions.
 
-The shared options may stand before or behind the command's name.
+The shared options may appear before or after the command name.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from streamlog.cli.failures import UsageError
-from streamlog.cli.suggestions import COMMANDS as COMMANDS_ELSEWHERE
-from streamlog.cli.suggestions import option_here
+from streamlog.cli.suggestions import COMMANDS as COMMAND_ALIASES
+from streamlog.cli.suggestions import option_hint
+from streamlog.errors.wording import closest
 
 if TYPE_CHECKING:
     from streamlog.cli.terminal import Terminal
@@ -23,56 +24,56 @@ if TYPE_CHECKING:
 DIRECTORY_DEFAULT: Final = "./streamlog-data"
 SYNC_MODES: Final = ("full", "normal", "off")
 
-# Commands in the order `--help` shows them; each has a module with add_parser(commands).
-COMMANDS: Final = (
-    "demo",
-    "demo cluster",
-    "topics",
-    "produce",
-    "consume",
-    "sql",
-    "groups",
-    "streams",
-    "serve",
-    "quotas",
-    "transactions",
-    "perf",
-    "verify",
-    "dump",
-    "backup",
-    "mirror",
-    "connect",
-)
+# The commands, in the order that `--help` lists them, each with the module that defines its `add_parser`.
+COMMANDS: Final = {
+    "demo": "demo.log_demo",
+    "demo cluster": "demo.cluster_demo",
+    "topics": "commands.topics",
+    "produce": "commands.produce",
+    "consume": "commands.consume",
+    "sql": "commands.sql",
+    "groups": "commands.groups",
+    "streams": "commands.streams",
+    "serve": "commands.serve",
+    "quotas": "commands.quotas",
+    "transactions": "commands.transactions",
+    "perf": "commands.perf",
+    "verify": "commands.verify",
+    "dump": "commands.dump",
+    "backup": "commands.backup",
+    "mirror": "commands.mirror",
+    "connect": "commands.connect",
+}
 
 CONNECT: Final = ("run", "status", "offsets", "pause", "resume", "restart", "stop", "resend")
-"""What stands behind `connect` if it is no place. `streamlog --help` leaves them to `streamlog connect --help`."""
+"""The subcommands of `connect`. Only `streamlog connect --help` lists them, not `streamlog --help`."""
 
 EPILOG: Final = """\
-Start here:
-  streamlog demo                                     see what it does, in a few seconds
-  streamlog demo cluster                             see several brokers survive
-  streamlog topics create logs --partitions 4        a topic, in ./streamlog-data
-  streamlog produce logs app.log                     every line of a file becomes a record
-  streamlog consume logs --group billing             what the group has not seen yet
-  streamlog sql "SELECT COUNT(*) FROM logs"          questions to topics
+Getting started:
+  streamlog demo                                     run a short demo
+  streamlog demo cluster                             run a broker failover demo
+  streamlog topics create logs --partitions 4        create a topic in ./streamlog-data
+  streamlog produce logs app.log                     write each line of a file as a record
+  streamlog consume logs --group billing             read from the group's committed offsets
+  streamlog sql "SELECT COUNT(*) FROM logs"          query a topic with SQL
 
-Exit codes: 0 done, 1 failed, 2 wrong command line, 3 another process owns the directory,
-4 damage found, 130 Ctrl-C, 141 the reader of the output went away, 143 terminated.
+Exit codes: 0 success, 1 failure, 2 usage error, 3 directory owned by another process,
+4 corruption found, 130 Ctrl-C, 141 broken pipe, 143 terminated.
 """
 
-_REFUSED_COMMAND: Final = re.compile(
+_INVALID_COMMAND: Final = re.compile(
     r"argument (?:COMMAND|SUBCOMMAND|command|subcommand): invalid choice: '([^']*)' \(choose from (.*)\)"
 )
 
 PATHS: Final = ("DIR", "FILE", "COPY", "SOURCE", "TARGET")
-"""What is called so on the command line is a path: `~` at its beginning is the user's home."""
+"""The metavars of path arguments, in which a leading `~` expands to the user's home directory."""
 
-Commands = Any  # argparse's private type of "add_subparsers()"
+Commands = Any  # the private type that argparse's `add_subparsers()` returns
 Run = Callable[[argparse.Namespace, "Terminal"], int]
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser whose errors are exceptions with a next step."""
+    """An argument parser that raises `UsageError`, with a suggested fix, instead of exiting."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         options.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
@@ -82,15 +83,16 @@ class Parser(argparse.ArgumentParser):
         self._intermixed = False
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        """Also a subcommand's parser names what it does not know: only it knows what was meant.
+        """Parse the arguments and reject unknown ones.
 
-        Options may stand between positionals (`produce TOPIC --create FILE`), which argparse does on request only.
+        A subcommand's parser reports them itself, because only it can suggest the intended option. Options
+        may appear between positionals (`produce TOPIC --create FILE`), which requires intermixed parsing.
         """
         if self._intermixed:
             return super().parse_known_args(args, namespace)
         for action in self._actions:
             if action.metavar in PATHS and action.type is None:
-                action.type = os.path.expanduser  # no shell does it in --dir=~/logs
+                action.type = os.path.expanduser  # shells do not expand the ~ in --dir=~/logs
         self._given = args or ()
         if any(action.nargs in ("*", "+") for action in self._get_positional_actions()):
             self._intermixed = True
@@ -101,52 +103,50 @@ class Parser(argparse.ArgumentParser):
         else:
             namespace, unknown = super().parse_known_args(args, namespace)
         if unknown:
-            self.error(self._told_unknown(unknown))
+            self.error(self._unknown_message(unknown))
         return namespace, unknown
 
-    def _told_unknown(self, unknown: Sequence[str]) -> str:
+    def _unknown_message(self, unknown: Sequence[str]) -> str:
         option = next((word.partition("=")[0] for word in unknown if word.startswith("-")), None)
         if option is None:
-            told = f"{' '.join(unknown)!r} is more than this command takes"
+            text = f"unexpected argument {' '.join(unknown)!r}"
             is_path = "--dir" in self._option_string_actions and any("/" in word for word in unknown)
-            return f"{told}; a directory is named with --dir" if is_path else told
+            return f"{text}; use --dir to specify a directory" if is_path else text
         if not option.startswith("--"):
-            option = option[:2]  # its value may stand behind it: -c10
-        return f"there is no option {option!r}{self._told_option_here(option)}"
+            option = option[:2]  # the value may be attached, as in -c10
+        return f"unknown option {option!r}{self._option_hint(option)}"
 
-    def _told_option_here(self, option: str) -> str:
-        if option[2:] in self.subcommands:  # Kafka's tools: kafka-topics.sh --list
+    def _option_hint(self, option: str) -> str:
+        if option[2:] in self.subcommands:  # Kafka's tools use options here, as in kafka-topics.sh --list
             return f"; did you mean `{self.prog} {option[2:]}`?"
-        here = option_here(self.prog.partition(" ")[2], option)
-        if here is not None:
-            return f"; {here}"
+        hint = option_hint(self.prog.partition(" ")[2], option)
+        if hint is not None:
+            return f"; {hint}"
         near = closest(option, [name for name in self._option_string_actions if name.startswith("--")])
         return f"; did you mean {near!r}?" if near else ""
 
     @property
     def subcommands(self) -> Sequence[str]:
-        """The commands of a family, or of the whole."""
+        """The names of this parser's subcommands."""
         families = [action for action in self._actions if isinstance(action, argparse._SubParsersAction)]
         return [name for family in families for name in family.choices]
 
     def error(self, message: str) -> NoReturn:
-        told = _with_suggestion(message)
-        refused = _REFUSED_COMMAND.search(message)
-        if refused or "required" in message:  # what is missing may be there, misspelt
-            given = [word for word in takewhile(lambda word: not refused or word != refused[1], self._given)
+        text = _with_suggestion(message)
+        invalid = _INVALID_COMMAND.search(message)
+        if invalid or "required" in message:  # the missing argument may just be misspelled
+            given = [word for word in takewhile(lambda word: not invalid or word != invalid[1], self._given)
                      if word.startswith("--") and word != "--"]  # fmt: skip
             unknown = [word for word in given if word.partition("=")[0] not in self._option_string_actions]
-            told = self._told_unknown(unknown) if unknown else told
-        raise UsageError(
-            f"{told}{'' if told.endswith('?') else '.'} `{self.prog} --help` shows how it is used"
-        )
+            text = self._unknown_message(unknown) if unknown else text
+        raise UsageError(f"{text}{'' if text.endswith('?') else '.'} See `{self.prog} --help` for usage")
 
 
-class TellVersion(argparse.Action):
-    """Tells which version it is, and whether its inner loops are compiled."""
+class VersionAction(argparse.Action):
+    """An action that prints the version and whether the C extension is in use."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        from streamlog.speedups import speedups
+        from streamlog._native import speedups
         from streamlog.version import VERSION
 
         print(f"streamlog {VERSION} ({'pure Python' if speedups is None else 'compiled'})")
@@ -154,25 +154,24 @@ class TellVersion(argparse.Action):
 
 
 def build_parser() -> Parser:
-    """The whole command line."""
+    """Build the parser for all commands."""
     parser = Parser(
         prog="streamlog",
-        description="Kafka the way SQLite is a database: durable, ordered event logs in a directory, "
-        "without a server.",
+        description="An embedded Kafka: durable, ordered event logs in a local directory, with no server.",
         epilog=EPILOG,
     )
-    parser.add_argument("--version", action=TellVersion, nargs=0, help="show the version and exit")
+    parser.add_argument("--version", action=VersionAction, nargs=0, help="show the version and exit")
     _add_shared(parser, first=True)
     commands = parser.add_subparsers(metavar="COMMAND", dest="command", title="commands", parser_class=Parser)
-    for name in COMMANDS:
-        import_module(f"streamlog.cli.{name.replace(' ', '_')}").add_parser(commands)
+    for module in COMMANDS.values():
+        import_module(f"streamlog.cli.{module}").add_parser(commands)
     return parser
 
 
 def with_joined_names(words: Sequence[str]) -> list[str]:
-    """The words with the two of a command's name as one: `demo cluster` is not `demo` with a file.
+    """Join a two-word command name into one argument, so `demo cluster` is not parsed as `demo FILE`.
 
-    Options that all commands share may stand between them.
+    Shared options may appear between the two words.
     """
     first = _next_word(words, 0)
     second = _next_word(words, first + 1)
@@ -190,7 +189,7 @@ _SHARED: Final = ("--dir", "-d", "--json", "--quiet", "-q", "--debug")
 
 
 def _next_word(words: Sequence[str], start: int) -> int:
-    """Where the next one stands that is neither an option nor the value of `--dir`."""
+    """Return the index of the next word that is neither an option nor the value of `--dir`."""
     for at in range(start, len(words)):
         if not words[at].startswith("-") and (at == 0 or words[at - 1] not in ("--dir", "-d")):
             return at
@@ -207,9 +206,9 @@ def add_command(
     listed: bool = True,
     **options: Any,
 ) -> Parser:
-    """One command (or subcommand) with the shared options; `run` is None for a family of subcommands.
+    """Add a command or subcommand with the shared options.
 
-    listed: among those of `streamlog --help`.
+    `run` is None for a command that only has subcommands. If `listed` is false, `streamlog --help` omits it.
     """
     text = f"{help[0].upper()}{help[1:]}." + (f"\n\n{description}" if description else "")
     if listed:
@@ -222,7 +221,7 @@ def add_command(
 
 
 def add_family(commands: Commands, name: str, help: str) -> Commands:
-    """A command that only has subcommands."""
+    """Add a command that only has subcommands."""
     parser = add_command(commands, name, None, help)
     subcommands = parser.add_subparsers(
         metavar="SUBCOMMAND", dest="subcommand", title="subcommands", parser_class=Parser
@@ -233,7 +232,7 @@ def add_family(commands: Commands, name: str, help: str) -> Commands:
 
 def _add_shared(parser: Parser, *, first: bool) -> None:
     def default(value: object) -> object:
-        # What stood before the command must not be reset behind it.
+        # A subcommand's default must not overwrite a value given before the command name.
         return value if first else argparse.SUPPRESS
 
     shared = parser.add_argument_group("shared options")
@@ -242,39 +241,39 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
         "-d",
         metavar="DIR",
         default=default(DIRECTORY_DEFAULT),
-        help=f"the cluster's directory (default {DIRECTORY_DEFAULT})",
+        help=f"the data directory (default {DIRECTORY_DEFAULT})",
     )
     shared.add_argument(
         "--json",
         action="store_true",
         default=default(False),
-        help="JSON for programs instead of text for people",
+        help="print machine-readable JSON",
     )
     shared.add_argument(
         "--quiet",
         "-q",
         action="store_true",
         default=default(False),
-        help="no progress and no notes on stderr",
+        help="hide progress and notes on stderr",
     )
     shared.add_argument(
-        "--debug", action="store_true", default=default(False), help="show the traceback of an error"
+        "--debug", action="store_true", default=default(False), help="show tracebacks for errors"
     )
 
 
 def add_partition(parser: Parser) -> None:
-    """Which partitions a command is about."""
+    """Add `--partition`, which restricts a command to some partitions."""
     parser.add_argument(
         "--partition",
         type=whole(0),
         action="append",
         metavar="N",
-        help="only this partition (may be repeated)",
+        help="use only this partition (may be repeated)",
     )
 
 
 def add_config(parser: Parser, help: str, dest: str = "config") -> None:
-    """Options that a command sets."""
+    """Add the repeatable `--config NAME=VALUE` option."""
     parser.add_argument(
         "--config",
         "-c",
@@ -288,65 +287,67 @@ def add_config(parser: Parser, help: str, dest: str = "config") -> None:
 
 
 def add_sync(parser: Parser) -> None:
-    """The durability of a command that writes."""
+    """Add `--sync`, which sets the durability of a command's writes."""
     parser.add_argument(
         "--sync",
         choices=SYNC_MODES,
         default="full",
-        help="what survives: full = power loss (default); normal = power loss, but for the last commits; "
-        "off = a killed process",
+        help="durability: full (default) survives a power loss; normal may lose the last commits in a power "
+        "loss; off survives only a process crash",
     )
 
 
 def add_replication(parser: Parser) -> None:
-    """How many brokers a directory gets that a command makes, and on how many of them a topic that it makes stands."""
+    """Add `--replication-factor` and `--brokers`, for commands that may create a topic or a directory."""
     parser.add_argument(
         "--replication-factor",
         type=whole(1),
         metavar="N",
-        help="on how many brokers a topic that is made stands (default 1); no more than there are",
+        help="replication factor of a new topic (default 1); at most the number of brokers",
     )
     parser.add_argument(
         "--brokers",
         type=whole(1),
         metavar="N",
-        help="how many brokers a directory gets that is made (default 1); one that is there must have as many",
+        help="number of brokers in a new directory (default 1); must match if the directory exists",
     )
 
 
 def key_value(text: str) -> tuple[str, str]:
-    """`name=value`, as --config takes it."""
+    """Parse `name=value` for `--config`, stripping whitespace."""
     name, separator, value = text.partition("=")
     if not name or not separator:
-        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE, such as retention.ms=3600000")
+        raise argparse.ArgumentTypeError(
+            f"invalid value {text!r}: expected NAME=VALUE, such as retention.ms=3600000"
+        )
     return name.strip(), value.strip()
 
 
 def header(text: str) -> tuple[str, str]:
-    """`name=value`, as --header takes it: every character counts."""
+    """Parse `name=value` for `--header`, preserving whitespace."""
     name, separator, value = text.partition("=")
     if not name or not separator:
-        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE, such as source=web")
+        raise argparse.ArgumentTypeError(f"invalid value {text!r}: expected NAME=VALUE, such as source=web")
     return name, value
 
 
 def whole(minimum: int) -> Callable[[str], int]:
-    """A whole number of at least `minimum`; `_` and `,` may separate thousands."""
+    """Return a parser for integers of at least `minimum`. `_` and `,` may separate thousands."""
 
     def parse(text: str) -> int:
         try:
             number = int(text.replace(",", "_"))
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is not a whole number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not an integer") from None
         if number < minimum:
-            raise argparse.ArgumentTypeError(f"{number} is below {minimum}")
+            raise argparse.ArgumentTypeError(f"must be at least {minimum}, not {number}")
         return number
 
     return parse
 
 
 def seconds(text: str) -> float:
-    """A duration in seconds."""
+    """Parse a duration in seconds."""
     try:
         number = float(text)
     except ValueError:
@@ -356,23 +357,15 @@ def seconds(text: str) -> float:
     return number
 
 
-def closest(word: str, words: Sequence[str]) -> str | None:
-    """The word that was probably meant."""
-    import difflib
-
-    near = difflib.get_close_matches(word, words, 1, 0.6)
-    return near[0] if near else None
-
-
 def _with_suggestion(message: str) -> str:
-    found = _REFUSED_COMMAND.search(message)
+    found = _INVALID_COMMAND.search(message)
     if found is None:
         return message
     names = [name.strip(" '") for name in found[2].split(",")]
-    here = COMMANDS_ELSEWHERE.get(found[1]) if COMMANDS[0] in names else None
-    if here is not None:
-        return f"there is no command {found[1]!r}; did you mean `streamlog {here}`?"
+    hint = COMMAND_ALIASES.get(found[1]) if "demo" in names else None
+    if hint is not None:
+        return f"unknown command {found[1]!r}; did you mean `streamlog {hint}`?"
     near = closest(found[1], names)
-    return f"there is no command {found[1]!r}; " + (
-        f"did you mean {near!r}?" if near else f"there are {', '.join(names)}"
+    return f"unknown command {found[1]!r}; " + (
+        f"did you mean {near!r}?" if near else f"valid commands: {', '.join(names)}"
     )

@@ -1,4 +1,4 @@
-"""Exit codes, and how an error becomes one paragraph that says what to do next."""
+"""Exit codes, and the conversion of exceptions to one-paragraph messages that suggest a next step."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from streamlog import errors
+from streamlog.runtime.address_space import address_space_hint
 
 OK: Final = 0
 FAILED: Final = 1
@@ -18,14 +19,18 @@ INTERRUPTED: Final = 130
 BROKEN_PIPE: Final = 141
 TERMINATED: Final = 143
 
-READING_COMMANDS: Final = (
+READ_ONLY_COMMANDS: Final = (
     "consume (without --group), sql, topics list and describe, groups list and describe, groups reset-offsets --dry-run, "
-    "transactions list and describe, quotas list, connect status and offsets, dump, verify, backup, and mirror from it"
+    "transactions list and describe, quotas list, connect status and offsets, dump, verify, backup, and mirror "
+    "(as the source)"
+)
+_CORRUPTION_ADVICE: Final = (
+    "Run `streamlog verify` to list all corruption, or restore the directory from a `streamlog backup` copy"
 )
 
 
 class CommandError(Exception):
-    """A command cannot do what it was asked to; the message is what the user reads."""
+    """A command failure whose message is shown to the user."""
 
     def __init__(self, message: str, exit_code: int = FAILED) -> None:
         super().__init__(message)
@@ -33,19 +38,19 @@ class CommandError(Exception):
 
 
 class UsageError(CommandError):
-    """The command line is wrong."""
+    """An invalid command line."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, USAGE)
 
 
 class Terminated(BaseException):
-    """SIGTERM arrived: end as after Ctrl-C, with its own exit code."""
+    """Raised on SIGTERM. It is handled like Ctrl-C but has its own exit code."""
 
 
 @contextmanager
 def about(name: str) -> Iterator[None]:
-    """Name what an operating system error in here is about: of a file that is open it says only why."""
+    """Add `name` to any OSError without a file name, such as one from reading or writing an open file."""
     try:
         yield
     except OSError as error:
@@ -55,7 +60,7 @@ def about(name: str) -> Iterator[None]:
 
 
 def explain(error: BaseException) -> tuple[int, str]:
-    """The exit code and the paragraph for an error."""
+    """Return the exit code and the message for an exception."""
     match error:
         case CommandError():
             return error.exit_code, str(error)
@@ -64,23 +69,22 @@ def explain(error: BaseException) -> tuple[int, str]:
         case errors.ConfigError():
             return USAGE, str(error)
         case errors.NotAStreamlogDirectoryError() | errors.NetworkFileSystemError():
-            return FAILED, f"{error}. Name another directory with --dir"
+            return FAILED, f"{error}. Use --dir to choose another directory"
         case errors.UnsupportedFormatError() | errors.StoreFullError():
             return FAILED, str(error)
         case errors.DiskFullError():
-            return FAILED, f"{error}. Nothing written before was lost: make room and run the command again"
+            return (
+                FAILED,
+                f"{error}. No existing data was lost; free some disk space and run the command again",
+            )
         case errors.CorruptRecordError() if "next_offset" in error.facts:
             return FAILED, _corrupt(error)
         case errors.CorruptStoreError() | errors.CorruptRecordError():
-            return (
-                FAILED,
-                f"{error}. `streamlog verify` lists all damage; a copy made by `streamlog backup` can "
-                "replace the directory",
-            )
+            return FAILED, f"{error}. {_CORRUPTION_ADVICE}"
         case errors.UnknownTopicOrPartitionError():
-            return FAILED, f"{error}. `streamlog topics list` shows what there is"
+            return FAILED, f"{error}. Run `streamlog topics list` to see the existing topics"
         case errors.TopicAlreadyExistsError() if "existing" in error.facts:
-            return FAILED, _another_topic(error)
+            return FAILED, _topic_mismatch(error)
         case errors.NonEmptyGroupError():
             return FAILED, f"{error}. Stop its consumers first"
         case errors.StreamlogError():
@@ -88,7 +92,7 @@ def explain(error: BaseException) -> tuple[int, str]:
         case OSError():
             return FAILED, os_error(error)
         case MemoryError():
-            return FAILED, "out of memory"
+            return FAILED, f"out of memory{address_space_hint()}"
         case _:
             return FAILED, (
                 f"unexpected {type(error).__name__}: {error}. This is a bug in streamlog; run the command "
@@ -98,47 +102,47 @@ def explain(error: BaseException) -> tuple[int, str]:
 
 
 def os_error(error: OSError) -> str:
-    """An operating system error as words: what could not be used, and why."""
+    """Format an OSError with its file name and reason."""
     reason = error.strerror or str(error)
     if error.filename is None:
         return reason
     return f"cannot use {os.fsdecode(error.filename)}: {reason}"
 
 
-def _another_topic(error: errors.TopicAlreadyExistsError) -> str:
-    """A topic is there, but not as the options of a command have it."""
+def _topic_mismatch(error: errors.TopicAlreadyExistsError) -> str:
+    """Explain that a topic exists with settings other than those on the command line."""
     topic, name, value, existing = (error.facts[key] for key in ("topic", "option", "value", "existing"))
     flag = {"partitions": "--partitions", "replication_factor": "--replication-factor"}.get(
         str(name), f"--config {name}"
     )
-    changes = "" if name == "replication_factor" else "; `streamlog topics alter` changes it"
-    return f"topic {topic!r} exists with {name}={existing}, not {value}; leave {flag} out to use it as it is{changes}"
+    changes = "" if name == "replication_factor" else ", or change it with `streamlog topics alter`"
+    return f"topic {topic!r} already exists with {name}={existing}, not {value}; omit {flag} to use it as it is{changes}"
 
 
 def _corrupt(error: errors.CorruptRecordError) -> str:
-    """A damaged batch, and the ways past it and back to a whole one."""
+    """Explain that a batch is corrupt, and how to skip it or restore a backup."""
     facts = error.facts
-    topic, number, behind = facts["topic"], facts["partition"], facts["next_offset"]
-    why = "" if error.__cause__ is None else f": {error.__cause__}"
+    topic, number, after = facts["topic"], facts["partition"], facts["next_offset"]
+    cause = "" if error.__cause__ is None else f": {error.__cause__}"
     return (
-        f"{topic}-{number} is corrupt at offset {facts['offset']}, up to {facts['last_offset']}{why}. The rest is "
-        f"readable: `streamlog consume {topic} --partition {number} --from {behind}` goes on behind it, a group after "
-        f"`streamlog groups reset-offsets GROUP --topic {topic} --partition {number} --to {behind}`. `streamlog verify` "
-        "lists all damage; a copy made by `streamlog backup` can replace the directory"
+        f"{topic}-{number} is corrupt at offset {facts['offset']}, up to {facts['last_offset']}{cause}. The rest is "
+        f"readable. To skip the corrupt batch, run `streamlog consume {topic} --partition {number} --from {after}`, "
+        f"or for a group `streamlog groups reset-offsets GROUP --topic {topic} --partition {number} --to {after}`. "
+        f"{_CORRUPTION_ADVICE}"
     )
 
 
 def _locked(error: errors.ClusterLockedError) -> str:
     process = getattr(error, "process", "")
     host = getattr(error, "host", "")
-    who = f"process {error.pid or '(unknown)'}" + (f" ({process})" if process else "")
+    owner = f"process {error.pid or '(unknown)'}" + (f" ({process})" if process else "")
     if host and host != os.uname().nodename:
-        who += f" on {host}"
+        owner += f" on {host}"
     text = (
-        f"{error.path} is open in {who}, and a directory has one owner at a time. Stop that process and try "
-        f"again; meanwhile only the reading commands work: {READING_COMMANDS}"
+        f"{error.path} is open in {owner}, and a directory can have only one owner at a time. Stop that process "
+        f"and try again; until then, only the read-only commands work: {READ_ONLY_COMMANDS}"
     )
     listener = getattr(error, "listener", "")
     if listener:
         return f"{text}. Any Kafka client can also write through its listener at {listener}"
-    return f"{text}. To share it, let `streamlog serve` own it: any Kafka client writes through that"
+    return f"{text}. To share the directory, run `streamlog serve` on it and write with any Kafka client"

@@ -1,7 +1,7 @@
-"""Ctrl-C and SIGTERM as a wish, so that a command ends between two records and not inside one.
+"""Deferred handling of Ctrl-C and SIGTERM, so that a command stops between records.
 
-The first signal only sets `requested`; loops wait in slices of SLICE_SECONDS and look at it. The second ends
-everything at once.
+The first signal only sets `requested`, which loops check at least every SLICE_SECONDS. A second signal raises
+an exception immediately.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from typing import Any, Final
 from streamlog.cli.failures import INTERRUPTED, TERMINATED, Terminated
 
 SLICE_SECONDS: Final = 0.1
-"""How long a loop may wait before it looks at `requested` again."""
+"""The longest time that a loop may block before it checks `requested` again."""
 
 
 class Interrupts:
-    """Use as a context manager around a loop that looks at `requested`."""
+    """A context manager that defers signals for a loop that checks `requested`."""
 
     def __init__(self) -> None:
         self.requested: int | None = None
-        self._before: dict[int, Any] = {}
+        self._previous_handlers: dict[int, Any] = {}
 
     def __enter__(self) -> Interrupts:
         for number in (signal.SIGINT, signal.SIGTERM):
             if signal.getsignal(number) is signal.SIG_IGN:
-                continue  # a shell's background job, or nohup: stay deaf
+                continue  # keep ignoring the signal, as a shell's background job does with SIGINT
             try:
-                self._before[number] = signal.signal(number, self._on_signal)
+                self._previous_handlers[number] = signal.signal(number, self._on_signal)
             except ValueError:
-                break  # not the main thread: somebody else handles signals
+                break  # only the main thread can install signal handlers
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     def _on_signal(self, number: int, frame: object) -> None:
@@ -41,13 +41,13 @@ class Interrupts:
         self.requested = number
 
     def raise_requested(self) -> None:
-        """For who ends by an exception: raises what the signal would have raised."""
+        """Raise KeyboardInterrupt or Terminated if the corresponding signal was received."""
         if self.requested is not None:
             raise Terminated if self.requested == signal.SIGTERM else KeyboardInterrupt
 
     @property
     def exit_code(self) -> int:
-        """What the command returns: 0 if nobody asked it to end."""
+        """The command's exit code, which is 0 if no signal was received."""
         if self.requested is None:
             return 0
         return TERMINATED if self.requested == signal.SIGTERM else INTERRUPTED

@@ -1,7 +1,6 @@
-"""Opening the directory a command names: as its owner to write, or to read, whoever owns it.
+"""Open a command's directory, either read-only or as its owner (the one process that may write to it).
 
-Reading commands never take the owner's lock, never create anything, and so never stand in an application's
-way.
+Read-only commands never take the owner's lock or create anything, so they never block an application.
 """
 
 from __future__ import annotations
@@ -13,24 +12,23 @@ from pathlib import Path
 from typing import Any, Final
 
 import streamlog
-from streamlog.cli.arguments import closest
+from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.client.cluster.remote import KAFKA
 from streamlog.client.cluster.topic import Topic
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, ClusterImage
 from streamlog.errors import ConfigError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors.wording import closest, plural
 from streamlog.storage.directory import read_format
 from streamlog.storage.filesystem import is_new
-from streamlog.wording import plural
 
 RECORD_BYTES_MAX: Final = 2**31 - 1
-"""`max_request_size` of producers here: the topic's `max.message.bytes` alone decides what is too large."""
+"""The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
 
 
 @contextmanager
 def reading(arguments: argparse.Namespace) -> Iterator[Any]:
-    """The cluster to read from (`mode="r"`). Works while another process owns the directory."""
+    """Open the cluster read-only (`mode="r"`). This works while another process owns the directory."""
     require_directory(arguments.dir)
     with streamlog.open(arguments.dir, mode="r") as cluster:
         yield cluster
@@ -38,10 +36,10 @@ def reading(arguments: argparse.Namespace) -> Iterator[Any]:
 
 @contextmanager
 def writing(arguments: argparse.Namespace, *, create: bool = False) -> Iterator[Any]:
-    """The cluster to write to, as its owner. `create`: make the directory if there is none."""
+    """Open the cluster as its owner. If `create` is true, create a missing directory."""
     if not create:
         require_directory(arguments.dir)
-    with made(arguments.dir, lambda: _owned(arguments)) as cluster:
+    with made(arguments.dir, lambda: _open_as_owner(arguments)) as cluster:
         yield cluster
 
 
@@ -49,9 +47,9 @@ def writing(arguments: argparse.Namespace, *, create: bool = False) -> Iterator[
 def connected(
     arguments: argparse.Namespace, config: str | None, *, create: bool = False, write: bool = True
 ) -> Iterator[Any]:
-    """The cluster that `--dir` names: a directory, or one of Kafka's, kafka://host:port.
+    """Open the cluster named by `--dir`, which is a directory or kafka://host:port.
 
-    config: a file with options of the connection to Kafka.
+    `config` is the path of a file with Kafka connection options.
     """
     options = connection_options(arguments.dir, config, "--kafka-config")
     if arguments.dir.startswith(KAFKA):
@@ -63,29 +61,31 @@ def connected(
 
 
 def connection_options(url: str, file: str | None, flag: str) -> dict[str, Any]:
-    """What a file says about the connection to a Kafka cluster."""
+    """Read Kafka connection options from a file of NAME=VALUE lines."""
     if file is None:
         return {}
     if not url.startswith(KAFKA):
-        raise UsageError(f"{flag} is for Kafka clusters; {url} is a directory")
+        raise UsageError(f"{flag} applies only to Kafka clusters, but {url} is a directory")
     config: dict[str, str] = {}
     for number, line in enumerate(Path(file).read_text(encoding="utf-8").splitlines(), 1):
         name, equals, value = line.partition("=")
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         if not equals:
-            raise UsageError(f"{file}, line {number}: allowed: NAME=VALUE, such as sasl.username=alice")
+            raise UsageError(f"{file}, line {number}: expected NAME=VALUE, such as sasl.username=alice")
         config[name.strip()] = value.strip()
     return {"config": config}
 
 
 @contextmanager
 def made(path: str, open_it: Callable[[], Any]) -> Iterator[Any]:
-    """The cluster that `open_it` opens in `path`. A directory that it makes goes again if the command fails before
-    anything is in it: it would keep its number of brokers.
+    """Open the cluster at `path` with `open_it`.
+
+    If this call creates the directory and the command fails before storing anything, remove the directory.
+    Otherwise a retry could not choose a different number of brokers.
     """
-    place = Path(path).absolute()
-    missing = [directory for directory in (place, *place.parents) if not directory.exists()]
+    location = Path(path).absolute()
+    missing = [directory for directory in (location, *location.parents) if not directory.exists()]
     try:
         with open_it() as cluster:
             try:
@@ -96,7 +96,7 @@ def made(path: str, open_it: Callable[[], Any]) -> Iterator[Any]:
                 raise
     except BaseException:
         for directory in missing:
-            with suppress(OSError):  # it is not empty, or never came to be
+            with suppress(OSError):  # not empty, or never created
                 directory.rmdir()
         raise
 
@@ -108,7 +108,7 @@ def _is_unused(image: ClusterImage) -> bool:
 
 @contextmanager
 def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool) -> Iterator[Topic]:
-    """The topic a command writes to. One that it makes goes again if the command fails before a record is in it."""
+    """Yield the topic to write to. If the command fails, delete a newly created topic that is still empty."""
     name = arguments.topic
     is_new = create and name not in cluster.topics
     if is_new:
@@ -125,13 +125,16 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
         raise
 
 
-def _owned(arguments: argparse.Namespace) -> Any:
-    _refuse_url(arguments.dir, "--dir")
-    brokers = getattr(arguments, "brokers", None)  # None: as many as the directory has, else 1
+def _open_as_owner(arguments: argparse.Namespace) -> Any:
+    _reject_url(arguments.dir, "--dir")
+    # None means as many as the directory has, or 1 if it is new.
+    brokers = getattr(arguments, "brokers", None)
     replicas = getattr(arguments, "replication_factor", None) or 1
-    if replicas > (brokers or 1) and is_new(Path(arguments.dir)):  # once made, it keeps its number of brokers
+    # Fail before creating the directory, because it would keep this number of brokers.
+    if replicas > (brokers or 1) and is_new(Path(arguments.dir)):
         raise UsageError(
-            f"--replication-factor {replicas} needs as many brokers; --brokers {replicas} makes {arguments.dir} with them"
+            f"--replication-factor {replicas} requires at least {replicas} brokers; add --brokers {replicas} to create "
+            f"{arguments.dir} with that many"
         )
     try:
         return streamlog.open(
@@ -144,55 +147,60 @@ def _owned(arguments: argparse.Namespace) -> Any:
         if error.option != "brokers" or error.allowed is None:
             raise
         raise UsageError(
-            f"--brokers {brokers}: {arguments.dir} has {plural(int(error.allowed), 'broker')}; leave --brokers out. More "
-            "are added in Python: cluster.add_broker()"
+            f"--brokers {brokers}: {arguments.dir} has {plural(int(error.allowed), 'broker')}; omit --brokers. To add a "
+            "broker, call cluster.add_broker() in Python"
         ) from error
 
 
-def require_directory(path: str, named_by: str = "--dir") -> None:
-    """Refuse a path that is no streamlog directory, before anything is made there."""
+def require_directory(path: str, argument_name: str = "--dir") -> None:
+    """Reject a path that is not a streamlog directory, before anything is created there."""
     if path.startswith(":memory:"):
-        raise CommandError(f"':memory:' lives only inside one process; name a directory with {named_by}")
-    _refuse_url(path, named_by)
-    place = Path(path)
-    if not place.exists():
         raise CommandError(
-            f"there is no directory {path}. `streamlog topics create NAME --dir {path}` makes one; {named_by} "
-            "names another"
+            f"':memory:' exists only within one process; specify a directory with {argument_name}"
         )
-    if place.is_dir() and read_format(place) is None:
+    _reject_url(path, argument_name)
+    location = Path(path)
+    if not location.exists():
         raise CommandError(
-            f"{path} is not a streamlog directory (it has no file FORMAT); {named_by} names another"
+            f"directory {path} does not exist; create it with `streamlog topics create NAME --dir {path}`, or choose "
+            f"another with {argument_name}"
+        )
+    if location.is_dir() and read_format(location) is None:
+        raise CommandError(
+            f"{path} is not a streamlog directory (it has no FORMAT file); choose another with {argument_name}"
         )
 
 
-def _refuse_url(path: str, named_by: str) -> None:
+def _reject_url(path: str, argument_name: str) -> None:
     if "://" in path:
         raise UsageError(
-            f"{named_by} names a directory, not {path}. Kafka clusters are for `streamlog connect`, `streamlog mirror`, "
-            "Kafka's tools and streamlog.connect in Python"
+            f"{argument_name} must be a directory, not {path}; for a Kafka cluster, use `streamlog connect`, "
+            "`streamlog mirror`, Kafka's own tools, or streamlog.connect() in Python"
         )
 
 
-def require_new(path: str, otherwise: str) -> None:
-    """Refuse a path where a demo would not find itself alone. `otherwise`: what it uses if no path is given."""
+def require_new(path: str, fallback: str) -> None:
+    """Reject a path that is not new or empty. `fallback` describes what the demo uses without --dir."""
     if not is_new(Path(path)):
         raise CommandError(
-            f"{path} is not empty; the demo needs a new directory, or leave --dir out and it uses {otherwise}"
+            f"{path} is not empty; give the demo a new directory, or omit --dir to run it in {fallback}"
         )
 
 
-def refuse_internal(name: str) -> None:
-    """Refuse a topic that streamlog keeps for itself: made by hand it would have other options than it needs."""
+def reject_internal(name: str) -> None:
+    """Reject an internal topic, which would get the wrong configuration if a user created it."""
     if name in INTERNAL_TOPICS:
         raise CommandError(
-            f"topic {name!r} is internal: streamlog makes it when it is first needed, and writes it alone. "
-            f"`streamlog topics describe {name}` shows it, `streamlog dump {name}` what is in it"
+            f"topic {name!r} is internal: streamlog creates it on first use, and only streamlog can write to it; "
+            f"inspect it with `streamlog topics describe {name}` or `streamlog dump {name}`"
         )
 
 
-def topic_of(cluster: Any, name: str, directory: str, *, may_be_made: bool = True) -> Topic:
-    """A topic, or an error that says which there are, and how it `may_be_made`."""
+def topic_of(cluster: Any, name: str, directory: str, *, suggest_create: bool = True) -> Topic:
+    """Return a topic, or raise a CommandError that suggests existing topics.
+
+    With `suggest_create`, the error also shows how to create the topic.
+    """
     try:
         topic: Topic = cluster.topic(name)
     except UnknownTopicOrPartitionError:
@@ -202,18 +210,18 @@ def topic_of(cluster: Any, name: str, directory: str, *, may_be_made: bool = Tru
             hint = f"did you mean {near!r}?"
         else:
             hint = (
-                f"it has {', '.join(names[:8])}{', ...' if len(names) > 8 else ''}."
+                f"existing topics: {', '.join(names[:8])}{', ...' if len(names) > 8 else ''}."
                 if names
-                else "it has no topics yet."
+                else "there are no topics yet."
             )
-        if may_be_made:
-            hint += f" `streamlog topics create {name} --dir {directory}` makes it"
-        raise CommandError(f"there is no topic {name!r} in {directory}; {hint}") from None
+        if suggest_create:
+            hint += f" To create it, run `streamlog topics create {name} --dir {directory}`"
+        raise CommandError(f"topic {name!r} does not exist in {directory}; {hint}") from None
     return topic
 
 
 def partitions_of(topic: Topic, wanted: list[int] | None) -> list[int]:
-    """The partitions to use: those asked for, checked, or all."""
+    """Validate and return the requested partitions, or return all of them if none were requested."""
     if not wanted:
         return list(range(len(topic)))
     for number in wanted:

@@ -1,19 +1,17 @@
-"""Progress bars: rich's if it is installed, else one line that rewrites itself; nothing at all where nobody
-looks.
-"""
+"""Progress bars for terminals, drawn with `rich` if it is installed and as plain text otherwise."""
 
 from __future__ import annotations
 
 from typing import IO, Any, Final
 
-from streamlog.clock import SystemClock
+from streamlog.runtime.clock import SystemClock
 
 REDRAW_MS: Final = 100
 BAR_WIDTH: Final = 28
 
 
 class Progress:
-    """Counts, and shows nothing: what a command holds when nobody looks."""
+    """The base class of progress bars. It displays nothing, and is used when progress is hidden."""
 
     def __enter__(self) -> Progress:
         return self
@@ -22,14 +20,14 @@ class Progress:
         self.close()
 
     def advance(self, count: int) -> None:
-        """So much more is done."""
+        """Add `count` units of completed work."""
 
     def close(self) -> None:
-        """Take the bar off the screen."""
+        """Remove the bar from the screen."""
 
 
 class PlainProgress(Progress):
-    """One line on a terminal without rich."""
+    """A one-line progress bar for terminals without rich."""
 
     def __init__(self, stream: IO[str], title: str, total: int | None, unit: str) -> None:
         self._stream = stream
@@ -49,7 +47,7 @@ class PlainProgress(Progress):
             self._draw(self.text(now_ms - self._started_ms))
 
     def text(self, elapsed_ms: int) -> str:
-        """What the line says."""
+        """Return the text of the line."""
         rate = self._done * 1000 / max(elapsed_ms, 1)
         counted = f"{self._done:,} {self._unit} ({rate:,.0f}/s)"
         if not self._total:
@@ -96,7 +94,7 @@ class RichProgress(Progress):
 
 
 def make_progress(stream: IO[str], shown: bool, title: str, total: int | None, unit: str) -> Progress:
-    """The bar that fits: none, plain or rich."""
+    """Return a rich or plain progress bar, or an invisible one if `shown` is false."""
     if not shown:
         return Progress()
     try:

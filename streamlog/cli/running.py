@@ -1,4 +1,4 @@
-"""From the command line to an exit code: parse, run, and turn whatever goes wrong into words."""
+"""Parse a command line, run the command, and convert any error to a message and an exit code."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from streamlog.cli.terminal import Terminal
 
 
 def run(argv: Sequence[str] | None) -> int:
-    """Run one command line. Never raises, except `SystemExit`'s cousins from outside."""
+    """Run one command line and return its exit code. Only BaseExceptions such as SystemExit can propagate."""
     arguments = None
     _open_closed_streams()
     try:
         try:
             parser = build_parser()
             arguments = parser.parse_args(with_joined_names(sys.argv[1:] if argv is None else argv))
-        except SystemExit as ended:  # --help and --version
+        except SystemExit as exit_request:  # --help and --version
             sys.stdout.flush()
-            return int(ended.code or 0)
+            return int(exit_request.code or 0)
         if not hasattr(arguments, "run"):
             getattr(arguments, "family", parser).print_help(sys.stderr)
             return failures.USAGE
@@ -35,24 +35,25 @@ def run(argv: Sequence[str] | None) -> int:
         _silence_stdout()
         return failures.BROKEN_PIPE
     except KeyboardInterrupt:
-        return _ended("interrupted", failures.INTERRUPTED)
+        return _report_signal("interrupted", failures.INTERRUPTED)
     except failures.Terminated:
-        return _ended("terminated", failures.TERMINATED)
+        return _report_signal("terminated", failures.TERMINATED)
     except Exception as error:
         if arguments is not None and arguments.debug:
             import traceback
 
             traceback.print_exc()
         code, text = failures.explain(error)
-        _say(f"streamlog: {text}")
+        _print_error(f"streamlog: {text}")
         _silence_stdout_if_broken()
         return code
 
 
 def _open_closed_streams() -> None:
-    """Point a stream that our parent has closed (`>&-`, some daemons) to nowhere.
+    """Open os.devnull for each standard stream that the parent process closed (`>&-`, some daemons).
 
-    Python has None for it. Its number would go to the next file that is opened, which may be a store.
+    Python sets such a stream to None. Its file descriptor would be reused for the next file that is opened,
+    which could be a database file.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
@@ -60,34 +61,32 @@ def _open_closed_streams() -> None:
 
 
 class _Termination:
-    """While a command runs, SIGTERM ends it as Ctrl-C does: cleanly. Only the main thread can ask for
-    that.
-    """
+    """A context manager that makes SIGTERM stop a command like Ctrl-C. It works only in the main thread."""
 
     def __enter__(self) -> None:
-        self._before = None
+        self._previous_handler = None
         try:
             if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-                self._before = signal.signal(signal.SIGTERM, _terminate)
+                self._previous_handler = signal.signal(signal.SIGTERM, _terminate)
         except ValueError:
             pass  # not the main thread
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if self._before is not None:
-            signal.signal(signal.SIGTERM, self._before)
+        if self._previous_handler is not None:
+            signal.signal(signal.SIGTERM, self._previous_handler)
 
 
 def _terminate(number: int, frame: object) -> None:
     raise failures.Terminated
 
 
-def _ended(how: str, code: int) -> int:
-    _say(f"streamlog: {how}")
+def _report_signal(how: str, code: int) -> int:
+    _print_error(f"streamlog: {how}")
     _silence_stdout_if_broken()
     return code
 
 
-def _say(text: str) -> None:
+def _print_error(text: str) -> None:
     try:
         sys.stderr.write(text.encode("utf-8", "backslashreplace").decode() + "\n")
         sys.stderr.flush()
@@ -96,7 +95,7 @@ def _say(text: str) -> None:
 
 
 def _silence_stdout_if_broken() -> None:
-    """What is still in the buffer goes out now, or never: the interpreter must not complain at its exit."""
+    """Flush stdout, or discard its buffer if that fails, so that Python reports no error at exit."""
     try:
         sys.stdout.flush()
     except (OSError, ValueError):
@@ -107,7 +106,7 @@ def _silence_stdout() -> None:
     try:
         descriptor = sys.stdout.fileno()
     except (OSError, ValueError):
-        return  # not a real stream: a test's
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, descriptor)
-    os.close(nowhere)
+        return  # a test has replaced stdout
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, descriptor)
+    os.close(devnull)

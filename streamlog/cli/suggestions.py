@@ -1,8 +1,9 @@
-"""Commands and options of kcat and Kafka's own tools, and what they are called here.
+"""Suggest streamlog's equivalents for the commands and options of kcat and Kafka's tools.
 
-    streamlog consume logs --from-beginning     there is no option '--from-beginning'; did you mean '--from earliest'?
+For example, `streamlog consume logs --from-beginning` suggests `--from earliest`. `client/suggestions.py`
+does the same for the Python API.
 
-`client/suggestions.py` is the same for Python. Sources: `kcat -h` (1.7), Kafka's bin/kafka-*.sh.
+Sources: `kcat -h` (1.7), Kafka's bin/kafka-*.sh.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ COMMANDS: Final[Mapping[str, str]] = {
     "start": "serve",
     "server": "serve",
 }
-"""The word behind `streamlog`."""
+"""Command names that users may try, mapped to streamlog's commands."""
 
-_NAMED: Final = "topics are named without an option"
-_DIRECTORY: Final = "there is no server to name; --dir names the directory"
-_ANYWHERE: Final = {
-    "--bootstrap-server": _DIRECTORY,
-    "--broker-list": _DIRECTORY,
-    "-b": _DIRECTORY,
-    "--topic": _NAMED,
-    "-t": _NAMED,
+_TOPIC_HINT: Final = "give the topic as a positional argument"
+_DIRECTORY_HINT: Final = "streamlog needs no server address; use --dir to specify the data directory"
+_COMMON_OPTIONS: Final = {
+    "--bootstrap-server": _DIRECTORY_HINT,
+    "--broker-list": _DIRECTORY_HINT,
+    "-b": _DIRECTORY_HINT,
+    "--topic": _TOPIC_HINT,
+    "-t": _TOPIC_HINT,
     "-V": "--version",
 }
 OPTIONS: Final[Mapping[str, Mapping[str, str]]] = {
@@ -48,13 +49,13 @@ OPTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "--formatter": "--format",
         "--property": "--format key-value",
         "--until": "--to",
-        "-C": "it is the command that consumes",
+        "-C": "this command always consumes, so omit the option",
         "-G": "--group",
         "-J": "--json",
         "-K": "--format key-value --separator",
         "-Z": "--null",
         "-c": "--max",
-        "-e": "it ends at the end unless --follow is there",
+        "-e": "consume stops at the end of the log unless --follow is given",
         "-o": "--from",
         "-p": "--partition",
     },
@@ -63,7 +64,7 @@ OPTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "--compression-codec": "--compression",
         "-H": "--header",
         "-K": "--format key-value --separator",
-        "-P": "it is the command that produces",
+        "-P": "this command always produces, so omit the option",
         "-Z": "--null ''",
         "-k": "--key",
         "-p": "--partition",
@@ -71,18 +72,18 @@ OPTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "connect": {"--bootstrap-server": "--dir kafka://HOST:PORT", "-b": "--dir kafka://HOST:PORT"},
     "groups reset-offsets": {
-        "--group": "the group is named without an option",
+        "--group": "give the group as a positional argument",
         "--to-earliest": "--to earliest",
         "--to-latest": "--to latest",
         "--to-datetime": "--to",
         "--to-offset": "--to",
-        "--execute": "it is carried out unless --dry-run is there",
+        "--execute": "the reset is executed unless --dry-run is given",
     },
 }
-"""By command: an option of other tools, and the one here, or a remark."""
+"""For each command, the options of other tools, mapped to streamlog's option or to an explanation."""
 
 
-def option_here(command: str, option: str) -> str | None:
-    """What to say to who gives a command this option; None: nobody else has it either."""
-    told = {**_ANYWHERE, **OPTIONS.get(command, {})}.get(option)
-    return f"did you mean {told!r}?" if told is not None and told.startswith("-") else told
+def option_hint(command: str, option: str) -> str | None:
+    """Return a hint for an unknown option, or None if it is not a known option of another tool."""
+    hint = {**_COMMON_OPTIONS, **OPTIONS.get(command, {})}.get(option)
+    return f"did you mean {hint!r}?" if hint is not None and hint.startswith("-") else hint

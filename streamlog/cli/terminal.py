@@ -1,8 +1,7 @@
-"""Where output goes: results on stdout, news on stderr; pretty for people, plain for pipes, JSON for
-programs.
+"""Command output: results on stdout and status messages on stderr, as formatted text, plain text or JSON.
 
-`rich` (the extra `cli`) is used when it is installed and the stream is a terminal; without it tables and
-bars are plain text.
+`rich` (the `cli` extra) is used if it is installed and the stream is a terminal. Otherwise tables and
+progress bars are plain text.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ import msgspec
 from streamlog.cli.failures import about
 from streamlog.cli.progress import Progress, make_progress
 
-_RIGHT = frozenset("0123456789")
+_DIGITS = frozenset("0123456789")
 
 
 class Terminal:
-    """The two streams of one command."""
+    """The stdout and stderr of one command."""
 
     def __init__(self, *, json: bool = False, quiet: bool = False) -> None:
         self.json = json
@@ -31,13 +30,14 @@ class Terminal:
         self._stderr: IO[str] = sys.stderr
         self.out = Stdout(sys.stdout.buffer)
         self.is_terminal = self._stdout.isatty()
-        # What `running` puts in the place of a stdout that our parent has closed; `> /dev/null` has another name.
+        # `cli.running` replaces a closed stdout with a file named os.devnull. A stdout that the shell
+        # redirected to /dev/null is still named "<stdout>", so it does not count as closed.
         self.is_closed = getattr(self._stdout, "name", None) == os.devnull
         self.shows_progress = not quiet and not json and self._stderr.isatty()
 
     @property
     def width(self) -> int | None:
-        """How many letters a line has; None = any number: somebody else reads it."""
+        """The terminal's width in characters, or None if stdout is not a terminal."""
         from shutil import get_terminal_size
 
         return get_terminal_size().columns if self.is_terminal else None
@@ -45,16 +45,16 @@ class Terminal:
     # -- results -----------------------------------------------------------------------------------
 
     def line(self, text: str = "") -> None:
-        """One line of result."""
+        """Print one line to stdout."""
         self.out.write(text.encode("utf-8", "backslashreplace") + b"\n")
 
     def document(self, document: Any) -> None:
-        """One JSON document: indented for people, on one line for programs."""
+        """Print a JSON document, indented on a terminal and on one line otherwise."""
         encoded = msgspec.json.encode(document)
         self.out.write((msgspec.json.format(encoded, indent=2) if self.is_terminal else encoded) + b"\n")
 
     def table(self, columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
-        """A table. Columns that hold only numbers are right-aligned."""
+        """Print a table. Columns that hold only numbers are right-aligned."""
         cells = [[show(cell) for cell in row] for row in rows]
         right = [bool(cells) and all(is_number(row[i]) for row in cells) for i in range(len(columns))]
         if self.is_terminal and self._rich_table(columns, cells, right, title):
@@ -94,36 +94,34 @@ class Terminal:
         return True
 
     def flush(self) -> None:
-        """Everything written so far has left this process. Raises BrokenPipeError if nobody reads it."""
+        """Flush stdout. Raise BrokenPipeError if the reader has closed the pipe."""
         self.out.flush()
 
-    # -- news --------------------------------------------------------------------------------------
+    # -- status messages ---------------------------------------------------------------------------
 
     def note(self, text: str) -> None:
-        """Something worth knowing that is not the result."""
+        """Print a message to stderr, except with --quiet."""
         if not self.quiet:
             self.warn(text)
 
     def warn(self, text: str) -> None:
-        """Something the user must see."""
+        """Print a message to stderr, even with --quiet."""
         try:
             self._stderr.write(printable(text, self._stderr) + "\n")
             self._stderr.flush()
         except (OSError, ValueError):
-            pass  # nobody listens
+            pass  # stderr is closed or broken
 
     def progress(self, title: str, total: int | None, unit: str) -> Progress:
-        """A progress bar (on stderr, only on a terminal). Use it as a context manager; `advance(n)` moves
-        it.
-        """
+        """Return a progress bar as a context manager. It is shown on stderr if that is a terminal."""
         return make_progress(self._stderr, self.shows_progress, title, total, unit)
 
 
 class Stdout:
-    """The bytes of stdout: `write` takes all it is given or raises, and errors name it.
+    """Binary stdout whose `write` writes all the data or raises an error that names stdout.
 
-    Under PYTHONUNBUFFERED=1 stdout is a raw file: of what does not fit into a pipe whose reader leaves, or on a disk
-    that fills, it takes a part and says so by a number only.
+    With PYTHONUNBUFFERED=1, stdout is a raw file. If a pipe's reader exits or the disk fills up, a raw write
+    can be partial, which only its return value shows.
     """
 
     def __init__(self, stream: BinaryIO) -> None:
@@ -131,12 +129,12 @@ class Stdout:
 
     def write(self, data: bytes) -> None:
         with about("stdout"):
-            left = memoryview(data)
-            while left:
-                taken = self._stream.write(left)
-                if taken is None:  # non-blocking; a buffered stdout says the same
+            remaining = memoryview(data)
+            while remaining:
+                written = self._stream.write(remaining)
+                if written is None:  # non-blocking; a buffered stdout raises the same error
                     raise BlockingIOError(errno.EAGAIN, "write could not complete without blocking")
-                left = left[taken:]
+                remaining = remaining[written:]
 
     def flush(self) -> None:
         with about("stdout"):
@@ -144,13 +142,13 @@ class Stdout:
 
 
 def printable(text: str, stream: IO[str]) -> str:
-    """The text with what the stream cannot encode written as escapes."""
+    """Escape the characters that the stream cannot encode."""
     encoding = getattr(stream, "encoding", None) or "utf-8"
     return text.encode(encoding, "backslashreplace").decode(encoding, "replace")
 
 
 def show(cell: object) -> str:
-    """A table cell: numbers with separators, nothing as a dash, lists with commas."""
+    """Format a table cell: numbers with thousands separators, None as a dash and lists with commas."""
     match cell:
         case None:
             return "-"
@@ -167,14 +165,14 @@ def show(cell: object) -> str:
 
 
 def is_number(cell: str) -> bool:
-    """Whether a cell belongs to the right: a number with or without a unit, or a dash."""
+    """Return whether a cell should be right-aligned: a number with an optional unit, or a dash."""
     return cell == "-" or (
-        cell.lstrip("-")[:1] in _RIGHT and len(cell.split()) <= 2 and not any(c in cell for c in ":T/")
+        cell.lstrip("-")[:1] in _DIGITS and len(cell.split()) <= 2 and not any(c in cell for c in ":T/")
     )
 
 
 def size(count: float) -> str:
-    """A number of bytes for people: 171.2 kB."""
+    """Format a number of bytes, for example as 171.2 kB."""
     for unit in ("B", "kB", "MB", "GB"):
         if abs(count) < 1000:
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
@@ -183,7 +181,7 @@ def size(count: float) -> str:
 
 
 def duration(milliseconds: float) -> str:
-    """4 ms, 1.25 s, 3:05 min."""
+    """Format a duration, for example as 4 ms, 1.25 s or 3:05 min."""
     if milliseconds < 1000:
         return f"{milliseconds:.0f} ms"
     seconds = milliseconds / 1000
@@ -191,13 +189,13 @@ def duration(milliseconds: float) -> str:
 
 
 def when(timestamp_ms: int) -> str:
-    """A record's time for people, in local time; a dash if it has none."""
+    """Format a record's timestamp in local time, or as a dash if it has none."""
     if timestamp_ms < 0:
         return "-"
     from datetime import datetime, timezone
 
     try:
-        moment = datetime.fromtimestamp(timestamp_ms / 1000, timezone.utc).astimezone()
+        local_time = datetime.fromtimestamp(timestamp_ms / 1000, timezone.utc).astimezone()
     except (OverflowError, OSError, ValueError):
         return f"{timestamp_ms} ms"
-    return moment.strftime("%Y-%m-%d %H:%M:%S.") + f"{timestamp_ms % 1000:03d}"
+    return local_time.strftime("%Y-%m-%d %H:%M:%S.") + f"{timestamp_ms % 1000:03d}"

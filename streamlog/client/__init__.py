@@ -1,1 +1,1 @@
-"""What users hold: Cluster, Topic, Partition, Producer, Consumer and ConsumerGroup."""
+"""The client API: Cluster, Topic, Partition, Producer, Consumer and ConsumerGroup."""

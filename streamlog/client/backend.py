@@ -1,17 +1,19 @@
-"""What a client needs of what is below it. Three things stand there, and a client does not ask which:
+"""The interface between the client classes and a cluster. It has three interchangeable implementations:
 
-    open(path)               broker/cluster/cluster.py  BrokerCluster  brokers in this process
-    open(path, mode="r")     broker/readonly/reader.py  ClusterReader  a directory that another process may own
-    connect("kafka://...")   kafka/connection.py        Connection     Apache Kafka, by way of librdkafka
+    open(path)               cluster/cluster.py            BrokerCluster  brokers in this process
+    open(path, mode="r")     cluster/readonly/reader.py    ClusterReader  any directory, read-only
+    connect("kafka://...")   backends/kafka/connection.py  Connection     Apache Kafka, through librdkafka
 
-    Cluster, Topic, Partition, ConsumerGroup --> Backend       all three
-    Consumer --> ConsumerEngine --> ConsumerBackend            consuming/backend.py: over a LogBackend, or librdkafka
-    Producer, Transaction --> ProducerBackend                  producing/backend.py: over a BrokerCluster, or librdkafka
+    Cluster, Topic, Partition, ConsumerGroup --> Backend  all three
+    Consumer --> ConsumerEngine --> ConsumerBackend       consuming/backend.py: a LogBackend or librdkafka
+    Producer, Transaction --> ProducerBackend             producing/backend.py: a BrokerCluster or librdkafka
 
-A LogBackend is one of the first two: its logs are read in this process. Writing, and being a member of a group, needs the
-brokers themselves; a reader refuses both with ReadOnlyError.
+The first two also implement `LogBackend`, because their logs are read in this process. Writing and joining a
+group require running brokers, so `ClusterReader` rejects both with ReadOnlyError.
 
-Whoever passes one of the three where a protocol is asked for has mypy check that it offers all of this.
+`client.admin` has the interfaces for administration and for creating clients.
+
+mypy checks each implementation against these protocols wherever it is passed as one.
 """
 
 from __future__ import annotations
@@ -35,187 +37,204 @@ if TYPE_CHECKING:
 
 
 class Backend(Protocol):
-    """One cluster, wherever it is."""
+    """The operations that clients need from a local or remote cluster."""
 
     closed: bool
 
     @property
     def directory(self) -> Directory:
-        """Where it is."""
+        """The location of the cluster."""
 
     @property
     def runtime(self) -> Runtime:
-        """The time, chance and threads that its clients live with."""
+        """The runtime that provides the clients' clock, random numbers and threads."""
 
     @property
     def config(self) -> ClusterConfig:
-        """The cluster's options, as far as they matter to clients."""
+        """The cluster options that are relevant to clients."""
 
     @property
     def metrics(self) -> MetricsRegistry:
-        """Where clients count."""
+        """The registry in which clients record their metrics."""
 
     @property
     def own_name(self) -> str:
-        """What tells this process's clients from those of others who work on the same; "" where there are none."""
+        """An ID that distinguishes this process from other clients of a remote cluster, or "" if local."""
 
     @property
     def is_foreign(self) -> bool:
-        """Whether a parent process has opened it: after a fork nothing of it may be touched."""
+        """Whether the cluster was inherited from a parent process through fork, and so must not be used."""
 
     @property
     def is_replicated(self) -> bool:
-        """Whether leaders may move, so that what fails for want of one is asked again (`client.retrying`)."""
+        """Whether leadership can move, so that calls are retried during a failover (`client.retrying`)."""
 
     def check_usable(self) -> None:
-        """Raises ClosedError, or StoreForkedError in a child process."""
+        """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
 
-    def refuse_closed(self) -> NoReturn:
-        """Raises ClosedError, which says how to open it again."""
+    def raise_closed(self) -> NoReturn:
+        """Raise a ClosedError that explains how to reopen the cluster."""
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the cluster. Idempotent."""
 
     def check_may_write(self, what: str) -> None:
-        """Raises ReadOnlyError where another process owns the cluster."""
+        """Raise ReadOnlyError if the cluster is read-only."""
 
     def together(self) -> AbstractContextManager[object]:
-        """Look-ups inside of it are made together: remote brokers are asked once for each topic and group."""
+        """Return a context that batches lookups, so remote brokers are queried once per topic and group."""
 
     # -- topics ----------------------------------------------------------------------------------------------
 
     @property
     def topics(self) -> Mapping[str, TopicImage]:
-        """All topics now, the internal ones too."""
+        """The current metadata of all topics, including internal ones."""
 
     def topic(self, name: str) -> TopicImage:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return a topic's metadata, or raise UnknownTopicOrPartitionError."""
 
     def topic_for_client(self, name: str) -> TopicImage:
-        """The topic, made at its first use where `auto_create_topics` is on."""
+        """Return a topic's metadata, creating a missing topic if `auto_create_topics` is on."""
 
     def topic_config(self, name: str) -> TopicConfig:
-        """A topic's options in force."""
+        """Return a topic's effective options."""
 
     def topic_options(self, name: str) -> dict[str, str]:
-        """The same by Kafka's dotted names."""
+        """Return a topic's effective options as strings under Kafka's dotted names."""
 
     def topic_overrides(self, name: str) -> dict[str, str]:
-        """Only what was set for this topic."""
+        """Return only the options that were explicitly set for a topic."""
 
     def create_topic(
         self, name: str, partitions: int, replication_factor: int, config: dict[str, str]
     ) -> object:
-        """Returns when it can be used. -1 leaves a count to the cluster."""
+        """Create a topic and wait until it is usable. A count of -1 selects the cluster's default."""
 
     def delete_topic(self, name: str) -> None:
-        """Returns when its name is free."""
+        """Delete a topic and wait until its name can be reused."""
 
     def create_partitions(self, name: str, total: int) -> object:
-        """Grow a topic. Returns when the new partitions can be used."""
+        """Add partitions to a topic and wait until they are usable."""
 
     def alter_topic(self, name: str, changes: dict[str, str | None]) -> object:
-        """Set options of a topic; None: back to the default."""
+        """Change a topic's options. A value of None resets an option to its default."""
 
     # -- partitions ------------------------------------------------------------------------------------------
 
     def partition(self, topic: str, number: int) -> PartitionLog:
-        """The partition at its leader. Raises UnknownTopicOrPartitionError, LeaderNotAvailableError, NetworkError."""
+        """Return the leader replica of a partition.
+
+        May raise UnknownTopicOrPartitionError, LeaderNotAvailableError or NetworkError.
+        """
 
     def leader_of(self, partition: Any) -> Leader:
-        """Who reads a partition. partition: as `partition` has returned it."""
+        """Return the broker that serves a replica obtained from `partition()`."""
 
     def delete_records(self, topic: str, partition: int, before_offset: int, /) -> int:
-        """Returns the new log start offset."""
+        """Delete the records before an offset and return the new log start offset."""
 
     # -- groups ----------------------------------------------------------------------------------------------
 
     @property
     def coordinator(self) -> Groups:
-        """Who knows the groups."""
+        """Read access to the state of consumer groups."""
 
     def call_group(self, group_id: str, event: Any, timeout_ms: int | None = None) -> Any:
-        """Have a group's coordinator decide an event of `core.group.group_events`; its reply."""
+        """Send an event from `core.group.group_events` to the group's coordinator and return its reply."""
 
 
 class LogBackend(Backend, Protocol):
-    """A cluster whose logs a consumer of this process reads itself."""
+    """A cluster whose logs are read directly by consumers in this process."""
 
     @property
     def leaders_version(self) -> int:
-        """Counts changes of leaders: who reads looks where to go on when it has changed."""
+        """A counter of leader changes. When it changes, consumers look up their partitions' leaders again."""
 
     def partition(self, topic: str, number: int) -> Partition:
-        """As `Backend.partition`."""
+        """Return the leader replica of a partition, like `Backend.partition`."""
 
     def any_replica(self, topic: str, number: int) -> Partition:
-        """A replica that is there, whoever leads: to wait with. Raises LeaderNotAvailableError without one."""
+        """Return any available replica to wait on, or raise LeaderNotAvailableError if there is none."""
 
     def leader_of(self, partition: Partition) -> LogLeader:
-        """As `Backend.leader_of`."""
+        """Return the broker that serves a replica, like `Backend.leader_of`."""
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Have something called after the turn that this very thread is inside, as a signal's handler may find it.
+        """Defer `call` until this thread's turn ends, and return True. Return False if it is not in a turn.
 
-        False: it is in none.
+        A turn is one round of request processing (docs/internals/turns.md). A signal handler can run in the
+        middle of one.
         """
 
     def watcher(self) -> Watcher:
-        """What a consumer waits on for news of its partitions."""
+        """Return an object on which a consumer can wait for changes to its partitions."""
 
     def backup(self, path: Path) -> None:
         """Copy the cluster into a new directory while it is in use."""
 
 
+class ReadOnlyBackend(LogBackend, Protocol):
+    """A directory that is open for reading."""
+
+    def release(self) -> None:
+        """Close the database files so that this process can open the directory for writing.
+
+        Later reads go through the writable cluster's open files.
+        """
+
+
 class Directory(Protocol):
-    """Where a cluster is."""
+    """The location of a cluster."""
 
     @property
     def location(self) -> str:
-        """A path, or a URL."""
+        """The directory path or URL."""
 
     @property
     def in_memory(self) -> bool:
-        """Whether it ends with this process."""
+        """Whether the cluster is temporary and does not outlive this process."""
 
     @property
     def read_only(self) -> bool:
-        """Whether another process may own it."""
+        """Whether the cluster is read-only, in which case another process may own it."""
 
 
 class Leader(Protocol):
-    """Who serves a partition."""
+    """The broker that serves a partition."""
 
     @property
     def reader(self) -> Reader: ...
 
 
 class LogLeader(Protocol):
-    """Who has the log of a partition."""
+    """The broker that serves a partition and whose log can be read directly."""
 
     @property
     def reader(self) -> LogReader: ...
 
 
 class Reader(Protocol):
-    """Reads partitions without a consumer. partition: as `Backend.partition` has returned it."""
+    """Reads a log without a consumer. The `partition` arguments come from `Backend.partition`."""
 
     def read(self, partition: Any, offset: int, bytes_max: int) -> tuple[ReplicaState, Sequence[Any]]:
-        """The partition's offsets, and batches from one of them on. Raises OffsetOutOfRangeError, CorruptRecordError."""
+        """Return the partition's offsets and the batches starting at `offset`.
+
+        May raise OffsetOutOfRangeError or CorruptRecordError.
+        """
 
     def offset_for_timestamp(
         self, partition: Any, timestamp: int, isolation_level: str = ...
     ) -> OffsetAndTimestamp | None:
-        """The first offset whose record is not older; None if there is none."""
+        """Return the offset of the first record at or after `timestamp`, or None if there is none."""
 
 
 class Groups(Protocol):
-    """What is known of groups."""
+    """Read access to the state of consumer groups."""
 
     def group(self, group_id: str) -> Any:
-        """A group with its `view`: state and members. None if nobody has ever joined it or committed for it."""
+        """Return a group (`view` has its state and members), or None if it never had a member or commit."""
 
     def committed(
         self, group_id: str, partitions: Sequence[TopicPartition] | None
     ) -> Mapping[TopicPartition, OffsetAndMetadata]:
-        """Committed positions of the named partitions (None: of all that have one); those without are left out."""
+        """Return the committed offsets of `partitions` (None for all), omitting partitions that have none."""

@@ -1,6 +1,6 @@
-"""Look-ups that a failover would fail are tried again, until a new leader or coordinator answers or the time is over.
+"""Retry lookups during a failover, until a new leader or coordinator responds or the timeout expires.
 
-Source: Kafka's `default.api.timeout.ms`: the bound of consumer calls that have no timeout of their own.
+Source: Kafka's `default.api.timeout.ms`, which limits consumer calls that have no timeout argument.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ COORDINATOR_MOVES: Final = (
     NotCoordinatorError,
     NetworkError,
 )
-"""A group's coordinator is changing brokers: what was asked is for the next one."""
+"""Errors raised while a group's coordinator moves to another broker. Retry with the new coordinator."""
 
-UNSERVED: Final = (
+TRANSIENT_ERRORS: Final = (
     NotLeaderOrFollowerError,
     LeaderNotAvailableError,
     OffsetNotAvailableError,
@@ -41,71 +41,74 @@ UNSERVED: Final = (
     UnstableOffsetCommitError,
     *COORDINATOR_MOVES,
 )
-"""What is over as soon as somebody leads again, or a transaction has ended: the position stays, records come later."""
+"""Errors that clear once a leader is elected or a transaction ends. Consumers keep their position."""
 
 FAILING_OVER: Final = (NotLeaderOrFollowerError, NetworkError, OffsetNotAvailableError)
-"""Another leader is on its way. LeaderNotAvailableError is not in it: no replica that may lead runs."""
+"""Errors raised during a leader change. LeaderNotAvailableError is excluded: it means no replica can lead."""
 
-OUT_OF_REACH: Final = (UnknownTopicOrPartitionError, *UNSERVED)
-"""What may befall a partition that a group gives: it is served again, made again, or taken away."""
+UNAVAILABLE_ERRORS: Final = (UnknownTopicOrPartitionError, *TRANSIENT_ERRORS)
+"""Errors that an assigned partition can raise until it is available again, recreated or revoked."""
 
-LOOK_MS: Final = 10
-"""The first pause; it doubles, up to LOOK_MS_MAX."""
-LOOK_MS_MAX: Final = 80
+BACKOFF_MS: Final = 10
+"""The initial backoff. It doubles up to BACKOFF_MS_MAX."""
+BACKOFF_MS_MAX: Final = 80
 DEFAULT_TIMEOUT_MS: Final = 60_000
 PROPERTY_TIMEOUT_MS: Final = 1_000
-"""How long a property waits: nobody expects it to."""
+"""The retry timeout for properties. It is short because callers do not expect a property to block."""
 
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
 
 def retried(method: MethodT) -> MethodT:
-    """Try a method again while nobody leads what it asks for, up to `default_api_timeout_ms`; then it raises that.
+    """Decorate a method to retry on TRANSIENT_ERRORS for up to `default_api_timeout_ms`.
 
-    For methods of objects with a `_backend` and, perhaps, a `config`. One broker alone is never waited for.
+    After that, the last error is raised. The method's object must have a `_backend` and may have a `config`.
+    There are no retries on a single broker.
     """
 
     @wraps(method)
     def waiting(self: Any, *arguments: Any, **options: Any) -> Any:
         timeout_ms = getattr(getattr(self, "config", None), "default_api_timeout_ms", DEFAULT_TIMEOUT_MS)
-        return _try_again(self._backend, lambda: method(self, *arguments, **options), UNSERVED, timeout_ms)
+        return _retry(
+            self._backend, lambda: method(self, *arguments, **options), TRANSIENT_ERRORS, timeout_ms
+        )
 
     return cast(MethodT, waiting)
 
 
 def through_failover(method: MethodT) -> MethodT:
-    """The same for what a property tells: it waits for the next leader, and not where nobody may lead."""
+    """Decorate a property getter to wait briefly for a new leader, but not if no replica can lead."""
 
     @wraps(method)
     def waiting(self: Any) -> Any:
-        return _try_again(self._backend, lambda: method(self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
+        return _retry(self._backend, lambda: method(self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
 
     return cast(MethodT, waiting)
 
 
-def _try_again(
-    backend: Backend, ask: Callable[[], Any], passing: tuple[type[Exception], ...], timeout_ms: int
+def _retry(
+    backend: Backend, call: Callable[[], Any], retriable: tuple[type[Exception], ...], timeout_ms: int
 ) -> Any:
     if not backend.is_replicated:
-        return ask()
+        return call()
     clock, waiter = backend.runtime.clock, None
     deadline_ms = clock.monotonic_ms() + timeout_ms
-    pause_ms = LOOK_MS
+    pause_ms = BACKOFF_MS
     while True:
         try:
-            return ask()
-        except passing:
+            return call()
+        except retriable:
             if clock.monotonic_ms() >= deadline_ms:
                 raise
         waiter = waiter or backend.runtime.waiter()
         waiter.wait(pause_ms)
-        pause_ms = min(2 * pause_ms, LOOK_MS_MAX)
+        pause_ms = min(2 * pause_ms, BACKOFF_MS_MAX)
 
 
 def call_any_coordinator(backend: Backend, group_id: str, event: Any, timeout_ms: int) -> Any:
-    """`call_group`, again while the group's coordinator changes brokers: for who will not come back to it later.
+    """Call `call_group` and retry while the coordinator moves, for callers that cannot retry later.
 
-    Raises what it raised last when the time is over, and at once where no broker is left that could take the group over.
+    Raise the last error when the timeout expires, or immediately if no broker can take over the group.
     """
     clock, waiter = backend.runtime.clock, None
     deadline_ms = clock.monotonic_ms() + timeout_ms
@@ -116,4 +119,4 @@ def call_any_coordinator(backend: Backend, group_id: str, event: Any, timeout_ms
             if isinstance(error.__cause__, LeaderNotAvailableError) or clock.monotonic_ms() >= deadline_ms:
                 raise
         waiter = waiter or backend.runtime.waiter()
-        waiter.wait(LOOK_MS)
+        waiter.wait(BACKOFF_MS)

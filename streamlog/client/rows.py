@@ -1,4 +1,4 @@
-"""What a statement gives: rows with names, which pandas, Arrow and programs take as they are."""
+"""The results of SQL statements: rows with named columns, convertible to pandas and Arrow."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from streamlog.errors import UnsupportedOperationError
 
 
 class Row:
-    """One row: `row.level`, `row["level"]` in any letter case, `row[0]`; iterating gives the values."""
+    """One row of a SQL result.
+
+    Access a value as `row.level`, `row["level"]` or `row[0]`. Column names are case-insensitive. Iterating
+    over a row yields its values.
+    """
 
     __slots__ = ("_columns", "_values")
 
@@ -30,15 +34,15 @@ class Row:
         except KeyError as error:
             raise AttributeError(error.args[0], name=name, obj=self) from None
 
-    def __getitem__(self, place: str | int) -> Any:
-        if isinstance(place, int):
-            return self._values[place]
-        if place in self._columns:
-            return self._values[self._columns.index(place)]
+    def __getitem__(self, key: str | int) -> Any:
+        if isinstance(key, int):
+            return self._values[key]
+        if key in self._columns:
+            return self._values[self._columns.index(key)]
         for number, name in enumerate(self._columns):
-            if name.upper() == place.upper():
+            if name.upper() == key.upper():
                 return self._values[number]
-        raise KeyError(f"this row has no column {place!r}; it has {', '.join(self._columns)}")
+        raise KeyError(f"this row has no column {key!r}; available columns: {', '.join(self._columns)}")
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self._values)
@@ -58,13 +62,24 @@ class Row:
 
 
 class Rows(Sequence[Row]):
-    """The rows of an answer. `columns` has their names, `message` says what a statement did that has no rows."""
+    """The result of a SQL statement, as a sequence of `Row` objects.
+
+    Attributes:
+        columns (tuple[str, ...]): The column names.
+        message (str): A status message, for statements that return no rows.
+    """
 
     is_finite = True
-    """Whether they end by themselves; those of `EMIT CHANGES` do not."""
+    """Whether iteration ends on its own. It does not for a push query (`EMIT CHANGES`)."""
 
     def __init__(self, columns: Sequence[str], values: Sequence[Sequence[Any]], message: str = "") -> None:
-        """values: of each row."""
+        """Create a result.
+
+        Args:
+            columns: The column names.
+            values: One sequence of values per row.
+            message: A status message.
+        """
         self.columns = tuple(columns)
         self.message = message
         self._values = values
@@ -80,21 +95,35 @@ class Rows(Sequence[Row]):
         return (Row(columns, values) for values in self._values)
 
     @overload
-    def __getitem__(self, place: int) -> Row: ...
+    def __getitem__(self, key: int) -> Row: ...
     @overload
-    def __getitem__(self, place: slice) -> Rows: ...
-    def __getitem__(self, place: int | slice) -> Row | Rows:
-        if isinstance(place, slice):
-            return Rows(self.columns, self._values[place])
-        return Row(self.columns, self._values[place])
+    def __getitem__(self, key: slice) -> Rows: ...
+    def __getitem__(self, key: int | slice) -> Row | Rows:
+        if isinstance(key, slice):
+            return Rows(self.columns, self._values[key])
+        return Row(self.columns, self._values[key])
 
     def arrow(self) -> Any:
-        """An Arrow table. Raises UnsupportedOperationError without pyarrow."""
+        """Convert the rows to an Arrow table.
+
+        Returns:
+            A `pyarrow.Table`.
+
+        Raises:
+            UnsupportedOperationError: pyarrow is not installed.
+        """
         arrow = _imported("pyarrow", "arrow()")
         return arrow.table([arrow.array(column) for column in self._by_column()], names=list(self.columns))
 
     def df(self) -> Any:
-        """A data frame. Raises UnsupportedOperationError without pandas."""
+        """Convert the rows to a pandas data frame.
+
+        Returns:
+            A `pandas.DataFrame`.
+
+        Raises:
+            UnsupportedOperationError: pandas is not installed.
+        """
         pandas = _imported("pandas", "df()")
         return pandas.DataFrame(dict(zip(self.columns, self._by_column(), strict=True)))
 
@@ -104,8 +133,8 @@ class Rows(Sequence[Row]):
         return [list(column) for column in zip(*self._values, strict=True)]
 
 
-def _imported(module: str, by: str) -> Any:
+def _imported(module: str, caller: str) -> Any:
     try:
         return import_module(module)
     except ModuleNotFoundError as error:
-        raise UnsupportedOperationError(f"{by} needs {module}: pip install {module}") from error
+        raise UnsupportedOperationError(f"{caller} requires {module}: pip install {module}") from error

@@ -1,23 +1,31 @@
-"""Serdes: what `key_serializer=`, `value_serializer=` and the two `*_deserializer=` options accept.
+"""Serializers and deserializers (serdes) for record keys and values.
 
-    spec                      meaning of one side
-    None, "bytes", BYTES      bytes in, bytes out, no call at all
-    "str" | "int64" |         the serde of that name: UTF-8 text; 8 bytes big-endian (Kafka's LongSerializer);
-    "json" | "msgpack"        any value JSON or MessagePack can hold
-    serde.json(Order),        the same for one type (dataclass, msgspec Struct, TypedDict, list[...], ...);
-    serde.msgpack(Order)      bytes are validated against the type when they are decoded
-    Serde(encode, decode)     a pair of your own; the option takes its side
-    any other callable        value -> bytes | None, or bytes -> value
+The options `key_serializer`, `value_serializer`, `key_deserializer` and `value_deserializer` accept:
 
-Invariants:
- 1. None never reaches a serde: a None value is a tombstone, a None key is no key, in both directions.
- 2. What leaves a resolved serializer is `bytes` or None, whatever the user's function returned.
- 3. Every failure is SerializationError or DeserializationError with the option, what was given and the
-    original exception as cause; the client adds topic, partition and offset.
- 4. A dict as a *key* has one encoding, whatever the order of its entries: equal keys meet in one partition.
+| Value | Meaning |
+|---|---|
+| `None`, `"bytes"`, `BYTES` | Bytes, without conversion. |
+| `"str"`, `STR` | A string, encoded as UTF-8, like Kafka's StringSerializer. |
+| `"int64"`, `INT64` | An integer, encoded as 8 big-endian bytes, like Kafka's LongSerializer. |
+| `"json"`, `"msgpack"` | Any value that JSON or MessagePack can represent, encoded by msgspec. |
+| `serde.json(Order)`, `serde.msgpack(Order)` | The same formats, validated against a type when decoding. |
+| `Serde(encode, decode)` | A custom pair of functions. Each option uses the one that it needs. |
+| Any other callable | A function from a value to bytes or `None`, or from bytes to a value. |
 
-Sources: Kafka StringSerializer, LongSerializer; msgspec. Not implemented: Avro, Protobuf and JSON Schema
-registries (pass a callable); pickle, on purpose: stored pickles run code when they are read.
+These rules apply to every serde:
+
+1. A serde is never called with `None`. In both directions, a `None` value is a tombstone and a `None` key
+   means that the record has no key.
+2. A serializer's result is always converted to `bytes` or `None`, or else rejected.
+3. Every failure raises `SerializationError` or `DeserializationError`, with the option name, the input, and
+   the original exception as its cause. The client adds the topic, partition and offset.
+4. With JSON and MessagePack, a dict used as a key is encoded the same way regardless of the order of its
+   entries, so equal keys go to the same partition.
+5. JSON and MessagePack also encode pydantic models, NumPy values, and subclasses of `int`, `float`, `str` and
+   `bytes`. streamlog does not depend on pydantic or NumPy.
+
+There is no built-in support for Avro, Protobuf or schema registries; pass a callable for those. Pickle is
+deliberately not offered, because unpickling stored data can execute code.
 """
 
 from __future__ import annotations
@@ -28,7 +36,9 @@ from typing import Any, Generic, TypeVar, overload
 
 import msgspec
 
+from streamlog.client.foreign_types import decode_hook, encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.errors.wording import closest
 
 T = TypeVar("T")
 
@@ -39,20 +49,32 @@ SHOWN_CHARS_MAX = 80
 _BYTES_TYPES = frozenset({bytes, type(None)})
 
 
-class Serde(msgspec.Struct, Generic[T], frozen=True, gc=False):
-    """A pair of functions, value -> bytes and bytes -> value; neither is ever called with None."""
+class Serde(msgspec.Struct, Generic[T], frozen=True):
+    """A serializer and its matching deserializer. Neither is ever called with `None`.
+
+    Attributes:
+        serialize: The function that converts a value to bytes.
+        deserialize: The function that converts bytes to a value.
+        name: The name shown in error messages.
+
+    Example:
+        ```python
+        decimal = serde.Serde(lambda value: str(value).encode(), lambda data: Decimal(data.decode()))
+        producer = cluster.producer(value_serializer=decimal)
+        ```
+    """
 
     serialize: Callable[[T], bytes | None]
     deserialize: Callable[[bytes], T]
     name: str = "custom"
     serialize_key: Callable[[T], bytes | None] | None = None
-    """Used for keys instead of `serialize` where only that gives equal keys equal bytes."""
+    """An optional serializer for keys, needed if `serialize` can encode equal keys as different bytes."""
 
     def __repr__(self) -> str:
         return f"<Serde {self.name}>"
 
 
-# ---------------------------------------------------------------- the named serdes
+# ----------------------------------------------------------------- built-in serdes
 
 
 def _same(value: bytes) -> bytes:
@@ -89,7 +111,27 @@ def json(of_type: None = None) -> Serde[Any]: ...
 @overload
 def json(of_type: type[T]) -> Serde[T]: ...
 def json(of_type: Any = None) -> Serde[Any]:
-    """JSON in UTF-8, of any value or of one type that is checked when it is decoded."""
+    """Create a serde for UTF-8 JSON.
+
+    Args:
+        of_type: The type to decode into and validate against, such as a dataclass, `msgspec.Struct`,
+            pydantic model, `TypedDict` or `list[int]`. By default, any JSON value is accepted.
+
+    Returns:
+        The serde.
+
+    Raises:
+        ConfigError: The type is not supported.
+
+    Example:
+        ```python
+        @dataclass
+        class Order:
+            total: int
+
+        group = cluster.consumer_group("billing", ["orders"], value_deserializer=serde.json(Order))
+        ```
+    """
     return _msgspec_serde("json", of_type, msgspec.json.Encoder, msgspec.json.Decoder)
 
 
@@ -98,34 +140,46 @@ def msgpack(of_type: None = None) -> Serde[Any]: ...
 @overload
 def msgpack(of_type: type[T]) -> Serde[T]: ...
 def msgpack(of_type: Any = None) -> Serde[Any]:
-    """MessagePack, of any value or of one type that is checked when it is decoded."""
+    """Create a serde for MessagePack.
+
+    Args:
+        of_type: The type to decode into and validate against, as in `json`. By default, any value is
+            accepted.
+
+    Returns:
+        The serde.
+
+    Raises:
+        ConfigError: The type is not supported.
+    """
     return _msgspec_serde("msgpack", of_type, msgspec.msgpack.Encoder, msgspec.msgpack.Decoder)
 
 
 def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serde[Any]:
-    """One constructor for both codecs: msgspec gives their encoders and decoders the same shape."""
+    """Build a JSON or MessagePack serde. msgspec has the same encoder and decoder interface for both."""
     name = codec if of_type is None else f"{codec}({getattr(of_type, '__name__', None) or of_type})"
-    encode = encoder().encode
-    encode_key = encoder(order="deterministic").encode
+    encode = encoder(enc_hook=encode_hook).encode
+    encode_key = encoder(enc_hook=encode_hook, order="deterministic").encode
     if of_type is None:
         return Serde(encode, decoder().decode, name, encode_key)
-    try:
-        decode = decoder(of_type).decode
-    except TypeError as error:
-        raise ConfigError(
-            f"{name}: this type cannot be checked: {error}",
-            option=codec,
-            value=_shown(of_type),
-            allowed="a dataclass, msgspec.Struct, TypedDict, NamedTuple or a type built of them",
-        ) from error
+    adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
+    if adapter is None:
+        decode = _typed_decoder(of_type, decoder, codec, name)
+    elif codec == "json":
+        decode = adapter.validate_json
+    else:
+        decode = _chained(decoder().decode, adapter.validate_python)
     if not _is_record_class(of_type):
         return Serde(encode, decode, name, encode_key)
 
-    # A dict where an Order belongs would only be found out by the reader, so it is refused here.
+    # Check the type when serializing. Otherwise only the consumer would notice a dict sent instead of an
+    # Order.
     def checked(encode_one: Callable[[object], bytes]) -> Callable[[object], bytes]:
         def serialize(value: object) -> bytes:
             if not isinstance(value, of_type):
                 raise TypeError(f"expected {of_type.__name__}, got {type(value).__name__}")
+            if adapter is not None:
+                value = adapter.dump_python(value, mode="json", by_alias=True)
             return encode_one(value)
 
         return serialize
@@ -133,9 +187,41 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
     return Serde(checked(encode), decode, name, checked(encode_key))
 
 
+def _chained(first: Callable[[bytes], Any], second: Callable[[Any], Any]) -> Callable[[bytes], Any]:
+    return lambda data: second(first(data))
+
+
+def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callable[[bytes], Any]:
+    """Return msgspec's decoding function for a type. Raise ConfigError if no data could decode to it."""
+    try:
+        decode: Callable[[bytes], Any] = decoder(of_type, dec_hook=decode_hook).decode
+        if _is_opaque_class(of_type):
+            raise TypeError("its fields are unknown")
+    except TypeError as error:
+        allowed = (
+            "a dataclass, msgspec.Struct, pydantic 2 model, TypedDict, NamedTuple or a type built of them"
+        )
+        raise ConfigError(
+            f"unsupported type for {name}: {error}; expected {allowed}",
+            option=codec,
+            value=_shown(of_type),
+            allowed=allowed,
+        ) from error
+    return decode
+
+
+def _is_opaque_class(of_type: object) -> bool:
+    """Return whether msgspec accepts a class as a type, but would then reject every value."""
+    if not isinstance(of_type, type) or of_type is object or _is_record_class(of_type):
+        return False
+    return isinstance(msgspec.inspect.type_info(of_type), msgspec.inspect.CustomType)
+
+
 def _is_record_class(of_type: object) -> bool:
     return isinstance(of_type, type) and (
-        issubclass(of_type, msgspec.Struct) or hasattr(of_type, "__dataclass_fields__")
+        issubclass(of_type, msgspec.Struct)
+        or hasattr(of_type, "__dataclass_fields__")
+        or is_pydantic(of_type)
     )
 
 
@@ -152,16 +238,23 @@ _BY_NAME: Mapping[str, Serde[Any]] = {
 _ALLOWED = 'None, "bytes", "str", "int64", "json", "msgpack", a Serde or a callable'
 
 
-# ---------------------------------------------------------------- options -> functions
+# ------------------------------------------------------ resolving options to functions
 
 
 def resolve_serializer(spec: object, option: str) -> Serializer | None:
-    """Return the function a producer calls for each key or value; None means "takes bytes already".
+    """Return the function that a producer calls for each key or value.
 
-    option:  the option's name; it stands in every error, and a name beginning with "key" asks for key
+    Args:
+        spec: The value of the serializer option.
+        option: The name of the option, for error messages. A name that starts with `key` selects the key
             encoding.
-    Where this returns None the producer checks with `only_bytes` (a whole column) or `to_bytes` (one).
-    Raises   ConfigError for anything that is no spec.
+
+    Returns:
+        The serializer, or `None` if no conversion is needed. In that case, the producer checks its input with
+        `only_bytes` or `to_bytes`.
+
+    Raises:
+        ConfigError: `spec` is not a valid serializer.
     """
     serde = _named(spec, option)
     if serde is BYTES:
@@ -173,7 +266,18 @@ def resolve_serializer(spec: object, option: str) -> Serializer | None:
 
 
 def resolve_deserializer(spec: object, option: str) -> Deserializer | None:
-    """Return the function a consumer calls for each key or value; None means "stays bytes"."""
+    """Return the function that a consumer calls for each key or value.
+
+    Args:
+        spec: The value of the deserializer option.
+        option: The name of the option, for error messages.
+
+    Returns:
+        The deserializer, or `None` if the data stays as bytes.
+
+    Raises:
+        ConfigError: `spec` is not a valid deserializer.
+    """
     serde = _named(spec, option)
     if serde is BYTES:
         return None
@@ -183,12 +287,12 @@ def resolve_deserializer(spec: object, option: str) -> Deserializer | None:
 
 
 def only_bytes(values: Sequence[object]) -> bool:
-    """Whether every item is bytes or None, without a Python step per item."""
+    """Return whether every item is `bytes` or `None`, without running Python code per item."""
     return set(map(type, values)) <= _BYTES_TYPES
 
 
 def to_bytes(value: object, option: str) -> bytes | None:
-    """Return bytes and None as they are, other buffers copied; anything else is a SerializationError."""
+    """Return `bytes` and `None` unchanged, copy other buffers, and otherwise raise `SerializationError`."""
     if value is None or type(value) is bytes:
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):
@@ -196,7 +300,7 @@ def to_bytes(value: object, option: str) -> bytes | None:
     given = type(value).__name__
     hint = _SERDE_FOR_TYPE.get(type(value), "json")
     raise SerializationError(
-        f"without {option} it must be bytes or None, got {given} {_shown(value)}: pass {option}={hint!r}",
+        f"expected bytes or None because no {option} is set, got {given} {_shown(value)}; pass {option}={hint!r}",
         option=option,
         serde="bytes",
         given=_shown(value),
@@ -244,7 +348,7 @@ def _deserializer(function: Callable[[Any], object], name: str, option: str) -> 
             return function(data)
         except Exception as error:
             raise DeserializationError(
-                f"{option} {name} cannot read {len(data)} bytes {_shown(data)}: {error}",
+                f"{option} {name} cannot deserialize {len(data)} bytes {_shown(data)}: {error}",
                 option=option,
                 serde=name,
                 given=_shown(data),
@@ -254,7 +358,7 @@ def _deserializer(function: Callable[[Any], object], name: str, option: str) -> 
 
 
 def _named(spec: object, option: str) -> Serde[Any] | None:
-    """The serde a spec stands for, or None where it must be a callable."""
+    """Resolve None, a `Serde` or a serde's name to a `Serde`. Return None for anything else."""
     if spec is None:
         return BYTES
     if isinstance(spec, Serde):
@@ -265,7 +369,7 @@ def _named(spec: object, option: str) -> Serde[Any] | None:
     if serde is None:
         suggestion = _suggest(spec)
         raise ConfigError(
-            f"{option}={spec!r} is no serde; allowed: {_ALLOWED}"
+            f"invalid {option}={spec!r}: expected {_ALLOWED}"
             + (f"; did you mean {suggestion!r}?" if suggestion else ""),
             option=option,
             value=spec,
@@ -275,7 +379,7 @@ def _named(spec: object, option: str) -> Serde[Any] | None:
     return serde
 
 
-_HABITS: Mapping[str, str] = {
+_ALIASES: Mapping[str, str] = {
     "string": "str", "text": "str", "utf8": "str", "utf-8": "str", "unicode": "str",
     "long": "int64", "int": "int64", "integer": "int64", "i64": "int64",
     "bytearray": "bytes", "binary": "bytes", "raw": "bytes", "none": "bytes",
@@ -284,17 +388,18 @@ _HABITS: Mapping[str, str] = {
 
 
 def _suggest(name: str) -> str | None:
-    import difflib
-
     lower = name.lower()
     if lower in _BY_NAME:
         return lower
-    close = difflib.get_close_matches(lower, list(_BY_NAME) + list(_HABITS), n=1)
-    return _HABITS.get(lower) or (_HABITS.get(close[0], close[0]) if close else None)
+    close = closest(lower, list(_BY_NAME) + list(_ALIASES))
+    return _ALIASES.get(lower) or (_ALIASES.get(close, close) if close else None)
 
 
 def _callable(spec: object, option: str) -> Callable[[Any], object]:
-    """A type is callable too, but `str(b"x")` is "b'x'": types that would only do harm are refused."""
+    """Return `spec` if it is a usable callable.
+
+    Types such as `str` are rejected, because they do not decode: `str(b"x")` would give "b'x'".
+    """
     suggestion = None
     if isinstance(spec, type):
         suggestion = _suggestion_for_type(spec)
@@ -303,7 +408,7 @@ def _callable(spec: object, option: str) -> Callable[[Any], object]:
     if suggestion is None and callable(spec):
         return spec
     raise ConfigError(
-        f"{option}={_shown(spec)} is no serde; allowed: {_ALLOWED}"
+        f"invalid {option}={_shown(spec)}: expected {_ALLOWED}"
         + (f"; did you mean {suggestion}?" if suggestion else ""),
         option=option,
         value=_shown(spec),
@@ -328,7 +433,7 @@ def _name_of(spec: object) -> str:
 
 
 def _shown(value: object) -> str:
-    """A short text of any value, for messages: errors must pickle, so they never carry the value itself."""
+    """Return a short repr for error messages. Errors must be picklable, so they never hold the value."""
     if isinstance(value, (str, bytes, bytearray)):
         value = value[:SHOWN_CHARS_MAX]
     try:

@@ -1,15 +1,17 @@
-"""A small ordered key-value store of bytes, for state that can be computed again.
+"""A small ordered key-value store of bytes, for state that can be recomputed.
 
     cluster.state_store("shop") --> <directory>/streams/shop/    LOCK   OPEN   data.mdb
 
-It is an environment of its own, so a large state never slows the log's commits; a backup of the cluster leaves it out.
+Each store is a separate LMDB environment, so large state never slows down commits to the log. Cluster backups
+do not include it.
 
 Invariants:
- 1. A directory is open in one process at a time, and once in that: its lock is held until `close`.
- 2. A write is whole or did not happen, whatever kills the process.
- 3. What a power loss may have torn is not read: nothing is synced before `close`, and a store that was open when the
-    machine went down, which OPEN tells, begins empty. So does one that is damaged.
- 4. No read transaction is open while the caller's code runs: it would keep the file growing.
+ 1. A store is open at most once across all processes: its directory lock is held until `close`.
+ 2. Writes are atomic, even if the process is killed.
+ 3. Data that a power failure may have torn is never read. Nothing is synced before `close`, so a store that
+    was open when the machine went down (detected by the OPEN file) starts empty. So does a corrupt store.
+ 4. No read transaction stays open while the caller's code runs, because that would make the file keep
+    growing.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from streamlog.errors import (
     SerializationError,
 )
 from streamlog.storage.directory import DirectoryLock
-from streamlog.storage.env import DATA_FILE, EngineError, Environment
+from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
 from streamlog.storage.filesystem import (
     ENGINE_LOCK,
     FILE_MODE,
@@ -45,7 +47,7 @@ if TYPE_CHECKING:
 KEY_BYTES_MAX: Final = 511
 BLOCK_ENTRIES: Final = 1_000
 BLOCK_BYTES: Final = 1 << 20
-"""Who iterates reads so much at once."""
+"""Iteration reads blocks of at most BLOCK_ENTRIES entries and about this many bytes."""
 NAME_BYTES_MAX: Final = 200
 _PLAIN: Final = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
 _OPEN: Final = "OPEN"
@@ -53,7 +55,15 @@ BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 
 
 class StateStore:
-    """Bytes by bytes, in the order of the keys. Made by `cluster.state_store`; safe to use from several threads."""
+    """A thread-safe key-value store of bytes, sorted by key, for state that can be recomputed.
+
+    Get one from `Cluster.state_store`. Its contents survive a process crash. If the machine goes down while
+    the store is open, or if the store is found to be corrupt, it starts empty. Cluster backups do not include
+    state stores.
+
+    Attributes:
+        name (str): The name of the store.
+    """
 
     def __init__(
         self,
@@ -63,7 +73,7 @@ class StateStore:
         on_close: Callable[[StateStore], None],
         allow_network_fs: bool = False,
     ) -> None:
-        """Use `cluster.state_store`."""
+        """Open the store. Use `Cluster.state_store` instead of calling this directly."""
         self.name = name
         self._location = location
         self._on_close = on_close
@@ -72,7 +82,7 @@ class StateStore:
         make_directory(location)
         self._directory = _locked(name, location)
         try:
-            _begin_anew_after_power_loss(location)
+            _reset_after_power_loss(location)
             self._environment = _opened(location, allow_network_fs)
         except BaseException:
             self._directory.release()
@@ -88,17 +98,34 @@ class StateStore:
         self.close()
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key; None if it is not there."""
+        """Look up a key.
+
+        Args:
+            key: The key to look up.
+
+        Returns:
+            The value, or `None` if the key does not exist.
+
+        Raises:
+            SerializationError: The key is empty or is not bytes.
+        """
         with self._environment.snapshot() as snapshot:
             try:
                 return snapshot.get(key)
             except (TypeError, *EngineError) as error:
-                raise self._refusal(error, key) from error
+                raise self._translate_error(error, key) from error
 
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None:
-        """Delete, then put, all or nothing. A key has 1 to 511 bytes; one to delete need not be there.
+        """Apply deletions and then insertions in one atomic write. If an error is raised, nothing is written.
 
-        Raises   SerializationError for what is no such pair, StoreFullError, DiskFullError: nothing was written.
+        Args:
+            puts: The `(key, value)` pairs to store. A key must have 1 to 511 bytes.
+            deletes: The keys to delete. Keys that do not exist are ignored.
+
+        Raises:
+            SerializationError: A key or value is not bytes, or a key has an invalid length.
+            StoreFullError: The store has reached its maximum size.
+            DiskFullError: The disk is full.
         """
 
         def change(transaction: WriteTransaction) -> None:
@@ -111,14 +138,21 @@ class StateStore:
                 for key, value in puts:
                     put(key, value)
             except (TypeError, *EngineError) as error:
-                raise self._refusal(error, key, value) from error
+                raise self._translate_error(error, key, value) from error
 
         self._write(change)
 
     def items(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Keys and values from `start` up to `end`, without that, in order.
+        """Iterate over a range of entries in key order.
 
-        They are read a thousand at a time: what is written meanwhile may be among them, or not.
+        Entries are read in blocks of up to 1,000, so writes made during the iteration may or may not be seen.
+
+        Args:
+            start: The first key, inclusive. Defaults to the beginning.
+            end: The key to stop at, exclusive. Defaults to no limit.
+
+        Yields:
+            The `(key, value)` pairs.
         """
         while True:
             with self._environment.snapshot() as snapshot:
@@ -129,33 +163,40 @@ class StateStore:
             start = block[-1][0] + b"\0"
 
     def delete_range(self, start: bytes, end: bytes | None) -> None:
-        """Delete what lies from `start` up to `end`, without that; None = to the last."""
-        self._write(lambda transaction: _cut(transaction.cursor(), start, end))
+        """Delete a range of keys.
+
+        Args:
+            start: The first key to delete, inclusive.
+            end: The key to stop at, exclusive, or `None` for no limit.
+        """
+        self._write(lambda transaction: _delete_range(transaction.cursor(), start, end))
 
     def clear(self) -> None:
-        """Delete everything."""
+        """Delete all entries."""
         self.delete_range(b"", None)
 
     def close(self) -> None:
-        """Bring it to the disk and let others have it. Closing twice is harmless."""
+        """Sync the store to disk and release its lock. This method is idempotent."""
         if not self._directory.is_held:
-            return  # closed, or a forked child's copy
+            return  # already closed, or inherited through fork
         with self._lock:
             if self._is_writing:
-                raise ReentrantCallError("this very thread is writing to the store: close it afterwards")
+                raise ReentrantCallError(
+                    "cannot close the state store while this thread is writing to it; close it after the write"
+                )
             try:
                 self._environment.close()
-                _remove(self._location, _OPEN)
+                remove_files(self._location, _OPEN)
             finally:
                 self._directory.release()
                 self._on_close(self)
 
     def _write(self, change: Callable[[WriteTransaction], None]) -> None:
-        self._environment.check_process()  # before the lock, which another thread of the parent may hold
+        self._environment.check_process()  # before locking: after a fork, the lock may be held forever
         with self._lock:
             if self._is_writing:
                 raise ReentrantCallError(
-                    "this very thread is writing to the store already: one write, then the next"
+                    "this thread is already writing to the state store; writes cannot be nested"
                 )
             self._is_writing = True
             try:
@@ -164,26 +205,27 @@ class StateStore:
                     change(transaction)
                     transaction.commit()
                 finally:
-                    transaction.abort()  # unless it was committed
+                    transaction.abort()  # does nothing after a commit
             finally:
                 self._is_writing = False
 
-    def _refusal(self, error: Exception, key: object, value: object = b"") -> Exception:
-        """What to tell of an engine's error."""
+    def _translate_error(self, error: Exception, key: object, value: object = b"") -> Exception:
+        """Translate an error from LMDB into the exception to raise."""
         if isinstance(key, bytes) and 0 < len(key) <= KEY_BYTES_MAX and isinstance(value, bytes):
             return self._environment.named(error) if isinstance(error, EngineError) else error
         return SerializationError(
-            f"state store {self.name!r}: a key has 1 to {KEY_BYTES_MAX} bytes, and a value is bytes; given {key!r:.80}"
+            f"state store {self.name!r}: a key must be 1 to {KEY_BYTES_MAX} bytes and a value must be bytes; "
+            f"got key {key!r:.80}"
             f"{'' if isinstance(value, bytes) else f' with value {value!r:.80}'}",
             given=key,
         )
 
 
 def file_name(name: object) -> str:
-    """A name for a directory: another one for each name, of letters that every file system takes. Raises ConfigError."""
+    """Encode a store name as a unique, portable directory name. Raise ConfigError if the name is invalid."""
     if not isinstance(name, str) or not name:
         raise ConfigError(
-            f"a state store's name is a str that is not empty, not {name!r:.80}",
+            f"invalid state store name {name!r:.80}: expected a non-empty string",
             option="name",
             value=name,
             allowed="a str",
@@ -206,8 +248,8 @@ def _locked(name: str, location: str) -> DirectoryLock:
         return DirectoryLock(location)
     except ClusterLockedError as error:
         raise ClusterLockedError(
-            f"state store {name!r} is open already, in process {error.pid or '(unknown)'}; it belongs to one at a time: "
-            f"close it there, or use another name ({location})",
+            f"state store {name!r} at {location} is already open in process {error.pid or '(unknown)'} and "
+            "cannot be opened twice; close it there, or use another name",
             path=location,
             pid=error.pid,
         ) from None
@@ -217,12 +259,15 @@ def _opened(location: str, allow_network_fs: bool) -> Environment:
     try:
         return Environment.open(location, sync="off", allow_network_fs=allow_network_fs)
     except CorruptStoreError:
-        _remove(location, DATA_FILE, ENGINE_LOCK)
+        remove_files(location, DATA_FILE, ENGINE_LOCK)
         return Environment.open(location, sync="off", allow_network_fs=allow_network_fs)
 
 
-def _begin_anew_after_power_loss(location: str) -> None:
-    """Invariant 3. Where nobody can tell one boot from another, a store that was not closed counts as torn."""
+def _reset_after_power_loss(location: str) -> None:
+    """Delete the data of a store that was left open before the last reboot (invariant 3).
+
+    If the system has no boot id, treat any store that was not closed as torn.
+    """
     marker = os.path.join(location, _OPEN)
     try:
         with open(BOOT_ID, encoding="ascii") as file:
@@ -233,7 +278,7 @@ def _begin_anew_after_power_loss(location: str) -> None:
         if os.path.exists(marker):
             with open(marker, encoding="utf-8", errors="replace") as file:
                 if not boot or file.read() != boot:
-                    _remove(location, DATA_FILE, ENGINE_LOCK)
+                    remove_files(location, DATA_FILE, ENGINE_LOCK)
         with open(
             os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="ascii"
         ) as file:
@@ -245,30 +290,22 @@ def _begin_anew_after_power_loss(location: str) -> None:
         raise failed(f"write {marker}", location, error) from error
 
 
-def _remove(location: str, *names: str) -> None:
-    for name in names:
-        try:
-            os.unlink(os.path.join(location, name))
-        except FileNotFoundError:
-            pass
-
-
 def _block(cursor: Any, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes]]:
     found: list[tuple[bytes, bytes]] = []
     size_bytes = 0
-    there = cursor.set_range(start)
-    while there and size_bytes < BLOCK_BYTES and len(found) < BLOCK_ENTRIES:
+    has_entry = cursor.set_range(start)
+    while has_entry and size_bytes < BLOCK_BYTES and len(found) < BLOCK_ENTRIES:
         key, value = map(bytes, cursor.item())
         if end is not None and key >= end:
             break
         found.append((key, value))
         size_bytes += len(key) + len(value)
-        there = cursor.next()
+        has_entry = cursor.next()
     return found
 
 
-def _cut(cursor: Any, start: bytes, end: bytes | None) -> None:
-    there = cursor.set_range(start)
-    while there and (end is None or bytes(cursor.key()) < end):
+def _delete_range(cursor: Any, start: bytes, end: bytes | None) -> None:
+    has_entry = cursor.set_range(start)
+    while has_entry and (end is None or bytes(cursor.key()) < end):
         cursor.delete()
-        there = bool(cursor.key())
+        has_entry = bool(cursor.key())

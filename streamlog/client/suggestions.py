@@ -1,15 +1,16 @@
-"""Names that other clients of Kafka have, and what they are called here.
+"""Suggest the streamlog equivalent when a program uses a method or argument name from another Kafka client.
 
-    producer.produce(...)   UnknownNameError: a Producer has no 'produce'; did you mean `send(topic, value, key)`?
+    producer.produce(...)  raises UnknownNameError, which suggests `send(topic, value, key)`
 
-Each such name is a class attribute that raises when it is read. No `__getattr__`: a class that has one reads *every*
-attribute four times slower, the hot path's too.
+Each such name is a class attribute that raises when accessed. `__getattr__` is avoided because it makes every
+attribute access four times slower, including those on the hot path.
 
-Arguments are told likewise, by methods that take `**others: NoReturn`: nothing may be given, says the type checker, and
-what is given all the same is for `unknown_argument`. `send` does not: collecting them would cost it 5%. It names the one
-that confluent-kafka has, `on_delivery`.
+For arguments, methods accept `**others: NoReturn`. Type checkers then reject any extra keyword, and at run
+time the method passes it to `unknown_argument`. `send` is an exception, because collecting keywords would
+slow it down by 5%. It declares only confluent-kafka's `on_delivery`.
 
-Sources: confluent-kafka-python (Producer, Consumer, AdminClient), kafka-python, aiokafka, Kafka's Java clients.
+Sources: confluent-kafka-python (Producer, Consumer, AdminClient), kafka-python, aiokafka, Kafka's Java
+clients.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from streamlog.config import TopicConfig
 from streamlog.errors import ConfigError, UnknownNameError
-from streamlog.options.option_rules import closest
+from streamlog.errors.wording import closest
 
 OTHER_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
     "Producer": {
@@ -93,7 +94,7 @@ OTHER_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
 _TRANSACTIONS: Final = (
     'write `with cluster.producer(transactional_id="t-1") as p, p.transaction(consumer): p.send(...)`'
 )
-DONE_OTHERWISE: Final[Mapping[str, Mapping[str, str]]] = {
+NAMES_WITHOUT_EQUIVALENT: Final[Mapping[str, Mapping[str, str]]] = {
     "Producer": dict.fromkeys(
         (
             *("init_transactions", "begin_transaction", "commit_transaction", "abort_transaction"),
@@ -140,11 +141,11 @@ ARGUMENTS: Final[Mapping[str, Mapping[str, str]]] = {
     "global_table": {**_FORMATS, "name": "store", "materialized": "store"},
     "to": {"value_serializer": "value", "key_serializer": "key", "key_serde": "key", "value_serde": "value"},
 }
-"""By method: an argument that other clients have, and what it is here."""
+"""For each method, the argument names of other clients and their streamlog equivalents."""
 
 
 class OtherName:
-    """A name other clients have: reading it says what it is called here."""
+    """A descriptor for another client's name. Accessing it raises an error that suggests the equivalent."""
 
     __slots__ = ("name", "suggestion", "remark")
 
@@ -154,11 +155,11 @@ class OtherName:
         self.remark = remark
 
     def __repr__(self) -> str:
-        return f"<not here: {self.remark}>"
+        return f"<unsupported name: {self.remark}>"
 
     def __get__(self, instance: object, kind: type) -> NoReturn:
         raise UnknownNameError(
-            f"a {kind.__name__} has no {self.name!r}; {self.remark}",
+            f"{kind.__name__} has no attribute {self.name!r}; {self.remark}",
             name=self.name,
             suggestion=self.suggestion,
             allowed=tuple(name for name in dir(kind) if not name.startswith("_")),
@@ -166,64 +167,64 @@ class OtherName:
 
 
 class Listed(type):
-    """Metaclass of classes with such names: `dir` shows the others."""
+    """A metaclass that hides `OtherName` attributes from `dir`."""
 
     def __dir__(cls) -> list[str]:
-        return named_here(super().__dir__(), cls)
+        return supported_names(super().__dir__(), cls)
 
 
 class SuggestingNames(Listed):
-    """Metaclass of what users hold: gives a class the names that other clients have, and keeps them out of `dir`."""
+    """The metaclass of the public client classes, which adds their `OtherName` attributes."""
 
     def __init__(cls, name: str, bases: tuple[type, ...], names: dict[str, Any], **options: Any) -> None:
         super().__init__(name, bases, names, **options)
-        for other, here in OTHER_NAMES.get(name, {}).items():
-            setattr(cls, other, OtherName(other, here, f"did you mean `{here}`?"))
-        for other, why in DONE_OTHERWISE.get(name, {}).items():
+        for other, equivalent in OTHER_NAMES.get(name, {}).items():
+            setattr(cls, other, OtherName(other, equivalent, f"did you mean `{equivalent}`?"))
+        for other, why in NAMES_WITHOUT_EQUIVALENT.get(name, {}).items():
             setattr(cls, other, OtherName(other, None, why))
 
     if not TYPE_CHECKING:
 
         def __call__(cls, *given, **options):
-            # As other clients are made: Producer({"bootstrap.servers": ...}), KafkaConsumer("topic").
+            # Catch direct construction, as in Producer({"bootstrap.servers": ...}) or KafkaConsumer("topic").
             if not given or isinstance(given[0], (str, bytes, dict)):
-                raise _made_by_class(cls, given[0] if given else options)
+                raise _direct_construction_error(cls, given[0] if given else options)
             return super().__call__(*given, **options)
 
 
 class SuggestsNames(metaclass=SuggestingNames):
-    """Base of what users hold."""
+    """The base of the public client classes, which suggests equivalents for other clients' names."""
 
     __slots__ = ()
 
     def __dir__(self) -> list[str]:
-        return named_here(super().__dir__(), type(self))
+        return supported_names(super().__dir__(), type(self))
 
 
-_MADE: Final[Mapping[str, str]] = {
+_FACTORIES: Final[Mapping[str, str]] = {
     "Producer": "cluster.producer(...)",
     "Consumer": "cluster.consumer_group(name, topics).consumer()",
     "Cluster": "streamlog.open(path)",
 }
 
 
-def _made_by_class(cls: type, given: object) -> ConfigError:
-    here = next(_MADE[base.__name__] for base in cls.__mro__ if base.__name__ in _MADE)
+def _direct_construction_error(cls: type, given: object) -> ConfigError:
+    equivalent = next(_FACTORIES[base.__name__] for base in cls.__mro__ if base.__name__ in _FACTORIES)
     return ConfigError(
-        f"a {cls.__name__} is not made by its class; did you mean `{here}`?",
+        f"{cls.__name__} cannot be instantiated directly; did you mean `{equivalent}`?",
         option=cls.__name__,
         value=given,
-        allowed=here,
-        suggestion=here,
+        allowed=equivalent,
+        suggestion=equivalent,
     )
 
 
 def unknown_argument(
     method: Callable[..., Any], others: Mapping[str, object], options: Iterable[str] = ()
 ) -> ConfigError:
-    """The error for keywords that a method does not take: what they are called here, or what is closest.
+    """Build the error for an unknown keyword argument, suggesting its equivalent or the closest valid name.
 
-    options: what it takes as keywords beside its arguments.
+    `options` are the keywords that the method accepts in addition to its named parameters.
     """
     name, value = next(iter(others.items()))
     code = method.__code__
@@ -232,9 +233,9 @@ def unknown_argument(
     suggestion = ARGUMENTS[method.__name__].get(name)
     if suggestion is None:
         suggestion = closest(name, (*taken, *options))
-    hint = f"did you mean `{suggestion}`?" if suggestion else f"it takes {', '.join(taken)}"
+    hint = f"did you mean `{suggestion}`?" if suggestion else f"valid arguments: {', '.join(taken)}"
     return ConfigError(
-        f"{method.__name__}() has no argument {name!r} (given {value!r:.80}); {hint}",
+        f"unknown argument {name}={value!r:.80} for {method.__name__}(); {hint}",
         option=name,
         value=value,
         allowed=taken,
@@ -243,7 +244,7 @@ def unknown_argument(
 
 
 def check_topic_options(method: Callable[..., Any], given: Mapping[str, object]) -> None:
-    """Keywords beside a method's arguments are topic options, or a ConfigError says what was meant."""
+    """Raise ConfigError, with a suggestion, if an extra keyword argument is not a topic option."""
     for name, value in given.items():
         if name in ARGUMENTS[method.__name__] or not _is_topic_option(name):
             raise unknown_argument(method, {name: value}, [option.name for option in TopicConfig.options()])
@@ -257,6 +258,6 @@ def _is_topic_option(name: str) -> bool:
     return True
 
 
-def named_here(names: Iterable[str], kind: type) -> list[str]:
+def supported_names(names: Iterable[str], kind: type) -> list[str]:
     absent = {name for base in kind.__mro__ for name, value in vars(base).items() if type(value) is OtherName}
     return [name for name in names if name not in absent]

@@ -1,7 +1,8 @@
-"""Seconds at the surface, milliseconds inside.
+"""Convert the public API's timeouts, in seconds, to the milliseconds used internally.
 
-Plain `timeout` arguments are seconds, as in the standard library; options that carry a unit carry it in their name.
-A timeout above 300 seconds warns: somebody meant milliseconds, a habit from other clients.
+Arguments named `timeout` are in seconds, as in the standard library. Options have their unit in their name. A
+timeout above 300 seconds causes a warning, because the caller probably meant milliseconds, as in other
+clients.
 """
 
 from __future__ import annotations
@@ -13,18 +14,20 @@ from streamlog.errors import ConfigError
 SECONDS_SUSPICIOUS: Final = 300
 
 DELIVERY_GRACE_MS: Final = 1000
-"""Who waits for a delivery and names no timeout waits so much longer than `delivery_timeout_ms`: the delivery's own end
-tells why, and must come first."""
+"""The extra time, beyond `delivery_timeout_ms`, that a wait for delivery allows by default.
+
+The delivery must time out before the wait does, because only the delivery's error explains the cause.
+"""
 
 
-_USUAL: Final = (int, float)
+_NUMBER_TYPES: Final = (int, float)
 
 
 def milliseconds(call: str, timeout: float | None, default_ms: int) -> int:
-    """Turn a `timeout` in seconds into ms; None is `default_ms`. Raises ConfigError for what is no duration."""
+    """Convert a timeout in seconds to ms, with `default_ms` for None. Raise ConfigError if it is invalid."""
     if timeout is None:
         return default_ms
-    if type(timeout) in _USUAL and 0 <= timeout <= SECONDS_SUSPICIOUS:
+    if type(timeout) in _NUMBER_TYPES and 0 <= timeout <= SECONDS_SUSPICIOUS:
         return int(timeout * 1000)
     if (
         isinstance(timeout, bool)
@@ -33,7 +36,7 @@ def milliseconds(call: str, timeout: float | None, default_ms: int) -> int:
         or timeout < 0
     ):
         raise ConfigError(
-            f"{call}(timeout={timeout!r}): allowed: seconds, a number >= 0",
+            f"invalid timeout={timeout!r} for {call}(): expected a number of seconds >= 0",
             option="timeout",
             value=timeout,
             allowed="seconds, a number >= 0",

@@ -1,9 +1,10 @@
-"""Connectors: from files, databases and your own functions into topics, and from topics to them.
+"""Connectors that copy data between topics and files, databases or user-defined functions.
 
-    source(position) --(records, next position)--> topic --records--> sink: returns when they are safe
+    source(position) --(records, next position)--> topic --records--> sink (returns once they are durable)
 
-`worker.py` has what a program holds, `source_connector.py` and `sink_connector.py` what a connector does. All of it
-stands on the client's public calls, so it runs on a directory and on Apache Kafka.
+`worker.py` contains the public API. `running/source_connector.py` and `running/sink_connector.py` contain the
+copy loops. Connectors are built on the public client API, so they work with both a local directory and Apache
+Kafka.
 """
 
 from streamlog.connectors.databases.postgres_source import postgres

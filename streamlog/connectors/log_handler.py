@@ -1,17 +1,17 @@
-"""A program's own log as a source: a handler for Python's `logging`.
+"""A `logging` handler that writes an application's log records to a topic.
 
-    logger.warning("late", extra={"order": 7})  -->  emit  -->  waiting  --a thread of ours-->  topic
+    logger.warning("late", extra={"order": 7})  -->  emit  -->  queue  --background thread-->  topic
 
     {"@timestamp": "2026-05-01T12:00:00.000Z", "log.level": "warning", "message": "late", "order": 7, ...}
 
 Invariants:
- 1. Who logs never waits for the log: a record is added to those that wait; of too many it is dropped and counted.
- 2. What the library logs does not come back to it, nor what is logged by a sink that reads this very topic: each record
-    would be the cause of another.
- 3. All that waits is sent when the cluster is closed, and when the interpreter ends.
- 4. A forked child has no part in its parent's cluster: its records are dropped and counted there.
+ 1. Logging never blocks on the topic. Records are queued; if the queue is full, they are dropped and counted.
+ 2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
+    record would trigger another one.
+ 3. The queue is flushed when the cluster is closed and when the interpreter exits.
+ 4. A forked child cannot use its parent's cluster. Its records are dropped and counted in the child.
 
-Source: Python's `logging.handlers.QueueHandler`; the names of fields are those of the Elastic Common Schema.
+Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
 
 from __future__ import annotations
@@ -33,22 +33,27 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 FLUSH_MS_MAX: Final = 10_000
-"""So long the end of a program waits for what is being sent."""
+"""Maximum time to wait at exit for a send in progress."""
 OF_LOGGING: Final = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
-"""What every record has. All else was given as `extra`."""
+"""The standard `LogRecord` attributes. Any other attribute was passed in `extra`."""
 
 Waiting = tuple[bytes, int]
-"""A value, and its time."""
+"""A queued value and its timestamp in milliseconds."""
 
 
 class LogHandler(logging.Handler):
-    """Sends log records to a topic, as JSON objects, or as texts if it has a formatter.
+    """Send log records to a topic as JSON objects, or as strings if a formatter is set.
 
+    Args:
+        cluster: The cluster to write to.
+        topic: The destination topic. It is created if it does not exist.
+        level: The minimum level, in any form that `setLevel` accepts.
+        buffer_memory: Maximum size of the queued records, in bytes. Further records are dropped.
+
+    Example:
+        ```python
         logging.getLogger().addHandler(connectors.LogHandler(cluster, "lines"))
-
-    topic:          made if it is missing.
-    level:          as `setLevel` takes it.
-    buffer_memory:  so many bytes may wait to be sent.
+        ```
     """
 
     def __init__(
@@ -60,8 +65,8 @@ class LogHandler(logging.Handler):
         self._topic = topic
         self._buffer_memory = buffer_memory
         self._waiting: deque[Waiting] = deque()
-        self._added_bytes = self._left_out = 0  # by who logs
-        self._taken_bytes = self._failed = 0  # by who sends: two threads never change one number
+        self._added_bytes = self._left_out = 0  # updated only by logging threads
+        self._taken_bytes = self._failed = 0  # updated only by the sender, to avoid races
         self._process = os.getpid()
         self._is_closed = False
         self._producer = cluster.producer()
@@ -72,19 +77,23 @@ class LogHandler(logging.Handler):
 
     @property
     def dropped(self) -> int:
-        """How many records have not reached the topic, and never will."""
+        """The number of records that were discarded or could not be delivered."""
         return self._left_out + self._failed
 
-    # -- in the thread of who logs -------------------------------------------------------------------------------------
+    # -- called in the logging thread ------------------------------------------------------------------------
 
     def filter(self, record: logging.LogRecord) -> Any:
-        """Whether a record is for us. Asked before the handler's lock is taken, which `flush` may hold."""
+        """Return whether to handle a record.
+
+        This runs before the handler's lock is acquired, which matters because the lock may be held during
+        `flush`.
+        """
         if record.name.partition(".")[0] == "streamlog" or self._topic in TOPICS_READ.get():
             return False
         return super().filter(record)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Add a record to those that wait."""
+        """Queue a record for sending."""
         try:
             value = self._fields(record) if self.formatter is None else _encoded(self.format(record))
         except Exception:
@@ -99,10 +108,10 @@ class LogHandler(logging.Handler):
         try:
             self._service.wake()
         except RuntimeError:
-            pass  # the interpreter ends and starts no thread any more: `close` sends it
+            pass  # threads cannot start during interpreter shutdown; `close` sends the record
 
     def _fields(self, record: logging.LogRecord) -> bytes:
-        """A record as JSON."""
+        """Encode a record as JSON."""
         time = datetime.fromtimestamp(record.created, timezone.utc)
         fields: dict[str, Any] = {
             "@timestamp": time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
@@ -123,14 +132,14 @@ class LogHandler(logging.Handler):
         extra = {name: value for name, value in record.__dict__.items() if name not in OF_LOGGING}
         try:
             return msgspec.json.encode({**extra, **fields}, enc_hook=str)
-        except (TypeError, ValueError, RecursionError):  # keys that are no texts, half characters, circles
+        except (TypeError, ValueError, RecursionError):  # non-string keys, lone surrogates, cycles
             texts = {name: value if isinstance(value, int) else str(value) for name, value in fields.items()}
             told = {str(name): repr(value) for name, value in extra.items()}
             return msgspec.json.encode(
                 {_clean(name): _clean(value) for name, value in {**told, **texts}.items()}
             )
 
-    # -- sending -------------------------------------------------------------------------------------------------------
+    # -- sending ---------------------------------------------------------------------------------------------
 
     def _step(self, now_ms: int) -> int | None:
         TOPICS_READ.set((self._topic,))
@@ -139,7 +148,7 @@ class LogHandler(logging.Handler):
         return None
 
     def _send(self) -> None:
-        """Send all that waits, and wait until it is safe: meanwhile the next ones gather."""
+        """Send all queued records and wait for acknowledgment. New records accumulate in the meantime."""
         while self._waiting:
             sent = []
             while self._waiting:
@@ -155,7 +164,10 @@ class LogHandler(logging.Handler):
                 self._failed += sum(1 for one in sent if one.done() and one.exception() is not None)
 
     def flush(self) -> None:
-        """Return when all records are safe, or after ten seconds."""
+        """Block until all queued records are delivered.
+
+        Give up if a send that is already in progress does not finish within ten seconds.
+        """
         if os.getpid() == self._process and self._sending.acquire(timeout=FLUSH_MS_MAX / 1000):
             try:
                 self._send()
@@ -163,8 +175,8 @@ class LogHandler(logging.Handler):
                 self._sending.release()
 
     def close(self) -> None:
-        """Send what waits, and take no more."""
-        self.acquire()  # nobody is half way through `emit`
+        """Send the queued records and stop accepting new ones."""
+        self.acquire()  # wait for any `emit` call in progress
         was_closed, self._is_closed = self._is_closed, True
         self.release()
         if os.getpid() == self._process and not was_closed:
@@ -174,7 +186,7 @@ class LogHandler(logging.Handler):
             try:
                 self._producer.close()
             except StreamlogError:
-                pass  # counted by `_send`
+                pass  # `_send` has already counted the failures
         super().close()
 
 

@@ -1,12 +1,14 @@
-"""The worker: connectors by name, each in a thread of its own, with the verbs of Kafka Connect's REST interface.
+"""The worker, which runs each named connector in its own thread.
+
+Its operations correspond to those of the Kafka Connect REST API.
 
     with streamlog.open("data/") as cluster, connectors.Worker(cluster) as worker:
         worker.source("logs", connectors.files("logs/*.log"), to="lines")
         worker.sink("report", connectors.sql("sqlite:///report.db"), ["lines"])
         worker.run()
 
-Several workers may run the same sinks: they are groups, and share the partitions. So are sources with several partitions.
-Any other source has one worker; a newer one ends the older.
+Several workers can run the same sink. They form a consumer group and share the partitions. The same applies
+to a partitioned source. Any other source runs on one worker, and a newer worker fences the older one.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.dead_letters import make_topic, resend
 from streamlog.connectors.running.options import Options, parsed
-from streamlog.connectors.running.positions import keep_paused, paused_connectors
+from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.sink_connector import Sink, SinkConnector
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
@@ -36,14 +38,21 @@ if TYPE_CHECKING:
 
 LOOK_MS: Final = 50
 SETTLE_LOOKS: Final = 100
-"""So often one looks whether a connector is paused: it finishes its batch first."""
+"""Maximum number of state checks after a pause or resume. A connector finishes its current batch first."""
 
 
 class Status(msgspec.Struct, frozen=True):
-    """What a connector does. `records` and `refused` count since it was added.
+    """The status of a connector.
 
-    topics:  what a source writes to, or a sink reads.
-    details: what its source or sink says of itself, if it has a method `details()` that returns a dict of JSON values.
+    Attributes:
+        name: The connector's name.
+        kind: `"source"` or `"sink"`.
+        state: `"RUNNING"`, `"PAUSED"`, `"RETRYING"`, `"FAILED"`, `"STOPPED"` or `"FINISHED"`.
+        records: The number of records processed since the connector was added.
+        refused: The number of records rejected since the connector was added.
+        error: The error that caused the current retry or failure, if any.
+        topics: The topics that a source writes to or a sink reads from.
+        details: The result of the source's or sink's optional `details()` method, a dict of JSON values.
     """
 
     name: str
@@ -57,9 +66,16 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class Worker:
-    """Runs connectors on a cluster. They begin when they are added, and stop when `with` is left.
+    """Run connectors on a cluster.
 
-    `streamlog connect status`, `pause` and the like reach them from other processes.
+    A connector starts when it is added and stops when the `with` block exits. Other processes can control
+    connectors with `streamlog connect status`, `streamlog connect pause` and related commands.
+
+    Args:
+        cluster: A cluster returned by `streamlog.open` or `streamlog.connect`.
+
+    Raises:
+        ConfigError: `cluster` is not a synchronous cluster.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -74,12 +90,12 @@ class Worker:
         self._connectors: dict[str, Connector] = {}
         self._is_ending = False
         self._changing = runtime_of(cluster).lock()
-        """Held by who starts and stops connectors: that may be another process, in a thread of its own."""
+        """Held while starting or stopping connectors. Requests from other processes use a separate thread."""
         self._stop_answering: Callable[[], None] | None = None
         self._held: set[str] = set()
-        """Connectors that another process has stopped, and may restart: `run` does not end for them."""
+        """Connectors that another process stopped and may restart. `run` keeps waiting for them."""
         self._is_left = False
-        """Nobody waits for the connectors to end: who did was interrupted."""
+        """Whether `close` should return without waiting, after `leave` or an interrupted `close`."""
 
     def __enter__(self) -> Self:
         return self
@@ -88,13 +104,20 @@ class Worker:
         self.close()
 
     def source(self, name: str, source: Any, to: str | None = None, **options: Any) -> None:
-        """Copy from a source into topic `to`, which is made if it is missing.
+        """Add and start a connector that copies from a source into a topic.
 
-        source:  a function from a position to records and the next position; or an object with `partitions()`, which
-                 returns several such functions by name; or a `mirror`, which may have topics of its own.
-        options: transform, predicate, errors_tolerance, errors_deadletterqueue_topic_name, errors_retry_timeout,
-                 errors_retry_delay_max_ms, tasks_max. `options.py` tells what each does.
-        Raises   ConfigError.
+        Args:
+            name: A unique name of letters, digits, `.`, `_` and `-`.
+            source: A function that takes a position and yields `(records, next_position)` pairs, an object
+                whose `partitions()` method returns such functions by name, or a `mirror`.
+            to: The destination topic. It is created if it does not exist. Optional for a `mirror`, which can
+                select its own topics.
+            **options: `transform`, `predicate`, `errors_tolerance`, `errors_deadletterqueue_topic_name`,
+                `errors_retry_timeout`, `errors_retry_delay_max_ms` and `tasks_max`. They are described in
+                `running/options.py`.
+
+        Raises:
+            ConfigError: An argument is invalid, or the name is already in use.
         """
         if isinstance(source, MirrorSource):
             self._check(name, source.connector)
@@ -107,14 +130,24 @@ class Worker:
         checked = parsed(name, options)
         if to not in self._cluster.topics:
             self._cluster.create_topic(to, exist_ok=True)
-        _make_dead_letters(self._cluster, checked)
+        _make_dead_letters(self._cluster, checked, [to])
+        check_positions_topic(self._cluster)
         kind = SharedSourceConnector if is_several else SourceConnector
         self._add(kind(self._cluster, name, checked, source, to))
 
     def sink(self, name: str, sink: Sink, topics: str | Iterable[str], **options: Any) -> None:
-        """Copy from topics into a sink. Options are those of `source`, and max_poll_records.
+        """Add and start a connector that copies from topics into a sink.
 
-        Raises   ConfigError, UnknownTopicOrPartitionError.
+        Args:
+            name: A unique name of letters, digits, `.`, `_` and `-`.
+            sink: A built-in sink, or a function that takes a list of records and returns once they are
+                durably stored.
+            topics: The topic or topics to read.
+            **options: The options of `source`, and `max_poll_records`.
+
+        Raises:
+            ConfigError: An argument is invalid, or the name is already in use.
+            UnknownTopicOrPartitionError: A topic does not exist, or `topics` is empty.
         """
         self._check(name, sink if callable(sink) else getattr(sink, "write", None))
         checked = parsed(name, options)
@@ -126,61 +159,75 @@ class Worker:
                 f"{', '.join(self._cluster.topics) or 'none yet'}",
                 topic=missing[0] if missing else "",
             )
-        _make_dead_letters(self._cluster, checked)
+        _make_dead_letters(self._cluster, checked, names)
         self._add(SinkConnector(self._cluster, name, checked, sink, names))
 
     @property
     def copied(self) -> int:
-        """How many records have gone all the way: into the sinks, or into topics if there are none."""
+        """The number of records processed by the sinks, or by the sources if there are no sinks."""
         kind = "sink" if any(one.kind == "sink" for one in self._connectors.values()) else "source"
         return sum(one.records for one in self._connectors.values() if one.kind == kind)
 
-    # -- Kafka Connect's verbs -----------------------------------------------------------------------------------------
+    # -- Kafka Connect operations ----------------------------------------------------------------------------
 
     def status(self) -> list[Status]:
-        """All connectors, in the order they were added."""
+        """Return the status of each connector, in the order in which they were added."""
         return [self._status(one) for one in [*self._connectors.values()]]
 
     def pause(self, name: str) -> None:
-        """Copy nothing until `resume`, also when it is run again. A sink keeps its partitions."""
+        """Pause a connector until `resume` is called.
+
+        The paused state persists across restarts. A paused sink keeps its partition assignment.
+        """
         self._named(name).pause()
         keep_paused(self._cluster, name, True)
 
     def resume(self, name: str) -> None:
+        """Resume a paused connector."""
         self._named(name).resume()
         keep_paused(self._cluster, name, False)
 
     def stop(self, name: str) -> None:
-        """End a connector after the batch that is under way."""
+        """Stop a connector after its current batch."""
         self._named(name).stop()
 
     def restart(self, name: str) -> None:
-        """Stop it if it runs, and begin where it has stopped. For what has failed, too."""
+        """Restart a running, stopped or failed connector from its last stored position."""
         connector = self._named(name)
         with self._changing:
             connector.stop()
             self._start(connector)
 
     def offsets(self, name: str) -> Any:
-        """How far it is: a source's position, or the next offset of each partition a sink reads."""
+        """Return a source's stored position, or a sink's next offset for each partition."""
         return self._named(name).offsets()
 
     def alter_offsets(self, name: str, offsets: Any = None) -> None:
-        """Have a connector go on from elsewhere; None = from the beginning.
+        """Change the position from which a stopped connector resumes.
 
-        Raises   IllegalStateError unless it is stopped.
+        Args:
+            name: The connector's name.
+            offsets: The new position, in the form that `offsets` returns. `None` resets the connector to the
+                beginning.
+
+        Raises:
+            IllegalStateError: The connector is still running, or is a mirror.
         """
         connector = self._named(name)
         if not connector.has_ended:
             raise IllegalStateError(f"connector {name!r} runs; stop({name!r}) before its offsets are altered")
         connector.alter_offsets(offsets)
 
-    # -- running -------------------------------------------------------------------------------------------------------
+    # -- running ---------------------------------------------------------------------------------------------
 
     def run(self, stop_at_end: bool = False) -> None:
-        """Wait until Ctrl-C; with `stop_at_end` until all that is there is copied.
+        """Block until Ctrl-C is pressed or all connectors have ended, then close the worker.
 
-        Raises   ConnectorError: a connector has failed, and the others have ended.
+        Args:
+            stop_at_end: Stop once all available data has been copied.
+
+        Raises:
+            ConnectorError: A connector failed. This is raised after the others have ended.
         """
         if stop_at_end:
             self.end()
@@ -193,16 +240,23 @@ class Worker:
         self.check()
 
     def end(self) -> None:
-        """Have connectors end when they have copied all that is there: the sources first, then the sinks.
+        """Ask connectors to finish once they have copied all available data: sources first, then sinks.
 
-        Those that are paused copy nothing, and end at once.
+        Paused connectors finish immediately without copying anything.
         """
         for connector in self._connectors.values():
             connector.is_ending = connector.kind == "source"
         self._is_ending = True
 
     def wait(self, timeout: float | None) -> bool:
-        """Wait until all connectors have ended, at most so many seconds. Returns whether they have."""
+        """Block until all connectors have ended.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Returns:
+            `True` if all connectors have ended, or `False` if the timeout expired.
+        """
         clock = runtime_of(self._cluster).clock
         until_ms = None if timeout is None else clock.monotonic_ms() + int(timeout * 1000)
         while True:
@@ -218,7 +272,7 @@ class Worker:
 
     @property
     def failures(self) -> dict[str, ConnectorError]:
-        """Why connectors have failed, by their names."""
+        """The error of each failed connector, by connector name."""
         return {
             one.name: one.failure
             for one in [*self._connectors.values()]
@@ -226,12 +280,15 @@ class Worker:
         }
 
     def check(self) -> None:
-        """Raises ConnectorError if a connector has failed."""
+        """Raise `ConnectorError` if any connector has failed."""
         for failure in self.failures.values():
             raise failure
 
     def close(self) -> None:
-        """Stop all connectors, each after the batch that is under way. Whoever interrupts that need not wait again."""
+        """Stop each connector after its current batch, and wait for all of them.
+
+        If this call is interrupted, later calls return immediately.
+        """
         if self._is_left:
             return
         self._is_left = True
@@ -249,7 +306,7 @@ class Worker:
         self._is_left = False
 
     def leave(self) -> None:
-        """Ask all connectors to stop, and wait for none: neither here nor when `with` is left."""
+        """Ask all connectors to stop, without waiting for them here or when the `with` block exits."""
         self._is_left = True
         for connector in self._connectors.values():
             connector.ask_to_stop()
@@ -285,12 +342,18 @@ class Worker:
     def _start(self, connector: Any) -> None:
         self._is_left = False
         self._held.discard(connector.name)
+        if connector.kind == "sink":
+            connector.is_ending = False  # `wait` sets it again once all sources have ended
         if self._stop_answering is None:
             self._stop_answering = answering(self._cluster, self._answer)
         connector.start()
 
     def _answer(self, request: dict[str, Any]) -> Any:
-        """What another process asks for: how the connector is afterwards. None: it is not ours."""
+        """Handle a control request from another process.
+
+        For a request about one connector, return its resulting status, or `None` if this worker does not run
+        it.
+        """
         verb, connector = request.get("verb"), self._connectors.get(request.get("name", ""))
         if verb == "status":
             return self.status()
@@ -307,7 +370,7 @@ class Worker:
         elif verb in ("stop", "restart"):
             with self._changing:
                 if self._stop_answering is None:
-                    return None  # it ends
+                    return None  # the worker is closing
                 self._held.add(connector.name)
                 connector.stop()
                 if verb == "restart":
@@ -336,6 +399,6 @@ class Worker:
         return found
 
 
-def _make_dead_letters(cluster: Cluster, options: Options) -> None:
+def _make_dead_letters(cluster: Cluster, options: Options, inputs: Iterable[str]) -> None:
     if options.errors_deadletterqueue_topic_name is not None:
-        make_topic(cluster, options.errors_deadletterqueue_topic_name)
+        make_topic(cluster, options.errors_deadletterqueue_topic_name, inputs)

@@ -1,1 +1,1 @@
-"""The rules of Kafka without I/O: machines that take events and return decisions."""
+"""Kafka's logic without I/O: state machines that take events and return decisions."""

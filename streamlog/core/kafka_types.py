@@ -1,5 +1,4 @@
-"""Kafka's classic (non-flexible) primitive types, as the group's stored records and the consumers' blobs
-use them.
+"""Kafka's classic (non-flexible) primitive types, used in group records and the consumer protocol.
 
     int8, int16, int32, int64   big endian
     string                int16 length, UTF-8; length -1 = null
@@ -7,14 +6,15 @@ use them.
     array                 int32 count, the elements; count -1 = null, read as empty
 
 Source: Kafka protocol guide, "Protocol Primitive Types".
-Not implemented: compact types, varints and tagged fields (of these `group_records` has what OffsetCommitValue v4 needs).
+Not implemented: compact types, varints and tagged fields. `group_records` implements the subset that
+OffsetCommitValue v4 needs.
 """
 
 from __future__ import annotations
 
 import struct
 
-from streamlog.options.option_rules import NAME_BYTES_MAX
+from streamlog.config.option_rules import NAME_BYTES_MAX
 
 _INT8 = struct.Struct(">b")
 _INT16 = struct.Struct(">h")
@@ -23,7 +23,7 @@ _INT64 = struct.Struct(">q")
 
 
 def is_storable(text: str) -> bool:
-    """Does the text fit a classic string? Lone surrogates and 32 KiB do not."""
+    """Return whether `text` fits in a classic string: under 32 KiB of UTF-8, with no lone surrogates."""
     try:
         return len(text.encode()) <= NAME_BYTES_MAX
     except UnicodeEncodeError:
@@ -31,7 +31,7 @@ def is_storable(text: str) -> bool:
 
 
 class TypesWriter:
-    """Appends values one after the other; `finish()` gives the bytes."""
+    """A writer that appends values in sequence. `finish()` returns the encoded bytes."""
 
     __slots__ = ("_parts",)
 
@@ -57,7 +57,7 @@ class TypesWriter:
         encoded = value.encode()
         if len(encoded) > NAME_BYTES_MAX:
             raise ValueError(
-                f"a string of {len(encoded)} bytes; Kafka's classic strings hold {NAME_BYTES_MAX}"
+                f"a string of {len(encoded)} bytes exceeds Kafka's limit of {NAME_BYTES_MAX} bytes"
             )
         self._parts.append(_INT16.pack(len(encoded)))
         self._parts.append(encoded)
@@ -74,8 +74,7 @@ class TypesWriter:
 
 
 class TypesReader:
-    """Reads values one after the other. Raises ValueError where the data ends too early or a length is
-    nonsense."""
+    """A reader that decodes values in sequence. Truncated data or an invalid length raises ValueError."""
 
     __slots__ = ("_data", "_position")
 
@@ -117,20 +116,20 @@ class TypesReader:
         return None if length == -1 else self._take(length)
 
     def array_count(self, element_bytes_min: int) -> int:
-        """The count of an array, checked against what is left: a torn count must not cost gigabytes."""
+        """Read an array's count, checking it against the remaining bytes to avoid a huge allocation."""
         count = self.int32()
         if count == -1:
             return 0
         if count < 0 or count * element_bytes_min > self.remaining_bytes:
             raise ValueError(
-                f"array of {count} elements at byte {self._position - 4}, {self.remaining_bytes} bytes left"
+                f"invalid array length {count} at byte {self._position - 4}, with {self.remaining_bytes} bytes left"
             )
         return count
 
     def _take(self, length: int) -> bytes:
         end = self._position + length
         if length < 0 or end > len(self._data):
-            raise ValueError(f"{length} bytes wanted at byte {self._position} of {len(self._data)}")
+            raise ValueError(f"cannot read {length} bytes at byte {self._position} of {len(self._data)}")
         taken = self._data[self._position : end]
         self._position = end
         return taken

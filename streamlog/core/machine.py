@@ -1,36 +1,42 @@
-"""The shape all rules share: events in, decisions out, no I/O (sans-I/O).
+"""The interface shared by all state machines: events in, decisions out, no I/O (sans-I/O).
 
     event ---> handle(event, now_ms) ---> Decision( records,  changes,  replies )
-                 (changes nothing)            |         |         |
-                                              v         |         |
-                         the turn appends the records and commits |
-                                                        |         |
-                                                        v         |
-                                                apply(decision)   |
-                                (the only mutator, re-runnable)   v
-                                                     replies leave last, by token
+                 (no side effects)                     |         |         |
+                                                       v         |         |
+                        the turn appends the records and commits |         |
+                                                                 v         |
+                                                          apply(decision)  |
+                                           (the only mutator, idempotent)  v
+                                                               replies are sent last, by token
 
-A machine owns one piece of state (a group, a transaction, the cluster image). It never writes, waits, reads
-a clock or draws a random number: time comes in as `now_ms`, bytes leave as records, answers leave as
-`(token, value)`. So the same machine runs in a broker's turn, in the simulator and in a ten line test.
+A machine owns one piece of state, such as a group, a transaction or the cluster image. It never writes,
+blocks, reads a clock or generates random numbers. It receives the time as `now_ms`, and returns data to store
+as records and responses as `(token, value)` pairs. The same machine can therefore run in a broker's turn, in
+the simulator and in a ten-line test.
 
-Laws (the host relies on them, `tests/core/group/test_group_machine.py` checks them for groups):
- 1. `handle` and `on_deadline` change nothing: a decision that is dropped leaves no trace.
- 2. `apply` is re-runnable: the decisions of a turn, applied again in the same order, give the same state (a
-    turn may be cut short between the commit and the end of apply).
- 3. What `replay` builds from the records is the durable part of what `apply` built from the decisions.
- 4. A request whose token is already parked, or was just answered, may be handed in again.
- 5. Everything that leaves a decision is in an order that depends on the events only.
+The host is the code that runs a machine and performs its I/O. A turn is one round of request processing in a
+broker (see docs/internals/turns.md). A token is a number that identifies a request.
 
-Several events in one turn: the second must see what the first decided, before anything is committed. The
-host takes `fork()`, applies each decision to the fork while it decides, drops the fork, and applies the
-decisions to the machine after the commit.
+Invariants (the host relies on them; `tests/core/group/test_group_machine.py` checks them for groups):
+ 1. `handle` and `on_deadline` have no side effects, so a decision can safely be discarded.
+ 2. `apply` is idempotent: applying a turn's decisions again in the same order gives the same state. This is
+    needed because a turn can be interrupted between the commit and the end of `apply`.
+ 3. The state that `replay` builds from the records equals the durable part of the state that `apply` built
+    from the decisions.
+ 4. The host may submit a request again with the same token, while the request is parked (waiting for a later
+    decision) or just after it was answered.
+ 5. The order of everything in a decision depends only on the events.
 
-`Machine` has the shape, and what a machine says that has no deadlines. `broker.coordinators` hosts them.
+When a turn handles several events, each must see the effects of the earlier ones before anything is
+committed. The host calls `fork()`, applies each decision to the fork as it is made, and discards the fork.
+After the commit it applies the decisions to the original machine.
+
+`Machine` defines the interface, with defaults for a machine that has no deadlines. `broker.coordinators`
+hosts the machines.
 
 Sources: Kafka CoordinatorRuntime, CoordinatorResult (decide -> records -> replay); etcd raft Ready (effects
 as data).
-Not implemented: machines whose replies wait for other machines (the host parks those).
+Not implemented: machines whose replies depend on other machines. The host parks such requests.
 """
 
 from __future__ import annotations
@@ -49,26 +55,34 @@ StateT = TypeVar("StateT", bound=Enum)
 Key = bytes
 Value = bytes | None
 Reply = tuple[int, object | StreamlogError]
-"""The token of a request and its answer: a reply Struct or the error."""
-ASKING: Final = 0
-"""The token of whoever asks, where no request ever waits."""
+"""A request's token and its response, which is a reply Struct or an error."""
+IMMEDIATE_TOKEN: Final = 0
+"""The token used with machines that never park a request."""
 
 
 class Decision(msgspec.Struct, Generic[ChangeT]):
-    """What a machine wants to happen, in this order: append, commit, apply, reply."""
+    """The effects of an event. The host appends, commits, applies and replies, in that order."""
 
     records: list[tuple[Key, Any]]
-    """Durable. Key and value; None: a tombstone. What is no bytes yet the host encodes as it writes it: of several values
-    of a key in one turn that is the last."""
+    """The key-value pairs to store. A value of None is a tombstone.
+
+    The host encodes values that are not yet bytes when it writes them. If a turn produces several values for
+    one key, only the last is encoded.
+    """
     changes: list[ChangeT]
-    """What the machine takes over once the records are committed: what they say, and what is never stored (sessions,
-    parked requests)."""
+    """The state changes to apply once the records are committed.
+
+    They cover both the contents of the records and state that is never stored (sessions, parked requests).
+    """
     replies: list[Reply]
-    """Sent last: whoever has a reply can rely on the records being committed."""
+    """The responses. They are sent last, so a response implies that the records are committed."""
     producer: tuple[int, int] | None = None
-    """Id and epoch of the producer whose open transaction the records belong to: they count with its marker."""
+    """The producer id and epoch, if the records are transactional and take effect with a commit marker."""
     uses_reserve: bool = False
-    """Others wait for this: in a full store it may take of the room that is kept for deleting."""
+    """Whether the records may use the space reserved for deletions if the store is full.
+
+    This is set for records that unblock other clients, such as a new assignment or the end of a transaction.
+    """
 
     @property
     def is_empty(self) -> bool:
@@ -76,50 +90,50 @@ class Decision(msgspec.Struct, Generic[ChangeT]):
 
 
 class TransactionEnded(msgspec.Struct, frozen=True, gc=False):
-    """A change of any machine: the marker of a producer's transaction is in its log."""
+    """A change that every kind of machine accepts: a producer's transaction marker was written to the log."""
 
     producer_id: int
     is_commit: bool
 
 
 class Machine:
-    """One piece of state with its rules. What is here suits a machine that time does not change."""
+    """A piece of state and its rules. The default methods suit a machine that has no deadlines."""
 
     __slots__ = ()
 
     def handle(self, event: Any, now_ms: int, wall_ms: int) -> Decision[Any]:
-        """Decide an event; changes nothing."""
+        """Return the decision for an event, without modifying the machine."""
         raise NotImplementedError
 
     def apply(self, decision: Decision[Any]) -> None:
-        """Take over a decision whose records are committed. Again is harmless."""
+        """Apply a decision whose records have been committed. Must be idempotent."""
         raise NotImplementedError
 
     def replay(self, key: Key, value: Value, now_ms: int) -> None:
-        """Take over one record of the log while loading. Raises CorruptRecordError."""
+        """Apply one log record during loading. Raises CorruptRecordError if it is invalid."""
         raise NotImplementedError
 
     def hold(self, producer_id: int, records: Iterable[tuple[Key, Value]]) -> None:
-        """Take over records of a producer's open transaction, which count with its marker. Again is harmless."""
+        """Hold the records of a producer's open transaction until its marker arrives. Must be idempotent."""
         raise NotImplementedError
 
     def holds(self, producer_id: int) -> bool:
-        """Whether there are such records of a producer."""
+        """Return whether any records of this producer's open transaction are held."""
         return False
 
     def fork(self) -> Any:
-        """Another machine with the same state; each goes on without the other."""
+        """Return an independent copy of the machine."""
         raise NotImplementedError
 
     def next_deadline_ms(self) -> int | None:
-        """When `on_deadline` has something to do, if nothing else happens before."""
+        """Return the time at which `on_deadline` should next be called, unless an event changes it."""
         return None
 
     def on_deadline(self, now_ms: int, wall_ms: int) -> Decision[Any]:
-        """What time alone brings. Empty when nothing is due."""
+        """Return the decision for any expired deadlines. It is empty if nothing is due."""
         return Decision([], [], [])
 
 
 def check_transition(valid_previous: Mapping[StateT, frozenset[StateT]], old: StateT, new: StateT) -> None:
-    """Assert that `old -> new` stands in the machine's literal transition table."""
+    """Assert that the machine's transition table allows `old -> new`."""
     assert old in valid_previous[new], f"{old.name} -> {new.name} is not a transition of {type(new).__name__}"

@@ -1,1 +1,1 @@
-"""The bytes of record batches: the header, the two layouts of the body, and their compression."""
+"""The binary format of record batches: the header, the two body layouts, and compression."""

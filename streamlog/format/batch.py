@@ -1,35 +1,38 @@
-"""A record batch: Kafka's 61-byte header, always, and a body in one of two layouts told apart by `magic`.
+"""Record batches: Kafka's 61-byte header, followed by a body in one of two layouts selected by `magic`.
 
     0        8       12      16 17   21                          61
     | base   | length| leader|m | crc | attributes ... count    | body                              |
     | offset |       | epoch |  |     |<------------ payload: what the CRC-32C covers ------------>|
-    |<- stamped by the leader ->|
+    |<--- set by the leader --->|
 
-    magic 2      body = Kafka's records (batch_v2), byte for byte as real clients write them
+    magic 2      body = Kafka's records (batch_v2), byte for byte as Kafka clients write them
     magic 0x53   body = columns in msgpack (batch_columnar), for in-process producers
 
-`HEADER_LAYOUT` is the header as data. Sealing encodes a batch once, `records` decodes it once; between the
-two everybody looks at the header only, and the leader's stamp (offset, epoch) lies outside the CRC.
+`HEADER_LAYOUT` describes the header's fields. A batch is encoded once, which is called sealing, and decoded
+once, by `records`. In between only its header is read. The fields that the leader assigns (offset and epoch)
+are not covered by the CRC.
 
-Invariants of a `Batch` (what `parse_batch` and the sealers guarantee):
- 1. Its sizes, magic, codec number and counts are possible; its CRC holds unless the caller waived that.
- 2. 0 <= record_count <= last_offset_delta + 1. A compacted batch may have holes, or no record at all; its
-    offset range stays.
- 3. The body is not looked at before `records`, `columns` or a conversion; these raise InvalidRecordError if
-    it is nonsense. Bytes that contradict their own header or CRC are CorruptRecordError.
- 4. A record's timestamp is base_timestamp + its delta; with LogAppendTime it is max_timestamp; with a delete
-    horizon (KIP-534) base_timestamp is the horizon and the deltas are against it, hence may be negative.
- 5. Conversion between layouts keeps every header field but magic, size and CRC, and every record.
-Speed (CPython 3.11, keys of 16 and values of 100 bytes; benchmarks/micro_batch.py):
+Invariants of a `Batch`, guaranteed by `parse_batch` and the `seal_*` functions:
+ 1. Its sizes, magic, codec number and counts are valid. Its CRC is correct, unless the caller skipped that
+    check.
+ 2. 0 <= record_count <= last_offset_delta + 1. A compacted batch may have gaps or no records at all, but it
+    keeps its offset range.
+ 3. The body is not read until `records`, `columns` or a conversion is called. These raise InvalidRecordError
+    if it is malformed. Bytes that contradict their header or CRC raise CorruptRecordError.
+ 4. A record's timestamp is base_timestamp plus its delta, or max_timestamp with LogAppendTime. With a delete
+    horizon (KIP-534), base_timestamp holds the horizon, so the deltas may be negative.
+ 5. Conversion between layouts preserves every record, and every header field except magic, size and CRC.
 
-    layout     seal      parse + records          in a batch of 1000, per record
-    columnar   29 ns     110 ns
+Speed (CPython 3.11, 16-byte keys, 100-byte values; benchmarks/micro_batch.py):
+
+    layout     seal      parse + records
+    columnar   29 ns     110 ns                   per record, in a batch of 1000
     v2         270 ns    1000 ns
     columnar   0.9 us    1.0 us                   a batch of one record
     v2         1.1 us    3.6 us
 
 Sources: KIP-98, KIP-82, KIP-534; Kafka DefaultRecordBatch, MemoryRecords.filterTo.
-Not implemented: message formats 0 and 1; several batches in one `bytes` (walk them with `parse_header`).
+Not implemented: message formats 0 and 1; several batches in one `bytes` (split them with `parse_header`).
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ from typing import Protocol
 
 from google_crc32c import value as crc32c
 
+from streamlog._native import speedups
 from streamlog.errors import CorruptRecordError
 from streamlog.format import batch_columnar, batch_v2
 from streamlog.format.batch_columnar import DECODE_ERRORS, Body, Headers, decode_single, encode_columns
@@ -73,7 +77,6 @@ from streamlog.format.batch_v2 import ControlRecord, ControlType
 from streamlog.format.compression import Codec, compress
 from streamlog.format.single_record_batches import single_columns_of, single_records_of
 from streamlog.record import Record
-from streamlog.speedups import speedups
 
 __all__ = [
     "CRC_START",
@@ -111,9 +114,9 @@ __all__ = [
 
 
 def parse_batch(data: bytes | memoryview, *, check_crc: bool = True, position: int = 0) -> Batch:
-    """Parse the one batch that fills data[position:]; the body stays encoded.
+    """Parse the single batch that fills data[position:], without decoding its body.
 
-    Raises CorruptRecordError (size, magic, CRC) or InvalidRecordError (impossible counts or codec).
+    Raises CorruptRecordError (size, magic, CRC) or InvalidRecordError (invalid counts or codec).
     """
     try:
         (
@@ -173,10 +176,11 @@ def records_of(
     position: int = 0,
     last_offset: int = -1,
 ) -> list[Record]:
-    """The records of the one batch that fills data[position:], without building a Batch.
+    """Decode the records of the single batch that fills data[position:], without building a Batch.
 
-    position:     skips what lies before the batch in a stored value; a memoryview of that is copied once.
-    last_offset:  where the batch must end, if the caller knows: the CRC does not cover the base offset.
+    `position` skips the prefix of a stored value; a memoryview is copied once. `last_offset` is the offset at
+    which the batch must end, if the caller knows it. This is checked separately because the CRC does not
+    cover the base offset.
     """
     try:
         (
@@ -207,7 +211,8 @@ def records_of(
         reject_batch(data, position, check_crc)
     if last_offset >= 0 and base_offset + last_offset_delta != last_offset:
         raise CorruptRecordError(
-            f"the batch ends at offset {base_offset + last_offset_delta}, it is stored as ending at {last_offset}",
+            f"the batch ends at offset {base_offset + last_offset_delta}, but its key has offset "
+            f"{last_offset}",
             offset=base_offset,
         )
     return decode_records(
@@ -228,9 +233,10 @@ def records_of(
 def single_record_of(
     data: bytes | memoryview, topic: str, partition: int, last_offset: int, check_crc: bool, position: int
 ) -> Record | None:
-    """The one record of a plain columnar batch; None if it is anything else, or damaged: then ask `records_of`.
+    """Decode an uncompressed columnar batch with one record and no flags.
 
-    What a reader of unbatched records does most, written out: half the time of the general way.
+    This is the fast path for unbatched records, and takes half the time of `records_of`. It returns None for
+    any other batch, including a corrupt one, and the caller then falls back to `records_of`.
     """
     if len(data) - position <= HEADER_BYTES:
         return None
@@ -259,7 +265,7 @@ def single_record_of(
 
 
 class RecordLike(Protocol):
-    """What `seal_v2` reads of a record."""
+    """The attributes of a record that `seal_v2` reads."""
 
     @property
     def timestamp(self) -> int: ...
@@ -285,13 +291,16 @@ def seal_columnar(
     base_sequence: int = NO_SEQUENCE,
     transactional: bool = False,
 ) -> Batch:
-    """Encode columns into a batch at offset 0 with no leader epoch; the leader numbers it.
+    """Encode columns as a batch at offset 0 with no leader epoch. The leader assigns both later.
 
-    keys:       None = no record has a key. Keys and values must be bytes or None: the caller has checked.
-    headers:    None = no record has any; else a tuple of (str, bytes | None) pairs per record.
-    timestamps: one for all records, or one each.
-    offsets:    strictly rising, against the base offset; None = no holes.
-    Zero records make a batch that covers one offset.
+    An empty batch still occupies one offset.
+
+    Args:
+        keys: The keys, or None if no record has one. The caller has checked that all keys and values are
+            bytes or None.
+        headers: A tuple of (str, bytes | None) pairs per record, or None if no record has headers.
+        timestamps: One timestamp for all records, or one per record.
+        offsets: Strictly increasing deltas from the base offset, or None if there are no gaps.
     """
     attributes = TRANSACTIONAL if transactional else 0
     count = len(values)
@@ -341,14 +350,17 @@ def seal_one(
     producer_epoch: int = NO_PRODUCER_EPOCH,
     base_sequence: int = NO_SEQUENCE,
 ) -> Batch:
-    """A batch of one record, as `seal_columnar`: five scalars that need no folding. headers: a column of one, or None."""
+    """Seal one record like `seal_columnar`, storing each of the five columns as a scalar.
+
+    `headers` is a one-element list of the record's headers, or None.
+    """
     body = encode_columns((0, key, value, headers if headers and headers[0] else None, 0))
     producer = producer_id, producer_epoch, base_sequence
     return assemble(body, MAGIC_COLUMNAR, attributes, 1, timestamp, timestamp, *producer)
 
 
 def _sealed(keys: object, values: Sequence[bytes | None], timestamps: object, *header: int) -> Batch | None:
-    """A batch that the compiled part puts together; None if it does not know how."""
+    """Seal a batch with the C extension, or return None if it cannot handle the input."""
     found = speedups.encode_columnar(keys, values, timestamps, *header)  # type: ignore[union-attr]
     if found is None:
         return None
@@ -388,7 +400,7 @@ def seal_v2_columns(
     transactional: bool = False,
     control: bool = False,
 ) -> Batch:
-    """`seal_columnar` in Kafka's own layout."""
+    """Seal columns like `seal_columnar`, but in Kafka's layout."""
     count = len(values)
     if count == 1 and offsets is None:
         base_timestamp = max_timestamp = timestamps if isinstance(timestamps, int) else timestamps[0]
@@ -415,7 +427,7 @@ def seal_v2_columns(
 
 
 def seal_entries(keys: Sequence[bytes], values: Sequence[bytes | None], timestamp: int) -> Batch:
-    """Encode what a coordinator writes: keys and values, in Kafka's own layout."""
+    """Encode a group or transaction coordinator's key-value pairs as a batch in Kafka's layout."""
     count = len(values)
     if count == 1:
         body = batch_v2.encode_entry(keys[0], values[0])
@@ -436,7 +448,7 @@ def seal_v2(
     transactional: bool = False,
     control: bool = False,
 ) -> Batch:
-    """Encode records in Kafka's own layout: internal topics, tests."""
+    """Encode record objects as a batch in Kafka's layout, for internal topics and tests."""
     return seal_v2_columns(
         [record.key for record in records],
         [record.value for record in records],
@@ -461,7 +473,7 @@ def control_batch(
     timestamp: int,
     coordinator_epoch: int = 0,
 ) -> Batch:
-    """A transaction marker: one control record without a sequence number; it takes one offset."""
+    """Build a transaction marker: one control record, which takes one offset and has no sequence number."""
     return assemble(
         _marker_body(kind, coordinator_epoch),
         MAGIC_V2,
@@ -487,7 +499,7 @@ def _body_of(
     timestamps: int | Sequence[int],
     offsets: Sequence[int] | None,
 ) -> tuple[Body, int, int, int]:
-    """Check the caller's columns and return them with base timestamp, max timestamp and last offset delta."""
+    """Validate the columns and return (body, base timestamp, max timestamp, last offset delta)."""
     count = len(values)
     deltas: int | list[int]
     if isinstance(timestamps, int):

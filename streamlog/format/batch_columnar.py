@@ -1,27 +1,30 @@
 """The columnar body of a record batch (magic 0x53): one msgpack array of five columns.
 
-    # | column     | msgpack                                      | a constant column is
+    # | column     | msgpack                                      | if the column is constant
     0 | timestamps | int, or array of int                         | the int
     1 | keys       | nil, bin, or array of (bin or nil)           | nil or the bin
     2 | values     | nil, bin, or array of (bin or nil)           | nil or the bin
     3 | headers    | nil, or array of arrays of [str, bin or nil] | nil, or an array of one element
-    4 | offsets    | int, or array of int                         | the int, of the first record
+    4 | offsets    | int, or array of int                         | the int (for the first record)
 
-Timestamps are against the base timestamp, offsets against the base offset; an int for the offsets means that
-they follow each other without holes. `COLUMNAR_LAYOUT` is the table as data, with the meanings; the
-storage-format document prints it.
+Timestamps are relative to the base timestamp, and offsets to the base offset. A single int for the offsets
+means that they are consecutive. `COLUMNAR_LAYOUT` has this table as data, with the meaning of each column,
+and docs/internals/storage-format.md reproduces it.
 
-The usual batch (keys and values differ, no headers, no holes) is its keys, its values and a few bytes, and a
-batch of one record is five scalars. msgspec checks the types while it decodes, at no measurable cost.
+A typical batch (distinct keys and values, no headers, no gaps) takes only a few bytes more than its keys and
+values, and a batch of one record is five scalars. msgspec checks the types while decoding, at no measurable
+cost.
 
-A `Body` is the same five columns as Python values: both layouts decode to it and encode from it.
+A `Body` holds the same five columns as Python values. It is also used for Kafka's v2 layout (`batch_v2`).
 
-Invariants of a `Body` that came out of `decode_body` (or of batch_v2's):
- 1. A column that is a list has one element per record; headers have that many, or one shared by all records.
- 2. Offsets rise strictly and lie within [0, last offset delta].
- 3. The number of records is bounded by the bytes of the body, or by CONSTANT_RECORDS_MAX where every column
-    is constant: a few bytes cannot claim two thousand million records.
-Not implemented: dictionaries or runs inside a column (zstd on the body does that better).
+Invariants of a `Body` returned by `decode_body`, here or in `batch_v2`:
+ 1. A list column has one element per record. Headers may instead have one element, shared by all records.
+ 2. Offsets strictly increase and are within [0, last offset delta].
+ 3. The record count is bounded by the size of the body or, if every column is constant, by
+    CONSTANT_RECORDS_MAX. A few bytes therefore cannot claim two billion records.
+
+Not implemented: dictionary or run-length encoding within a column (compressing the body with zstd works
+better).
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ import msgspec
 
 from streamlog.errors import InvalidRecordError
 
-# Evaluated at import: msgspec builds the decoder from them.
+# These aliases are evaluated at import time, because msgspec builds the decoder from them.
 Headers: TypeAlias = tuple[tuple[str, bytes | None], ...]
 BytesColumn: TypeAlias = bytes | list[bytes | None] | None
 IntColumn: TypeAlias = int | list[int]
@@ -55,20 +58,22 @@ class ColumnLayout(msgspec.Struct, frozen=True, gc=False):
 
 
 COLUMNAR_LAYOUT = (
-    ColumnLayout("timestamps", "int, or array of int", "the int", "record timestamp - base timestamp (ms)"),
+    ColumnLayout(
+        "timestamps", "int, or array of int", "the int", "record timestamp minus base timestamp, in ms"
+    ),
     ColumnLayout("keys", "nil, bin, or array of (bin or nil)", "nil or the bin", "key; nil = no key"),
     ColumnLayout("values", "nil, bin, or array of (bin or nil)", "nil or the bin", "value; nil = tombstone"),
     ColumnLayout(
         "headers",
         "nil, or array of arrays of [str, bin or nil]",
         "nil, or an array of one element",
-        "headers of a record; nil = no record has any",
+        "the record's headers; a nil column means that no record has headers",
     ),
     ColumnLayout(
         "offsets",
         "int, or array of int",
-        "the int, of the first",
-        "offset - base offset; an int means no holes",
+        "the int (for the first record)",
+        "offset minus base offset; a single int means that the offsets are consecutive",
     ),
 )
 
@@ -77,18 +82,18 @@ encode_columns = msgspec.msgpack.Encoder().encode  # takes a Body
 decode_columns: Callable[[bytes | memoryview], Body] = msgspec.msgpack.Decoder(Body).decode
 _decode_bytes: Callable[[bytes], BytesColumn] = msgspec.msgpack.Decoder(BytesColumn).decode
 HAS_KEY, HAS_VALUE = "has_key", "has_value"
-"""Fields that may be asked for instead of "key" and "value"."""
+"""Fields that can be requested instead of "key" and "value", to test only for presence."""
 PRESENT = b"1"
-"""What the keys or values are then, where a record has one. (Or the key or value itself, where that costs no more.)"""
+"""The placeholder for a non-null key or value. A decoder may return the real bytes instead."""
 _NIL = b"\xc0"
-_STEPPED_OVER: Body = (0, None, None, None, 0)
-"""What stands for the columns that nobody has asked for."""
+_SKIPPED_COLUMNS: Body = (0, None, None, None, 0)
+"""The placeholders for columns that were not requested."""
 SingleBody = tuple[int, bytes | None, bytes | None, list[Headers] | None, int]
 decode_single: Callable[[bytes | memoryview], SingleBody] = msgspec.msgpack.Decoder(SingleBody).decode
 
 
 def encode_body(body: Body, count: int) -> bytes:
-    """Encode the columns of `count` records: a constant column becomes a scalar, no record no bytes."""
+    """Encode the columns of `count` records. Constant columns become scalars. Return b"" if empty."""
     if not count:
         return b""
     timestamps, keys, values, headers, offsets = body
@@ -106,21 +111,24 @@ def encode_body(body: Body, count: int) -> bytes:
     try:
         return encode_columns((timestamps, keys, values, _fold_headers(headers), offsets))
     except OverflowError as error:
-        raise InvalidRecordError(f"a timestamp of a batch is too far from its base: {error}") from error
+        raise InvalidRecordError(
+            f"a record timestamp is too far from the batch's base timestamp: {error}"
+        ) from error
 
 
 def decode_body(
     data: bytes | memoryview, count: int, last_offset_delta: int, fields: frozenset[str] | None = None
 ) -> Body:
-    """Decode and check the columns of `count` records; raises InvalidRecordError on anything else.
+    """Decode and validate the columns of `count` records. Raises InvalidRecordError if they are invalid.
 
-    fields:  decode only these (see `columns.FIELDS`), and the offsets; None = all.
+    If `fields` is given (see `streamlog.columns.FIELDS`), only those and the offsets are decoded.
     """
     try:
         body = decode_columns(data) if fields is None else _decode_some(data, fields)
     except DECODE_ERRORS as error:
-        raise InvalidRecordError(f"the body of a columnar batch does not decode: {error}") from error
-    # A column that was stepped over may be the one that bounds the others: with a byte a record at least.
+        raise InvalidRecordError(f"cannot decode the body of a columnar batch: {error}") from error
+    # A column that was not decoded may be a list, but its length is unknown. A list takes at least one byte
+    # per record, so accept any count up to the size of the data.
     check_body(body, count, last_offset_delta, fields is not None and len(data) >= count)
     return body
 
@@ -131,7 +139,7 @@ def _decode_some(data: bytes | memoryview, fields: frozenset[str]) -> Body:
         return found  # type: ignore[no-any-return]
     some: Any = [
         nothing if type(column) is msgspec.Raw else column
-        for column, nothing in zip(found, _STEPPED_OVER, strict=True)
+        for column, nothing in zip(found, _SKIPPED_COLUMNS, strict=True)
     ]
     for number, field in ((1, HAS_KEY), (2, HAS_VALUE)):
         if field in fields and type(found[number]) is msgspec.Raw:
@@ -140,7 +148,10 @@ def _decode_some(data: bytes | memoryview, fields: frozenset[str]) -> Body:
 
 
 def _presence(column: bytes) -> BytesColumn:
-    """Which items of an encoded column are there: without decoding them, if none can be nil."""
+    """Return PRESENT for each non-null item of an encoded column, and None for each null.
+
+    The column is decoded only if it contains the byte that msgpack uses for nil.
+    """
     if _NIL not in column:
         return PRESENT
     found = _decode_bytes(column)
@@ -151,7 +162,7 @@ def _presence(column: bytes) -> BytesColumn:
 
 @lru_cache(16)
 def _decoder_of(fields: frozenset[str]) -> Callable[[bytes | memoryview], Body]:
-    """Steps over the columns that are not asked for: a fifth of the cost of decoding them."""
+    """Return a decoder that skips unrequested columns, at a fifth of the cost of decoding them."""
     columns: Any = (
         IntColumn if "timestamp" in fields else msgspec.Raw,
         BytesColumn if "key" in fields else msgspec.Raw,
@@ -164,9 +175,9 @@ def _decoder_of(fields: frozenset[str]) -> Callable[[bytes | memoryview], Body]:
 
 
 def check_body(body: Body, count: int, last_offset_delta: int, bounded: bool = False) -> None:
-    """Raise InvalidRecordError unless the columns fit a batch of `count` records.
+    """Raise InvalidRecordError unless the columns are valid for a batch of `count` records.
 
-    bounded: whether `count` is known to be no more than the bytes of the batch allow.
+    Set `bounded` if `count` is already known to be plausible for the size of the batch.
     """
     timestamps, keys, values, headers, offsets = body
     for name, column in (
@@ -186,13 +197,15 @@ def check_body(body: Body, count: int, last_offset_delta: int, bounded: bool = F
         bounded = True
     if not bounded and count > CONSTANT_RECORDS_MAX:
         raise InvalidRecordError(
-            f"a batch claims {count} equal records", count=count, count_max=CONSTANT_RECORDS_MAX
+            f"a batch declares {count} identical records, more than the limit of {CONSTANT_RECORDS_MAX}",
+            count=count,
+            count_max=CONSTANT_RECORDS_MAX,
         )
     check_offsets(offsets, count, last_offset_delta)
 
 
 def check_offsets(offsets: IntColumn, count: int, last_offset_delta: int) -> None:
-    """Raise InvalidRecordError unless the offset deltas rise strictly within [0, last_offset_delta]."""
+    """Raise InvalidRecordError unless the offset deltas strictly increase within [0, last_offset_delta]."""
     if type(offsets) is int:
         valid = offsets >= 0 and offsets + count - 1 <= last_offset_delta
     else:
@@ -202,14 +215,14 @@ def check_offsets(offsets: IntColumn, count: int, last_offset_delta: int) -> Non
         )
     if not valid:
         raise InvalidRecordError(
-            f"offset deltas of a batch do not rise strictly within [0, {last_offset_delta}]",
+            f"the offset deltas of a batch are not strictly increasing within [0, {last_offset_delta}]",
             last_offset_delta=last_offset_delta,
         )
 
 
 def _wrong_length(name: str, actual: int, expected: int) -> InvalidRecordError:
     return InvalidRecordError(
-        f"the column {name} of a batch holds {actual} elements, the batch has {expected} records",
+        f"the {name} column has {actual} elements, but the batch has {expected} records",
         column=name,
         expected=expected,
         actual=actual,
@@ -229,7 +242,7 @@ def _fold_offsets(column: list[int]) -> IntColumn:
     if not column:
         return 0
     first, count = column[0], len(column)
-    # Deltas rise strictly, so the last one tells whether there is a hole.
+    # Deltas strictly increase, so the first and last show whether there is a gap.
     return first if column[-1] - first == count - 1 else column
 
 

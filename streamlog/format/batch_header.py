@@ -1,11 +1,12 @@
-"""The 61-byte header of a record batch: its layout as data, its flags, and the checks on it.
+"""The 61-byte header of a record batch: its layout, its flags and its validation.
 
-Storage, replication, idempotence and transactions look at this and never at the body. See `batch` for the
-picture.
+Storage, replication, idempotence and transactions work with the header and do not decode the body. See
+`batch` for a diagram.
 
-Invariants of a `BatchHeader` that came out of `parse_header` (and of every `Batch`):
- 1. The stated length, the magic and the codec number are possible.
+Invariants of a `BatchHeader` returned by `parse_header`, and of every `Batch`:
+ 1. The length field, the magic and the codec number are valid.
  2. 0 <= record_count <= last_offset_delta + 1, and 0 <= base_offset.
+
 Sources: KIP-98, KIP-534; Kafka DefaultRecordBatch.
 """
 
@@ -23,7 +24,7 @@ from streamlog.format.compression import Codec
 
 
 class HeaderField(msgspec.Struct, frozen=True, gc=False):
-    """One row of the header's layout; `code` is the struct code of its type."""
+    """One field of the header. `code` is its struct format code."""
 
     name: str
     code: str
@@ -31,27 +32,29 @@ class HeaderField(msgspec.Struct, frozen=True, gc=False):
 
 
 HEADER_LAYOUT = (
-    HeaderField(
-        "base_offset", "q", "offset of the first record; stamped by the leader, not covered by the CRC"
-    ),
-    HeaderField("length", "i", "bytes behind this field"),
+    HeaderField("base_offset", "q", "offset of the first record; set by the leader, not covered by the CRC"),
+    HeaderField("length", "i", "number of bytes after this field"),
     HeaderField(
         "leader_epoch",
         "i",
-        "epoch of the leader that appended it; stamped by the leader, not covered by the CRC",
+        "epoch of the leader that appended the batch; set by the leader, not covered by the CRC",
     ),
-    HeaderField("magic", "B", "layout of the body: 2 Kafka's records, 0x53 columns"),
-    HeaderField("crc", "I", "CRC-32C of all bytes behind this field"),
+    HeaderField("magic", "B", "body layout: 2 = Kafka's record format, 0x53 = columnar"),
+    HeaderField("crc", "I", "CRC-32C of all bytes after this field"),
     HeaderField(
         "attributes", "H", "bits 0-2 codec, 3 LogAppendTime, 4 transactional, 5 control, 6 delete horizon"
     ),
-    HeaderField("last_offset_delta", "i", "offset of the last record - base offset; kept by compaction"),
-    HeaderField("base_timestamp", "q", "what timestamp deltas are against; with bit 6 the delete horizon"),
-    HeaderField("max_timestamp", "q", "largest timestamp of the records; with bit 3 the timestamp of each"),
+    HeaderField("last_offset_delta", "i", "last offset minus base offset; preserved by compaction"),
+    HeaderField(
+        "base_timestamp", "q", "base of the timestamp deltas; also the delete horizon if bit 6 is set"
+    ),
+    HeaderField(
+        "max_timestamp", "q", "largest record timestamp; the timestamp of every record if bit 3 is set"
+    ),
     HeaderField("producer_id", "q", "-1 without idempotence"),
     HeaderField("producer_epoch", "h", "-1 without idempotence"),
     HeaderField("base_sequence", "i", "sequence number of the first record, -1 without idempotence"),
-    HeaderField("record_count", "i", "records in the body"),
+    HeaderField("record_count", "i", "number of records in the body"),
 )
 _CODES = "".join(field.code for field in HEADER_LAYOUT)
 _HEADER = Struct(">" + _CODES)
@@ -65,7 +68,7 @@ unpack_read_header = _READ_HEADER.unpack_from
 HEADER_BYTES = _HEADER.size
 CRC_START = _PREFIX.size
 BODY_START = _PAYLOAD_HEADER.size  # within the payload
-LENGTH_END = 12  # the length field counts the bytes behind itself
+LENGTH_END = 12  # the length field counts the bytes after itself
 LENGTH_OVER_PAYLOAD = CRC_START - LENGTH_END
 
 MAGIC_V2 = 2
@@ -74,7 +77,7 @@ MAGIC_COLUMNAR = 0x53
 NO_PRODUCER_ID = -1
 NO_PRODUCER_EPOCH = -1
 NO_SEQUENCE = -1
-SEQUENCE_MASK = 0x7FFFFFFF  # sequences count records, and wrap
+SEQUENCE_MASK = 0x7FFFFFFF  # sequence numbers count records and wrap around
 NO_TIMESTAMP = -1
 NO_LEADER_EPOCH = -1
 
@@ -86,7 +89,7 @@ DELETE_HORIZON = 0x40
 
 
 class BatchHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of a batch; guarantees invariants 1 and 2 except the CRC."""
+    """The header of a batch. It satisfies invariants 1 and 2, but its CRC has not been checked."""
 
     base_offset: int
     leader_epoch: int
@@ -132,7 +135,7 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def delete_horizon_ms(self) -> int | None:
-        """When tombstones and markers of this batch may go (KIP-534); None: no cleaning has seen them yet."""
+        """The time when this batch's tombstones and markers expire (KIP-534), or None if not yet set."""
         return self.base_timestamp if self.attributes & DELETE_HORIZON else None
 
     @property
@@ -141,7 +144,7 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def last_sequence(self) -> int:
-        """Sequence number of the last record; sequences wrap from 2**31 - 1 to 0. -1 without one."""
+        """The last record's sequence number, or -1 if there is none. It wraps from 2**31 - 1 to 0."""
         if self.base_sequence < 0:
             return NO_SEQUENCE
         return (self.base_sequence + self.last_offset_delta) & SEQUENCE_MASK
@@ -169,9 +172,9 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
 
 def parse_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
-    """Parse the header of the batch that starts at `position`, without touching (or needing) the rest.
+    """Parse the header of the batch at `position`. The body is not read and need not be present.
 
-    The next batch, if there is one, starts at position + size_bytes. Checks all of a header but its CRC.
+    Everything but the CRC is validated. The next batch, if any, starts at position + size_bytes.
     """
     try:
         (
@@ -212,30 +215,32 @@ def parse_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
 def check_fields(
     base_offset: int, length: int, magic: int, attributes: int, last_offset_delta: int, record_count: int
 ) -> None:
-    """Raise unless these fields are possible (invariants 1 and 2)."""
+    """Raise an error unless these fields satisfy invariants 1 and 2."""
     if length < HEADER_BYTES - LENGTH_END:
         raise CorruptRecordError(
-            f"the batch at offset {base_offset} states {length} bytes, less than its header has",
+            f"the batch at offset {base_offset} declares a length of {length} bytes, which is too short for "
+            "its header",
             offset=base_offset,
             length=length,
         )
     if magic not in (MAGIC_V2, MAGIC_COLUMNAR):
         raise CorruptRecordError(
-            f"the batch at offset {base_offset} has magic {magic}; {MAGIC_V2} and {MAGIC_COLUMNAR} are known",
+            f"the batch at offset {base_offset} has unknown magic {magic}: expected {MAGIC_V2} or "
+            f"{MAGIC_COLUMNAR}",
             offset=base_offset,
             magic=magic,
         )
     if base_offset < 0 or last_offset_delta < 0 or not 0 <= record_count <= last_offset_delta + 1:
         raise InvalidRecordError(
-            f"the batch at offset {base_offset} claims {record_count} records, "
-            f"its last offset delta is {last_offset_delta}",
+            f"the batch at offset {base_offset} has an invalid header: {record_count} records with a last "
+            f"offset delta of {last_offset_delta}",
             offset=base_offset,
             record_count=record_count,
             last_offset_delta=last_offset_delta,
         )
     if attributes & CODEC_MASK > Codec.ZSTD:
         raise InvalidRecordError(
-            f"the batch at offset {base_offset} has the unknown codec {attributes & CODEC_MASK}",
+            f"the batch at offset {base_offset} has unknown compression codec {attributes & CODEC_MASK}",
             offset=base_offset,
             codec=attributes & CODEC_MASK,
         )
@@ -243,19 +248,20 @@ def check_fields(
 
 def reject_short(size_bytes: int) -> NoReturn:
     raise CorruptRecordError(
-        f"a batch has a header of {HEADER_BYTES} bytes, {size_bytes} are there", size_bytes=size_bytes
+        f"the batch is truncated: it has {size_bytes} bytes, but the header alone needs {HEADER_BYTES}",
+        size_bytes=size_bytes,
     )
 
 
 def reject_batch(data: bytes | memoryview, position: int, check_crc: bool) -> NoReturn:
-    """Say what is wrong with a batch that failed its checks: size first, then CRC, then fields."""
+    """Raise the specific error for a batch that failed validation: size first, then CRC, then fields."""
     base_offset, length, _, magic, crc, attributes, last_offset_delta, _, _, _, _, _, count = unpack_header(
         data, position
     )
     size_bytes = len(data) - position
     if length + LENGTH_END != size_bytes:
         raise CorruptRecordError(
-            f"the batch at offset {base_offset} states {length + LENGTH_END} bytes, {size_bytes} are there",
+            f"the batch at offset {base_offset} declares {length + LENGTH_END} bytes, but has {size_bytes}",
             offset=base_offset,
             expected=length + LENGTH_END,
             actual=size_bytes,
@@ -264,7 +270,8 @@ def reject_batch(data: bytes | memoryview, position: int, check_crc: bool) -> No
         actual = crc32c(bytes(data[position + CRC_START :]))
         if actual != crc:
             raise CorruptRecordError(
-                f"the CRC of the batch at offset {base_offset} is {actual:#010x}, but {crc:#010x} is stated",
+                f"CRC mismatch in the batch at offset {base_offset}: stored {crc:#010x}, computed "
+                f"{actual:#010x}",
                 offset=base_offset,
                 expected=crc,
                 actual=actual,

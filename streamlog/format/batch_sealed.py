@@ -1,6 +1,6 @@
-"""An encoded batch in memory: the parsed header, the CRC-covered bytes, and what can be derived from them.
+"""An encoded batch in memory, and the operations that decode, convert and rewrite it.
 
-See `batch` for the picture and the invariants; users of batches import from there.
+See `format.batch` for the layout and the invariants. Other packages should import these names from there.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from google_crc32c import value as crc32c
 
+from streamlog._native import speedups
 from streamlog.errors import InvalidRecordError
 from streamlog.format import batch_columnar, batch_v2
 from streamlog.format.batch_columnar import (
@@ -42,10 +43,9 @@ from streamlog.format.batch_header import (
 from streamlog.format.batch_v2 import ControlRecord, ControlType
 from streamlog.format.compression import Codec, compress, decompress
 from streamlog.record import Record
-from streamlog.speedups import speedups
 
 _HAS_KEYS = frozenset({HAS_KEY})
-_COPY_BYTES_MAX = 4096  # up to here, slicing bytes beats a memoryview
+_COPY_BYTES_MAX = 4096  # up to this size, slicing bytes is faster than creating a memoryview
 
 
 decode_fields: Any = getattr(speedups, "decode_fields", None)
@@ -55,13 +55,13 @@ Entry: TypeAlias = tuple["bytes | None", "bytes | None"]
 
 
 class Columns(NamedTuple):
-    """The records of a batch, one sequence per field, each `record_count` long."""
+    """The records of a batch, as one sequence of `record_count` items per field."""
 
     keys: list[bytes | None]
     values: list[bytes | None]
     headers: list[Headers]
     timestamps: list[int]
-    offsets: Sequence[int]  # against base_offset
+    offsets: Sequence[int]  # relative to base_offset
 
 
 class Batch(BatchHeader, frozen=True, gc=False):
@@ -70,15 +70,15 @@ class Batch(BatchHeader, frozen=True, gc=False):
     payload: bytes  # bytes 21..end of the batch
 
     def prefix(self, base_offset: int, leader_epoch: int) -> bytes:
-        """The first 21 bytes, as the leader stamps them; the batch on disk is prefix + payload."""
+        """Return the first 21 bytes with this offset and epoch. The stored batch is prefix + payload."""
         return pack_prefix(base_offset, self.size_bytes - LENGTH_END, leader_epoch, self.magic, self.crc)
 
     def encode(self) -> bytes:
-        """The whole batch."""
+        """Return the bytes of the whole batch."""
         return self.prefix(self.base_offset, self.leader_epoch) + self.payload
 
     def with_offsets(self, base_offset: int, leader_epoch: int) -> Batch:
-        """The batch as numbered by a leader; the same payload and CRC."""
+        """Return a copy with the offset and epoch that a leader assigned. Payload and CRC are unchanged."""
         return Batch(
             base_offset,
             leader_epoch,
@@ -97,13 +97,13 @@ class Batch(BatchHeader, frozen=True, gc=False):
         )
 
     def with_log_append_time(self, now_ms: int) -> Batch:
-        """The batch with one timestamp for all records; the deltas in the body stay and are ignored."""
+        """Return a copy with one timestamp for all records. The body's deltas are kept but ignored."""
         return self._with_header(attributes=self.attributes | LOG_APPEND_TIME, max_timestamp=now_ms)
 
     def with_producer(
         self, producer_id: int, producer_epoch: int, base_sequence: int, transactional: bool | None = None
     ) -> Batch:
-        """The batch under another producer identity: the epoch was bumped after sealing (KIP-360)."""
+        """Return a copy with another producer id, epoch and sequence, as after an epoch bump (KIP-360)."""
         attributes = self.attributes
         if transactional is not None:
             attributes = attributes & ~TRANSACTIONAL | (TRANSACTIONAL if transactional else 0)
@@ -115,7 +115,7 @@ class Batch(BatchHeader, frozen=True, gc=False):
         )
 
     def with_codec(self, codec: Codec, level: int | None = None) -> Batch:
-        """The batch compressed by `codec`: a topic's compression.type differs from the producer's."""
+        """Return the batch recompressed, for a topic whose compression.type differs from the producer's."""
         if codec == self.attributes & CODEC_MASK or not self.record_count:
             return self
         return self._with_header(
@@ -124,7 +124,7 @@ class Batch(BatchHeader, frozen=True, gc=False):
         )
 
     def records(self, topic: str, partition: int, start_offset: int = 0) -> list[Record]:
-        """Decode the records at or behind `start_offset`; the caller skips `is_control` batches."""
+        """Decode the records at or after `start_offset`. The caller must skip control batches."""
         return decode_records(
             self.payload,
             self.magic,
@@ -140,7 +140,7 @@ class Batch(BatchHeader, frozen=True, gc=False):
         )
 
     def entries(self, start_offset: int = 0) -> Sequence[Entry]:
-        """The key and value of each record at or behind `start_offset`: what a fold of a log reads."""
+        """Return the key and value of each record at or after `start_offset`, for replaying a log."""
         if (
             self.record_count == 1
             and self.magic == MAGIC_V2
@@ -153,12 +153,13 @@ class Batch(BatchHeader, frozen=True, gc=False):
         return [(record.key, record.value) for record in self.records("", 0, start_offset)]
 
     def columns(self, fields: frozenset[str] | None = None) -> Columns:
-        """Decode into one sequence per field, whatever the layout.
+        """Decode the batch, in either layout, into one sequence per field.
 
-        fields:  only these need to be right ("timestamp", "key", "value", "headers"), and the offsets; None = all.
+        If `fields` is given ("timestamp", "key", "value", "headers"), only those and the offsets are valid in
+        the result.
         """
         if fields is not None and self.magic == MAGIC_COLUMNAR:
-            found = self._quick_columns(fields)
+            found = self._native_columns(fields)
             if found is not None:
                 return found
         timestamps, keys, values, headers, offsets = self._body(fields)
@@ -179,8 +180,8 @@ class Batch(BatchHeader, frozen=True, gc=False):
             offsets if isinstance(offsets, list) else range(offsets, offsets + count),
         )
 
-    def _quick_columns(self, fields: frozenset[str]) -> Columns | None:
-        """By the compiled part; None where it leaves it to Python."""
+    def _native_columns(self, fields: frozenset[str]) -> Columns | None:
+        """Decode columns with the C extension, or return None to fall back to Python."""
         if decode_fields is None:
             return None
         count, data, start = self.record_count, self.payload, BODY_START
@@ -205,37 +206,38 @@ class Batch(BatchHeader, frozen=True, gc=False):
         return Columns(keys, values, [()] * count, times, range(first, first + count))
 
     def without_key(self) -> list[int]:
-        """The records that have no key, by their numbers."""
-        found = self._quick_columns(_HAS_KEYS) if self.magic == MAGIC_COLUMNAR else None
+        """Return the indexes of the records that have no key."""
+        found = self._native_columns(_HAS_KEYS) if self.magic == MAGIC_COLUMNAR else None
         keys = self._body(_HAS_KEYS)[1] if found is None else found.keys
         if not isinstance(keys, list):
             return list(range(self.record_count)) if keys is None else []
-        # Most batches hold no false key, which is seen in half the time.
+        # Most batches have no empty or missing key, and `all` confirms that in half the time.
         return [] if all(keys) else [index for index, key in enumerate(keys) if key is None]
 
     def control_record(self) -> ControlRecord:
-        """What the marker in this control batch says."""
+        """Decode the marker in this control batch."""
         keys, values = self.columns()[:2]
         if not self.is_control or not keys:
             return ControlRecord(ControlType.UNKNOWN, -1)
         return batch_v2.decode_control(keys[0], values[0])
 
     def to_v2(self) -> Batch:
-        """The same batch in Kafka's layout, for the wire."""
+        """Return the batch in Kafka's layout, as needed on the wire."""
         return self if self.magic == MAGIC_V2 else self._in_layout(MAGIC_V2)
 
     def to_columnar(self) -> Batch:
-        """The same batch in columns. A control batch is always Kafka's layout and is returned as it is."""
+        """Return the batch in the columnar layout. Control batches always keep Kafka's layout."""
         if self.magic == MAGIC_COLUMNAR or self.attributes & CONTROL:
             return self
         return self._in_layout(MAGIC_COLUMNAR)
 
     def retain(self, indexes: Sequence[int], delete_horizon_ms: int | None = None) -> Batch:
-        """The batch after compaction: only the records at these rising positions, none of them renumbered.
+        """Return a compacted copy that has only the records at `indexes`, which must be ascending.
 
-        delete_horizon_ms: stamp this horizon (KIP-534); None keeps what the batch has.
-        Keeps base and last offset, producer, epoch, layout and codec. Without a record it is an empty v2
-        body.
+        Records keep their offsets, and the batch keeps its base and last offsets, producer, epoch, layout and
+        codec. If no records remain, the body is empty and uncompressed. `delete_horizon_ms` sets the delete
+        horizon (KIP-534); None keeps the current one.
+
         Source: MemoryRecords.buildRetainedRecordsInto and DefaultRecordBatch.writeEmptyHeader.
         """
         if not indexes:
@@ -283,7 +285,7 @@ class Batch(BatchHeader, frozen=True, gc=False):
         base_sequence: int | None = None,
         magic: int | None = None,
     ) -> Batch:
-        """A copy with some fields replaced and a new CRC; offsets stay."""
+        """Return a copy with some fields replaced and a new CRC. The offsets are unchanged."""
         return assemble(
             self.payload[BODY_START:] if body is None else body,
             self.magic if magic is None else magic,
@@ -318,7 +320,7 @@ def decode_payload(
     last_offset_delta: int,
     fields: frozenset[str] | None = None,
 ) -> Body:
-    """Decode and check the body of a batch into columns. fields: see `batch_columnar.decode_body`."""
+    """Decode and validate a batch's body into columns. For `fields`, see `batch_columnar.decode_body`."""
     data: bytes | memoryview
     if not count and len(payload) == BODY_START:
         return _EMPTY
@@ -332,7 +334,7 @@ def decode_payload(
 
 
 def _plain_body(payload: bytes, attributes: int) -> bytes:
-    """The body without its compression."""
+    """Return the decompressed body."""
     codec = attributes & CODEC_MASK
     if not codec:
         return payload[BODY_START:]
@@ -352,9 +354,10 @@ def decode_records(
     partition: int,
     start_offset: int,
 ) -> list[Record]:
-    """Build the records at or behind `start_offset`."""
+    """Decode the records at or after `start_offset`."""
     if count == 1 and magic == MAGIC_COLUMNAR and not attributes & CODEC_MASK:
-        # The short path of a single record, five scalars. What looks odd takes the long one, which says why.
+        # Fast path for a single record whose columns each hold one constant. Anything else takes the general
+        # path, which also reports errors.
         try:
             delta, key, value, headers, offset = decode_columns(payload[BODY_START:])
             if (
@@ -409,7 +412,7 @@ def _map_records(
     append_time: int | None,
     start_offset: int,
 ) -> list[Record]:
-    """Records at C speed: one `map` over the columns, a constant one repeated."""
+    """Build records with a single `map` over the columns, so that the loop runs in C."""
     timestamps, keys, values, headers, offsets = body
     skip = 0
     if start_offset > base_offset:
@@ -459,7 +462,7 @@ def assemble(
     base_offset: int = 0,
     leader_epoch: int = NO_LEADER_EPOCH,
 ) -> Batch:
-    """Put header and body together and compute the CRC."""
+    """Combine header fields and a body into a batch, and compute its CRC."""
     try:
         payload = (
             pack_payload_header(

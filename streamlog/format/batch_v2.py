@@ -1,30 +1,32 @@
-"""The records of a record batch in Kafka's format 2 (magic 2), byte for byte, and of control records.
+"""Encoding and decoding of records in Kafka's message format v2 (magic 2), including control records.
 
     record = length varint | attributes i8 (0) | timestamp delta varlong | offset delta varint
            | key length varint (-1 = null) | key | value length varint (-1 = null) | value
            | headers count varint | header ...
     header = key length varint | key UTF-8 | value length varint (-1 = null) | value
 
-A varint is a zigzag number (0, -1, 1, -2, ... become 0, 1, 2, 3, ...) in groups of seven bits, lowest first.
+A varint is a zigzag-encoded integer (0, -1, 1, -2, ... become 0, 1, 2, 3, ...), written in groups of seven
+bits, lowest first.
 
     control record: key   = version i16 | type i16 (0 abort, 1 commit)
                     value = version i16 | coordinator epoch i32
 
-This is pure Python and the slow layout: in-process producers use the columnar one. The loops below are
-written out: no call for a varint of one or two bytes, and numbers looked up in a table
-(`benchmarks/micro_batch.py` measures them).
+This layout is slower than streamlog's own (`batch_columnar`), which in-process producers therefore use. The C
+extension handles common cases. The Python loops are inlined for speed: short varints are decoded without a
+function call, and encoded varints come from a cache (`benchmarks/micro_batch.py` measures this).
 
 Invariants:
- 1. `decode_body` ends exactly at the end of each record's stated length and of the body, or raises
+ 1. `decode_body` consumes exactly the declared length of each record and of the body, or raises
     InvalidRecordError.
- 2. What `encode_body` makes is canonical: shortest varints, attributes 0. Canonical bytes survive decode and
-    encode.
- 3. Header keys that are not UTF-8 are decoded with U+FFFD, as Kafka's Java client does: they make nothing
-    unreadable.
+ 2. `encode_body` produces canonical output: shortest varints, attributes 0. Canonical bytes are unchanged by
+    a round trip.
+ 3. Header keys that are not valid UTF-8 are decoded with U+FFFD, as in Kafka's Java client, so they never
+    make a record unreadable.
+
 Sources: KIP-82 (headers), KIP-98 (format 2, control records); Kafka DefaultRecord, ByteUtils,
 ControlRecordType, EndTransactionMarker.
-Not implemented: message formats 0 and 1 (Kafka 4 has dropped them); per-record attributes, which Kafka leaves
-unused.
+Not implemented: message formats 0 and 1 (removed in Kafka 4); per-record attributes, which Kafka does not
+use.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ from typing import TypeAlias, cast
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.errors import InvalidRecordError
 from streamlog.format.batch_columnar import (
     Body,
@@ -47,7 +50,6 @@ from streamlog.format.batch_columnar import (
     IntColumn,
     check_offsets,
 )
-from streamlog.speedups import speedups
 
 _Ints: TypeAlias = list[int]
 _Cells: TypeAlias = list[bytes | None]
@@ -58,7 +60,7 @@ _VARINTS_KEPT_MAX = 1 << 13
 
 
 class _Varints(dict[int, bytes]):
-    """number -> its varint; the small ones are kept, so that a hot loop pays one look-up at C speed."""
+    """A mapping from integers to their varints. Small ones are cached, so hot loops pay one dict lookup."""
 
     def __missing__(self, number: int) -> bytes:
         encoded = _encode_varint(number)
@@ -83,7 +85,7 @@ _varints = _Varints()
 
 
 def encode_body(body: Body, count: int) -> bytes:
-    """Encode `count` records column by column, at C speed; constant columns are spread over them."""
+    """Encode `count` records column by column, so that the loops run in C. Constant columns are repeated."""
     timestamps, keys, values, headers, offsets = body
     if speedups is not None and headers is None and type(offsets) is int:
         encoded: bytes | None = speedups.encode_v2(count, timestamps, keys, values, offsets)
@@ -107,7 +109,7 @@ def encode_body(body: Body, count: int) -> bytes:
         header_bytes = [_encode_headers(one) if one else b"\0" for one in headers]
     else:
         header_bytes = repeat(_encode_headers(headers[0]))
-    columns = zip(  # ends with the offsets; the columns are equally long
+    columns = zip(  # stops when the offsets end; constant columns repeat forever
         repeat(b"\0"),  # attributes
         map(varint, timestamps) if isinstance(timestamps, list) else repeat(varint(timestamps)),
         map(varint, offsets if isinstance(offsets, list) else range(offsets, offsets + count)),
@@ -127,7 +129,7 @@ def encode_body(body: Body, count: int) -> bytes:
 def encode_single(
     timestamp: int, offset: int, key: bytes | None, value: bytes | None, headers: Headers
 ) -> bytes:
-    """Encode one record (its deltas and content): a join beats columns."""
+    """Encode one record, faster than column by column. `timestamp` and `offset` are deltas."""
     varints = _varints
     record = b"".join(
         (
@@ -145,7 +147,7 @@ def encode_single(
 
 
 def encode_entry(key: bytes, value: bytes | None) -> bytes:
-    """Encode the first record of a batch, without headers: what coordinators write one at a time."""
+    """Encode a record with deltas of 0 and no headers. Coordinators write such records one at a time."""
     varints = _varints
     if value is None:
         record = b"".join((b"\0\0\0", varints[len(key)], key, b"\1\0"))
@@ -155,12 +157,12 @@ def encode_entry(key: bytes, value: bytes | None) -> bytes:
 
 
 def encode_length(content: bytes | None) -> bytes:
-    """The varint that stands before a key or value."""
+    """Return the length varint that precedes a key or value."""
     return _varints[-1 if content is None else len(content)]
 
 
 def _lengths_and_bytes(column: BytesColumn) -> tuple[Iterable[bytes], Iterable[bytes]]:
-    """The encoded lengths of a column, and its bytes with nothing for null."""
+    """Return a column's encoded lengths and its contents, with b"" for null."""
     varint = _varints.__getitem__
     if column is None:
         return repeat(varint(-1)), repeat(b"")
@@ -186,7 +188,7 @@ def _encode_headers(headers: Headers) -> bytes:
 
 
 def decode_body(body: bytes, count: int, last_offset_delta: int) -> Body:
-    """Decode `count` records into columns; raises InvalidRecordError where the bytes are not such records."""
+    """Decode `count` records into columns. Raises InvalidRecordError if the body is malformed."""
     if count * RECORD_BYTES_MIN > len(body):
         raise InvalidRecordError(
             f"a batch of {count} records cannot have a body of {len(body)} bytes",
@@ -209,7 +211,7 @@ def decode_body(body: bytes, count: int, last_offset_delta: int) -> Body:
         raise InvalidRecordError(f"the records of a batch are truncated at byte {len(body)}") from None
     if end != len(body):
         raise InvalidRecordError(
-            f"the {count} records of a batch end at byte {end}, its body has {len(body)}",
+            f"the {count} records of a batch end at byte {end}, but its body has {len(body)} bytes",
             expected=len(body),
             actual=end,
         )
@@ -223,8 +225,10 @@ def decode_body(body: bytes, count: int, last_offset_delta: int) -> Body:
 
 
 def decode_single_entry(payload: bytes, position: int) -> tuple[bytes | None, bytes | None] | None:
-    """The key and value of the only record, which begins at `position`; None if anything is unusual, or damaged: then
-    `decode_body` tells.
+    """Decode the key and value of a batch's only record, which starts at `position`.
+
+    This is a fast path. It returns None for a record with deltas or headers, or a malformed one, and the
+    caller then falls back to `decode_body`.
     """
     try:
         number = payload[position]  # record length
@@ -246,7 +250,7 @@ def decode_single_entry(payload: bytes, position: int) -> tuple[bytes | None, by
 
 
 def _decode_bytes(payload: bytes, position: int) -> tuple[bytes | None, int]:
-    """A length and what it counts; the position behind it."""
+    """Decode length-prefixed bytes, and return them with the position after them."""
     number = payload[position]
     position += 1
     if number > 127:
@@ -260,7 +264,7 @@ def _decode_bytes(payload: bytes, position: int) -> tuple[bytes | None, int]:
 def _decode_records(
     body: bytes, count: int, timestamps: _Ints, offsets: _Ints, keys: _Cells, values: _Cells, headers: _Found
 ) -> int:
-    """Append `count` records to the columns and return their end; calls would double the time."""
+    """Append `count` records to the columns and return the end position. Inlining halves the time."""
     position = 0
     names: dict[bytes, str] = {}
     for index in range(count):
@@ -325,7 +329,7 @@ def _decode_records(
 
 
 def _decode_headers(body: bytes, position: int, index: int, names: dict[bytes, str]) -> tuple[Headers, int]:
-    """Return the headers of one record and the position behind them; `names` keeps the header keys."""
+    """Return one record's headers and the position after them. `names` caches decoded header keys."""
     number = body[position]
     position += 1
     if number > 127:
@@ -359,7 +363,7 @@ def _decode_headers(body: bytes, position: int, index: int, names: dict[bytes, s
 
 
 def _decode_varint(body: bytes, position: int) -> tuple[int, int]:
-    """Return the number before zigzag, and the position behind it."""
+    """Return a varint's value, still zigzag-encoded, and the position after it."""
     number = shift = 0
     while True:
         byte = body[position]
@@ -387,13 +391,11 @@ def _wrong_end(index: int, expected: int, actual: int) -> InvalidRecordError:
 
 
 def _impossible(field: str, index: int) -> InvalidRecordError:
-    return InvalidRecordError(
-        f"record {index} of a batch has an impossible {field}", field=field, index=index
-    )
+    return InvalidRecordError(f"record {index} of a batch has an invalid {field}", field=field, index=index)
 
 
 class ControlType(IntEnum):
-    """What a control record says. Kafka's clients skip the types they do not know, hence UNKNOWN."""
+    """The type of a control record. UNKNOWN exists because Kafka clients skip unrecognized types."""
 
     UNKNOWN = -1
     ABORT = 0
@@ -412,21 +414,25 @@ _CONTROL_VALUE = Struct(">hi")  # version, coordinator epoch
 
 
 def encode_control(kind: ControlType, coordinator_epoch: int) -> tuple[bytes, bytes]:
-    """Return key and value of a transaction marker."""
+    """Return the key and value of a transaction marker."""
     return _CONTROL_KEY.pack(0, kind), _CONTROL_VALUE.pack(0, coordinator_epoch)
 
 
 def decode_control(key: bytes | None, value: bytes | None) -> ControlRecord:
-    """Read a control record; later versions only append fields, so what follows the known ones is ignored."""
+    """Decode a control record. Trailing bytes are ignored, because later versions only append fields."""
     try:
         key_version, kind = _CONTROL_KEY.unpack_from(key or b"")
         if key_version < 0:
-            raise InvalidRecordError(f"a control record has version {key_version}", version=key_version)
+            raise InvalidRecordError(
+                f"a control record has invalid version {key_version}", version=key_version
+            )
         if kind not in (ControlType.ABORT, ControlType.COMMIT):
             return ControlRecord(ControlType.UNKNOWN, -1)
         value_version, coordinator_epoch = _CONTROL_VALUE.unpack_from(value or b"")
     except struct_error as error:
         raise InvalidRecordError(f"a control record is truncated: {error}") from error
     if value_version < 0:
-        raise InvalidRecordError(f"a transaction marker has version {value_version}", version=value_version)
+        raise InvalidRecordError(
+            f"a transaction marker has invalid version {value_version}", version=value_version
+        )
     return ControlRecord(ControlType(kind), coordinator_epoch)

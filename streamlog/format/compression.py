@@ -1,6 +1,6 @@
-"""Codecs of record batches: one call to compress, one bounded call to decompress.
+"""Compression of record batches, and decompression with a size limit.
 
-The codec is the low three bits of a batch's attributes; compressed is everything behind the batch header.
+The codec is in the low three bits of a batch's attributes. Everything after the batch header is compressed.
 
     codec   | number | library                    | frame
     none    |      0 | -                          | -
@@ -10,12 +10,13 @@ The codec is the low three bits of a batch's attributes; compressed is everythin
     zstd    |      4 | zstandard (core)           | RFC 8878, several frames allowed
 
 Invariants:
- 1. `decompress` never makes more than `bytes_max` bytes, whatever the input claims (zip bombs).
- 2. Bytes that are not what the codec says raise InvalidRecordError, never the library's own error.
- 3. A zstd context is used by one thread at a time: popped from a pool and put back (list.pop and append are
-    atomic). A pool never holds more contexts than threads have compressed at once.
+ 1. `decompress` never produces more than `bytes_max` bytes, whatever the input claims (zip bombs).
+ 2. Input that is invalid for its codec raises InvalidRecordError, never the library's own error.
+ 3. A zstd context is used by one thread at a time: it is popped from a pool and then put back (list.pop and
+    append are atomic). A pool never grows beyond the peak number of concurrent users.
 
-Libraries are imported at first use: zstandard alone costs 10 to 20 ms.
+Libraries are imported on first use, because importing zstandard alone takes 10 to 20 ms.
+
 Sources: KIP-110 (zstd), KIP-390 (levels); Kafka CompressionType; xerial SnappyOutputStream.
 Not implemented: zstd dictionaries; the broken lz4 header checksums of message formats 0 and 1 (KIP-57).
 """
@@ -43,7 +44,7 @@ _LZ4_RATIO_MAX = 255  # an LZ4 length byte adds at most 255 bytes
 
 
 class Codec(IntEnum):
-    """Kafka's compression types; the number is what the attributes of a batch hold."""
+    """Kafka's compression types, with the numbers stored in a batch's attributes."""
 
     NONE = 0
     GZIP = 1
@@ -56,14 +57,14 @@ CODECS: Final[Mapping[str, Codec | None]] = {
     "none": Codec.NONE, "uncompressed": Codec.NONE, "gzip": Codec.GZIP, "snappy": Codec.SNAPPY,
     "lz4": Codec.LZ4, "zstd": Codec.ZSTD, "producer": None,
 }  # fmt: skip
-"""What the options `compression` and `compression.type` name; None: as the producer chose."""
+"""The codecs for the values of `compression` and `compression.type`. None keeps the producer's codec."""
 
 _compressors: dict[int, list[zstandard.ZstdCompressor]] = {}
 _decompressors: list[zstandard.ZstdDecompressor] = []
 
 
 def compress(codec: Codec, data: bytes, level: int | None = None) -> bytes:
-    """Return `data` compressed; `level` None is the codec's default, as -1 is of gzip and lz4 (snappy has no levels)."""
+    """Compress `data`. A `level` of None (or -1 for gzip and lz4) selects the default; snappy has none."""
     if codec == Codec.ZSTD:
         return _compress_zstd(data, ZSTD_LEVEL_DEFAULT if level is None else level)
     if codec == Codec.NONE:
@@ -75,7 +76,7 @@ def compress(codec: Codec, data: bytes, level: int | None = None) -> bytes:
         return gzip.compress(data) + gzip.flush()
     cramjam = _cramjam(codec)
     if codec == Codec.LZ4:
-        # Java clients read no blocks that need others.
+        # Java clients cannot read linked blocks.
         lz4 = cramjam.lz4.Compressor(None if level == -1 else level, block_linked=False)
         lz4.compress(data)
         return bytes(lz4.finish())
@@ -87,11 +88,11 @@ def compress(codec: Codec, data: bytes, level: int | None = None) -> bytes:
 
 
 def decompress(codec: Codec, data: bytes | memoryview, bytes_max: int = DECOMPRESSED_BYTES_MAX) -> bytes:
-    """Return the original bytes.
+    """Decompress `data` to at most `bytes_max` bytes.
 
-    bytes_max: refuse to make more than this many bytes.
-    Raises     InvalidRecordError (not this codec's bytes, or too many of them),
-               UnsupportedCompressionTypeError (the library of an extra is not installed).
+    Raises:
+        InvalidRecordError: The data is invalid for the codec, or decompresses to more than `bytes_max`.
+        UnsupportedCompressionTypeError: The codec's optional library is not installed.
     """
     if codec == Codec.ZSTD:
         return _decompress_zstd(data, bytes_max)
@@ -136,12 +137,12 @@ def _decompress_zstd(data: bytes | memoryview, bytes_max: int) -> bytes:
             try:
                 original = decompressor.decompress(data, allow_extra_data=False)
             except zstandard.ZstdError:
-                pass  # perhaps there are more frames
+                pass  # there may be more than one frame
         if original is None:
-            # nor does a streaming writer (librdkafka, Java) state the size: decompress piece by piece
+            # There are several frames, or a streaming writer (librdkafka, Java) omitted the size.
             original = _read_bounded(decompressor.stream_reader(data, read_across_frames=True), bytes_max)
     except zstandard.ZstdError as error:
-        raise _not_codec(Codec.ZSTD, error) from error
+        raise _invalid_data(Codec.ZSTD, error) from error
     _decompressors.append(decompressor)
     return original
 
@@ -161,40 +162,40 @@ def _decompress_gzip(data: bytes | memoryview, bytes_max: int) -> bytes:
     import zlib
 
     pieces: list[bytes] = []
-    room_bytes = bytes_max
+    capacity_bytes = bytes_max
     rest: bytes | memoryview = data
     try:
         while True:
             member = zlib.decompressobj(31)
-            piece = member.decompress(rest, room_bytes + 1)
-            room_bytes -= len(piece)
-            if room_bytes < 0:
+            piece = member.decompress(rest, capacity_bytes + 1)
+            capacity_bytes -= len(piece)
+            if capacity_bytes < 0:
                 _too_large(Codec.GZIP, bytes_max)
             if not member.eof:
-                raise _not_codec(Codec.GZIP, "the stream is truncated")
+                raise _invalid_data(Codec.GZIP, "the stream is truncated")
             pieces.append(piece)
             rest = member.unused_data
             if not rest:
                 return b"".join(pieces)
     except zlib.error as error:
-        raise _not_codec(Codec.GZIP, error) from error
+        raise _invalid_data(Codec.GZIP, error) from error
 
 
 def _decompress_lz4(data: bytes, bytes_max: int) -> bytes:
-    """cramjam has no limit of its own, so it writes into a buffer of ours that grows until all fits."""
+    """Decompress into a buffer that grows until the output fits, because cramjam has no size limit."""
     cramjam = _cramjam(Codec.LZ4)
     limit_bytes = min(bytes_max, _LZ4_RATIO_MAX * len(data))
-    room_bytes = min(limit_bytes, max(4 * len(data), 64 * 1024))
+    capacity_bytes = min(limit_bytes, max(4 * len(data), 64 * 1024))
     while True:
-        buffer = bytearray(room_bytes)
+        buffer = bytearray(capacity_bytes)
         try:
             return bytes(memoryview(buffer)[: cramjam.lz4.decompress_into(data, buffer)])
         except cramjam.DecompressionError as error:
             if "whole buffer" not in str(error):
-                raise _not_codec(Codec.LZ4, error) from error
-            if room_bytes >= limit_bytes:
+                raise _invalid_data(Codec.LZ4, error) from error
+            if capacity_bytes >= limit_bytes:
                 _too_large(Codec.LZ4, bytes_max)
-        room_bytes = min(limit_bytes, 4 * room_bytes)
+        capacity_bytes = min(limit_bytes, 4 * capacity_bytes)
 
 
 def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
@@ -205,21 +206,21 @@ def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
         while position < len(data):
             end = position + 4 + int.from_bytes(data[position : position + 4], "big")
             if end > len(data):
-                raise _not_codec(Codec.SNAPPY, "a block is truncated")
+                raise _invalid_data(Codec.SNAPPY, "a block is truncated")
             blocks.append(data[position + 4 : end])
             position = end
     else:
         blocks.append(data)
     pieces: list[bytes] = []
-    room_bytes = bytes_max
+    capacity_bytes = bytes_max
     try:
         for block in blocks:
-            room_bytes -= cramjam.snappy.decompress_raw_len(block)
-            if room_bytes < 0:
+            capacity_bytes -= cramjam.snappy.decompress_raw_len(block)
+            if capacity_bytes < 0:
                 _too_large(Codec.SNAPPY, bytes_max)
             pieces.append(bytes(cramjam.snappy.decompress_raw(block)))
     except cramjam.DecompressionError as error:
-        raise _not_codec(Codec.SNAPPY, error) from error
+        raise _invalid_data(Codec.SNAPPY, error) from error
     return b"".join(pieces)
 
 
@@ -228,17 +229,17 @@ def _cramjam(codec: Codec) -> Any:
         import cramjam  # type: ignore[import-not-found, unused-ignore]
     except ImportError as error:
         raise UnsupportedCompressionTypeError(
-            f"{codec.name.lower()} needs the package cramjam: install the extra `kafka`, "
-            "pip install 'streamlog-embedded[kafka]'",
+            f"{codec.name.lower()} compression requires the 'kafka' extra (cramjam): pip install "
+            "'streamlog-embedded[kafka]'",
             codec=codec.name.lower(),
             extra="kafka",
         ) from error
     return cramjam
 
 
-def _not_codec(codec: Codec, reason: object) -> InvalidRecordError:
+def _invalid_data(codec: Codec, reason: object) -> InvalidRecordError:
     name = codec.name.lower()
-    return InvalidRecordError(f"the body of a batch is not {name}: {reason}", codec=name)
+    return InvalidRecordError(f"the body of a batch is not valid {name} data: {reason}", codec=name)
 
 
 def _too_large(codec: Codec, bytes_max: int) -> NoReturn:

@@ -1,23 +1,25 @@
-"""The records of many single-record batches at once: each step runs over the whole run at C speed.
+"""Bulk decoding of runs of consecutive single-record batches. Each step processes the whole run in C.
 
-    values of a run --> one bytes --> header columns, compared as wholes --> CRC each --> keys, values --> Records
+    stored values --> one buffer --> compare header columns --> check CRCs --> keys, values --> Records
 
-A single-record batch holds one record that was acknowledged by itself. Decoding them one by one costs a dozen
-interpreted steps each; a run of some hundreds pays these steps once. Two ways, the first where it applies:
+A producer that waits for each acknowledgment writes one batch per record. Decoding such a batch takes a dozen
+interpreted steps, but a run of a few hundred needs these steps only once. There are two strategies, and the
+first is used where possible:
 
-    alike     all values have the size, and all bodies the marks (lengths, types) of the first; then keys and values stand
-              at the same places and one struct takes them out, in either layout: records of fixed sizes
-    general   heads by one struct, columnar bodies by msgpack one by one
+    alike     All batches have the same size and the same framing bytes (lengths, types). Keys and values
+              are then at fixed positions, and one struct extracts them, in either layout.
+    general   One struct unpacks the headers, and msgpack decodes each columnar body.
 
-Speed (CPython 3.11, keys of 16 and values of 100 bytes, a run of 256): 0.4 us a record alike, 0.9 us in general; 1.0 us
-for `batch.single_record_of` in a loop.
+Time per record (CPython 3.11, 16-byte keys, 100-byte values, a run of 256): 0.4 us with the "alike" strategy,
+0.9 us with the "general" one, and 1.0 us with `batch.single_record_of` in a loop.
 
 Invariants:
- 1. `single_records_of` gives what `batch.records_of` gives for each value, or None: then one of them is something else,
-    or is damaged. It never says what is wrong; who asks goes on batch by batch and learns it. So does
-    `single_columns_of`.
- 2. Every check is made on every batch: size, magic, attributes, counts, offset, the types and lengths in the body. The
-    CRCs of a run alike are checked by one sum: one wrong payload always shows, several at once miss it by 2**-32.
+ 1. `single_records_of` returns the same records as `batch.records_of` does for each value, or None if a batch
+    does not qualify or is corrupt. It never reports an error; the caller finds that by decoding the batches
+    individually. The same applies to `single_columns_of`.
+ 2. Every batch gets every check: size, magic, attributes, counts, offset, and the types and lengths in the
+    body. In the "alike" strategy, one combined CRC covers the run. It detects a single corrupt payload as
+    reliably as that batch's own CRC would. Several corrupt payloads go unnoticed with probability 2**-32.
 """
 
 from __future__ import annotations
@@ -46,23 +48,23 @@ from streamlog.format.batch_header import (
 from streamlog.record import Record
 
 RUN_RECORDS: Final = 256
-"""A run of exactly so many is taken apart by a struct made for so many; smaller ones, at a tail, cost more."""
+"""The length of a full run, which is unpacked in one `struct` call. Shorter runs cost more per record."""
 
-# Where in the header what stands.
+# Byte positions in the header.
 _LENGTH: Final = 8
 _MAGIC: Final = 16
 _CRC: Final = 17
 _ATTRIBUTES_LOW: Final = 22
-_CONSTANTS: Final = (  # the bytes that are the same in every such batch: of one record, not compressed, no control
+_CONSTANTS: Final = (  # bytes that are the same in the header of every single-record batch
     *((21, 0), (23, 0), (24, 0), (25, 0), (26, 0)),  # attributes (high byte), last offset delta
     *((57, 0), (58, 0), (59, 0), (60, 1)),  # record count
 )
-_CREATE_TIMES: Final = bytes((0x00, 0x10))  # attributes: nothing, or transactional
-_APPEND_TIMES: Final = bytes((0x08, 0x18))  # the same, and LogAppendTime
+_CREATE_TIMES: Final = bytes((0x00, 0x10))  # allowed attributes: none, or transactional
+_APPEND_TIMES: Final = bytes((0x08, 0x18))  # the same with LogAppendTime
 
 _HEAD: Final = "qi5xI6x"  # base offset, length, CRC
-_HEAD_BYTES: Final = 27  # so far
-_CREATE_TIME: Final = "q8x"  # base timestamp, as a single-record batch has its record's time there
+_HEAD_BYTES: Final = 27  # the size of _HEAD
+_CREATE_TIME: Final = "q8x"  # the base timestamp, which is that of the only record
 _APPEND_TIME: Final = "8xq"  # max timestamp
 _HEAD_REST_BYTES: Final = 18  # producer, epoch, sequence, record count
 _STRUCTS_MAX: Final = 32
@@ -70,8 +72,8 @@ _STRUCTS_MAX: Final = 32
 _pack_length: Final = Struct(">i").pack
 
 
-class _Places(msgspec.Struct, frozen=True, gc=False):
-    """Where key and value stand in the body of a single-record batch."""
+class _FieldPositions(msgspec.Struct, frozen=True, gc=False):
+    """The positions of the key and value in the body of a single-record batch."""
 
     key_start: int
     key_end: int
@@ -82,7 +84,7 @@ class _Places(msgspec.Struct, frozen=True, gc=False):
 
 
 class SingleColumns(NamedTuple):
-    """The records of a run in columns; None: all are without it."""
+    """The records of a run, as columns. A column is None if no record has that field."""
 
     timestamps: Sequence[int]
     keys: Sequence[bytes | None] | None
@@ -99,11 +101,10 @@ def single_records_of(
     check_crc: bool,
     position: int,
 ) -> list[Record] | None:
-    """The records of single-record batches at `first_offset` and on, without holes.
+    """Decode single-record batches at consecutive offsets, starting at `first_offset`.
 
-    Returns   None if any is something else, or damaged.
-    sizes:    of the values.
-    position: where in each value its batch starts.
+    `values` are the stored LMDB values, one per batch. `sizes` has the length of each, and `position` is
+    where the batch starts in each. Return None if any batch does not qualify or is corrupt.
     """
     columns = single_columns_of(values, sizes, first_offset, check_crc, position)
     if columns is None:
@@ -129,23 +130,23 @@ def single_columns_of(
     check_crc: bool,
     position: int,
 ) -> SingleColumns | None:
-    """What `single_records_of` makes its records of."""
+    """Decode a run like `single_records_of`, but return columns."""
     size = sizes[0]
     if min(sizes) <= position + HEADER_BYTES:
         return None
     if sizes.count(size) == len(sizes):
         joined = b"".join(values)
-        places = _places(joined[position + _MAGIC], joined[position + HEADER_BYTES : size])
-        if places is not None and _are_alike(joined, size, position, places):
-            return _take_alike(joined, size, first_offset, check_crc, position, places)
+        positions = _field_positions(joined[position + _MAGIC], joined[position + HEADER_BYTES : size])
+        if positions is not None and _are_alike(joined, size, position, positions):
+            return _take_alike(joined, size, first_offset, check_crc, position, positions)
     return _general(values, sizes, first_offset, check_crc, position)
 
 
-# Alike
+# The alike strategy
 
 
-def _places(magic: int, body: bytes) -> _Places | None:
-    """Where key and value stand in this body, if it has no more than these and is canonical: as we encode it."""
+def _field_positions(magic: int, body: bytes) -> _FieldPositions | None:
+    """Locate the key and value in a body. Return None if it has headers or deltas, or is not canonical."""
     try:
         if magic == MAGIC_COLUMNAR:
             key, value = decode_single(body)[1:3]
@@ -165,19 +166,19 @@ def _places(magic: int, body: bytes) -> _Places | None:
     value_start = value_end - len(value or b"")
     key_end = value_start - marks
     key_start = key_end - len(key or b"")
-    return _Places(key_start, key_end, value_start, value_end, key is not None, value is not None)
+    return _FieldPositions(key_start, key_end, value_start, value_end, key is not None, value is not None)
 
 
-def _are_alike(joined: bytes, size: int, position: int, places: _Places) -> bool:
-    """Whether all have the first one's magic, length field and marks. Equal marks say equal places."""
+def _are_alike(joined: bytes, size: int, position: int, positions: _FieldPositions) -> bool:
+    """Return whether all batches have the same magic, length and framing, so `positions` applies to all."""
     count = len(joined) // size
     body, end = position + HEADER_BYTES, size
     for start, stop in (
         (position + _LENGTH, position + _LENGTH + 4),
         (position + _MAGIC, position + _MAGIC + 1),
-        (body, body + places.key_start),
-        (body + places.key_end, body + places.value_start),
-        (body + places.value_end, end),
+        (body, body + positions.key_start),
+        (body + positions.key_end, body + positions.value_start),
+        (body + positions.value_end, end),
     ):
         for at in range(start, stop):
             if joined[at::size].count(joined[at]) != count:
@@ -191,15 +192,15 @@ def _take_alike(
     first_offset: int,
     check_crc: bool,
     position: int,
-    places: _Places,
+    positions: _FieldPositions,
 ) -> SingleColumns | None:
     count = len(joined) // size
     time = _time_code(joined, size, position)
     length = joined[position + _LENGTH : position + _LENGTH + 4]
     if time is None or length != _pack_length(size - position - LENGTH_END):
         return None
-    key_start, key_end = places.key_start, places.key_end
-    value_start, value_end = places.value_start, places.value_end
+    key_start, key_end = positions.key_start, positions.key_end
+    value_start, value_end = positions.value_start, positions.value_end
     offsets, times, keys, contents = _columns(
         f"{position}xq{_HEAD_BYTES - 8}x{time}{_HEAD_REST_BYTES + key_start}x{key_end - key_start}s"
         f"{value_start - key_end}x{value_end - value_start}s{size - position - HEADER_BYTES - value_end}x",
@@ -208,28 +209,28 @@ def _take_alike(
     )
     if offsets != tuple(range(first_offset, first_offset + count)):
         return None
-    if check_crc and not _have_their_crcs(joined, size, position):
+    if check_crc and not _crcs_match(joined, size, position):
         return None
     return SingleColumns(
-        times, keys if places.has_key else None, contents if places.has_value else None, None
+        times, keys if positions.has_key else None, contents if positions.has_value else None, None
     )
 
 
-def _have_their_crcs(joined: bytes, size: int, position: int) -> bool:
-    """Whether each payload has the CRC-32C that its header states, at a third of the cost of one call for each.
+def _crcs_match(joined: bytes, size: int, position: int) -> bool:
+    """Check the CRC-32C of every payload, at a third of the cost of one call per payload.
 
-    A CRC's register after a payload and its own CRC does not depend on the payload, only on the sizes and on what it held
-    before. So one CRC over all of
+    After a payload followed by its own CRC, the CRC register depends only on the sizes and on its previous
+    state, not on the payload. So a single CRC over
 
         payload | its CRC | zeros | payload | its CRC | zeros | ... payload | its CRC
 
-    is the same whatever the payloads are, and different if one of them is not what its CRC says. Should two or more be
-    damaged, they cancel out with a chance of 2**-32, which is what one CRC over one large batch leaves as well.
+    has a fixed value if every payload matches its CRC, and a different one otherwise. Two or more corrupt
+    payloads cancel out with a probability of 2**-32, the same risk as with one CRC over one large batch.
     """
     count, crc_start = len(joined) // size, position + CRC_START
     stated = position + _CRC
     work = bytearray(joined)
-    # The bytes before a payload become the CRC of the payload before them, lowest byte first, and zeros.
+    # Overwrite the bytes before each payload with the previous payload's CRC (little-endian) and zeros.
     for at in range(4):
         work[size + at :: size] = joined[stated + 3 - at : (count - 1) * size : size]
     zeros = bytes(count)
@@ -243,14 +244,14 @@ def _have_their_crcs(joined: bytes, size: int, position: int) -> bool:
 
 @lru_cache(_STRUCTS_MAX)
 def _crc_of_run(payload_bytes: int, zeros_between: int, count: int) -> int:
-    """What `_have_their_crcs` must find, taken from payloads of zeros."""
+    """Return the CRC that `_crcs_match` expects, computed from payloads of zeros."""
     payload = bytes(payload_bytes)
     one = payload + crc32c(payload).to_bytes(4, "little")
     crc: int = crc32c((one + bytes(zeros_between)) * (count - 1) + one)
     return crc
 
 
-# General
+# The general strategy
 
 
 def _general(
@@ -277,8 +278,8 @@ def _general(
         bodies = list(map(decode_single, [copy[body_start:] for copy in copies]))
     except DECODE_ERRORS:
         return None
-    deltas, keys, contents, headers, places = zip(*bodies, strict=True)
-    if any(places):
+    deltas, keys, contents, headers, offset_deltas = zip(*bodies, strict=True)
+    if any(offset_deltas):
         return None
     if time is _CREATE_TIME and any(deltas):
         times = tuple(map(add, times, deltas))
@@ -290,11 +291,14 @@ def _general(
     return SingleColumns(times, keys, contents, column)
 
 
-# Both
+# Shared helpers
 
 
 def _time_code(data: bytes, stride: int, position: int) -> str | None:
-    """The struct code of the records' time; None unless all headers, `stride` bytes apart, are of such batches."""
+    """Return the struct code that reads the timestamp, or None if any header does not qualify for a run.
+
+    The headers are `stride` bytes apart.
+    """
     count = len(data) // stride
     for at, byte in _CONSTANTS:
         if data[position + at :: stride].count(byte) != count:
@@ -306,7 +310,7 @@ def _time_code(data: bytes, stride: int, position: int) -> str | None:
 
 
 def _columns(codes: str, data: bytes, count: int) -> Iterable[Sequence[Any]]:
-    """The fields of `count` equal structs that fill `data`, one tuple a field."""
+    """Unpack the `count` structs that fill `data` into one tuple per field."""
     if count != RUN_RECORDS:
         return zip(*_struct(codes, 1).iter_unpack(data), strict=True)
     taken = _struct(codes, RUN_RECORDS).unpack(data)

@@ -1,4 +1,5 @@
-"""SQL over streams: the dialect of ksqlDB, in the process, on the engine of `streams`.
+"""Streaming SQL in the ksqlDB dialect, executed in process on the `streams` engine.
 
-text --lexer, parser--> statements (syntax.py) --planning--> a Streams program, or a read of topics and stores
+The lexer and parser turn SQL text into the syntax trees of `syntax.py`. Planning turns a statement into
+either a Streams application or a direct read of topics and state stores.
 """

@@ -1,4 +1,4 @@
-"""What the statements of a cluster share: its catalogue, who plans queries, and the queries that run here."""
+"""The state shared by a cluster's SQL statements: the catalogue, the planner and the running queries."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.reader_cluster import ReaderCluster
+from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.runtime import new_lock
 from streamlog.sql.persistent.catalogue import Catalogue, Entry
 from streamlog.sql.persistent.migration import migrate
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Context:
-    """Made once for each cluster."""
+    """The shared SQL state of a cluster. Each cluster has one instance."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -32,15 +32,19 @@ class Context:
         self.stores = Stores(self)
         self.asserted = Asserted()
         self.changing = new_lock()
-        """Held by a statement that looks at the catalogue and then changes it."""
+        """The lock that a statement holds while it reads and then modifies the catalogue."""
 
     def _application(self, entry: Entry) -> Streams:
-        """A query, about to run."""
+        """Migrate a persistent query if necessary, and build the application that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
         return self.planner.application(entry)
 
     def queries_behind(self, names: Sequence[str] | None) -> list[Entry]:
-        """The queries that these streams and tables come from (None: all), those first that others read."""
+        """Return the unpaused queries that feed the given streams and tables, upstream queries first.
+
+        Args:
+            names: The names of the streams and tables, or None for all of them.
+        """
         if isinstance(self.cluster, ReaderCluster):
             return []
         if names is None:
@@ -48,11 +52,14 @@ class Context:
         return [entry for entry in self.planner.feeding(names) if not entry.is_paused]
 
     def end(self, entry: Entry) -> None:
-        """End a query, and forget what it keeps. It is paused before, so that nobody begins it again meanwhile."""
+        """Terminate a query and delete its state.
+
+        The query is paused first so that no other caller restarts it in the meantime.
+        """
         self.catalogue.put(entry.name, replace(entry, is_paused=True))
         self.workers.stop([entry.name])
         self.planner.reset(entry)
 
     def catch_up(self, names: Sequence[str]) -> None:
-        """Have these tables be as new as what they are made of."""
+        """Bring the given tables up to date with their sources."""
         self.workers.catch_up(self.queries_behind(names))

@@ -1,4 +1,4 @@
-"""The text of statements as words, each with its place, and the error that points at one."""
+"""The SQL lexer, and errors that point at a position in the SQL text."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from streamlog.errors import SqlError
 
 TEXT_CHARS_MAX: Final = 500_000
-"""A longer text is no statement: it is refused before anybody looks at it."""
+"""The maximum length of SQL text. Longer input is rejected before it is tokenized."""
 
 NUMBER_CHARS_MAX: Final = 1_000
 
@@ -27,19 +27,23 @@ _UNCLOSED: Final = {"'": "a text", '"': "a name", "`": "a name", "/": "a comment
 
 
 class Word(NamedTuple):
-    """One word of a statement. kind: number, text, quoted, word, sign, or end."""
+    """A token. Its `kind` is "number", "text", "quoted", "word", "sign" or "end"."""
 
     kind: str
     text: str
-    """As written; quotes taken off."""
+    """The token as written, without its enclosing quotes."""
     upper: str
-    """In capitals, to compare; of anything but words and signs empty."""
+    """The token in upper case, for comparisons. Empty unless `kind` is "word" or "sign"."""
     at: int
     width: int
 
 
 def words_of(text: str) -> list[Word]:
-    """All words, and the end. Raises SqlError."""
+    """Split SQL text into tokens, followed by an "end" token.
+
+    Raises:
+        SqlError: The text or a number is too long, a quote is unclosed, or a character is invalid.
+    """
     if len(text) > TEXT_CHARS_MAX:
         raise SqlError(
             f"a statement of {len(text):,} characters; allowed: {TEXT_CHARS_MAX:,}", line=1, column=1
@@ -69,13 +73,13 @@ def words_of(text: str) -> list[Word]:
 
 
 def error_at(text: str, at: int, width: int, message: str, hint: str = "") -> SqlError:
-    """An error that shows the line, with carets under what it is about."""
+    """Create an error that quotes the offending line and underlines `width` characters from offset `at`."""
     line = text.count("\n", 0, at) + 1
     start = text.rfind("\n", 0, at) + 1
     end = text.find("\n", at)
     shown = text[start : len(text) if end < 0 else end]
     column = at - start + 1
-    first = max(0, column - 80)  # of long lines the part around it
+    first = max(0, column - 80)  # Show only the surrounding part of a long line.
     part = shown[first : column + 80]
     carets = " " * (column - 1 - first) + "^" * max(1, min(width, len(part) - (column - 1 - first)))
     return SqlError(

@@ -1,4 +1,4 @@
-"""`cluster.sql`: statements in, rows out."""
+"""The `cluster.sql` interface, which executes SQL statements and returns rows."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.context import Context
 from streamlog.sql.functions.functions import register
-from streamlog.sql.functions.moments import in_utc
+from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
 from streamlog.sql.parsing.parser import Part, parse_parts, parse_type
 from streamlog.sql.parsing.rewriting import with_counts
@@ -23,17 +23,30 @@ if TYPE_CHECKING:
 
 
 class Sql:
-    """SQL over the topics of a cluster: `cluster.sql("SELECT level, COUNT(*) FROM logs GROUP BY level")`."""
+    """The SQL interface to the topics of a cluster, available as `cluster.sql`.
+
+    Example:
+        ```python
+        cluster.sql("SELECT level, COUNT(*) FROM logs GROUP BY level")
+        ```
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._context = Context(cluster)
         self._prepared = Prepared(self._context)
 
     def __call__(self, text: str, *parameters: Any) -> Rows:
-        """The rows of a statement; of several, separated by `;`, those of the last one.
+        """Execute one or more SQL statements.
 
-        parameters: a value for each `?` in the text.
-        Raises SqlError, which shows the place.
+        Args:
+            text: The statements, separated by `;`.
+            *parameters: A value for each `?` placeholder in `text`.
+
+        Returns:
+            The rows of the last statement.
+
+        Raises:
+            SqlError: A statement is invalid. The message shows the position of the error.
         """
         parts = parse_parts(text)
         if not parts:
@@ -62,10 +75,21 @@ class Sql:
     def function(
         self, given: Callable[..., Any] | None = None, *, name: str | None = None, returns: str = "ANY"
     ) -> Any:
-        """A decorator: a function of yours under its own name or another one, in all statements of this process.
+        """Register a user-defined function (UDF) for all SQL statements in this process.
 
-        returns: its type, such as "DOUBLE" or "ARRAY<STRING>".
-        It is not called where an argument is NULL: the result is NULL then.
+        Use this method as a decorator, with or without arguments. If any SQL argument is NULL, the function
+        is not called and the result is NULL.
+
+        Args:
+            given: The function to register.
+            name: The name of the function in SQL. Defaults to its Python name.
+            returns: The SQL return type, such as `"DOUBLE"` or `"ARRAY<STRING>"`.
+
+        Returns:
+            The function unchanged, or a decorator if `given` is omitted.
+
+        Raises:
+            SqlError: `returns` is not a valid type.
         """
         if given is None:
             return lambda function: self.function(function, name=name, returns=returns)
@@ -75,17 +99,23 @@ class Sql:
         register(name or given.__name__, given, type, given.__doc__ or "", hides_errors=False)
         return given
 
-    # -- queries that go on --------------------------------------------------------------------------------------------
+    # -- persistent queries ------------------------------------------------------------------------------
 
     @property
     def has_queries(self) -> bool:
-        """Whether some go on: their tables are as new as their last run."""
+        """Whether any persistent queries exist. Their tables are only as current as their last run."""
         return any(entry.query for entry in self._context.catalogue.entries().values())
 
     def run(self, stop_at_end: bool = False) -> None:
-        """Run the queries that CREATE ... AS SELECT and INSERT ... SELECT have made, until Ctrl-C, SIGTERM or `stop()`.
+        """Run the persistent queries until Ctrl-C, SIGTERM or `stop()`.
 
-        stop_at_end: until all that is there now is computed.
+        Persistent queries are created by `CREATE ... AS SELECT` and `INSERT ... SELECT`.
+
+        Args:
+            stop_at_end: Return as soon as all existing records have been processed.
+
+        Raises:
+            IllegalStateError: There is no query to run and `stop_at_end` is false.
         """
         entries = self._context.queries_behind(None)
         if stop_at_end:
@@ -96,11 +126,11 @@ class Sql:
         self._context.workers.run(entries)
 
     def stop(self) -> None:
-        """End `run`, from any thread: what is under way is committed first."""
+        """Stop `run()` after it commits the work in progress. This can be called from any thread."""
         self._context.workers.end_run()
 
     def close(self) -> None:
-        """The cluster is being closed: end the queries that run here."""
+        """Stop the queries that are running in this process. Called when the cluster is closed."""
         self._context.workers.close()
 
 

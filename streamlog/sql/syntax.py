@@ -1,4 +1,4 @@
-"""What statements and expressions are once they are parsed: plain values that know where in the text they stand."""
+"""Syntax tree nodes for statements and expressions. Nodes are immutable and record their position."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import msgspec
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """Where it begins in the text, and how long the word there is: what an error points at."""
+    """The base class of nodes. `at` and `width` locate the token that error messages point at."""
 
     at: int = 0
     width: int = 1
 
 
-# -- expressions -------------------------------------------------------------------------------------------------------
+# -- expressions -----------------------------------------------------------------------------------------
 
 
 class Literal(Node, frozen=True):
@@ -22,20 +22,20 @@ class Literal(Node, frozen=True):
 
 
 class Parameter(Node, frozen=True):
-    """A `?`: a value that comes beside the text."""
+    """A `?` placeholder, whose value is passed separately from the SQL text."""
 
     number: int
 
 
 class Name(Node, frozen=True):
-    """A column, perhaps of a named source: `c.page`."""
+    """A column reference, optionally qualified by its source, as in `c.page`."""
 
     name: str
     source: str | None = None
 
 
 class Star(Node, frozen=True):
-    """`*`, or `c.*`."""
+    """A wildcard: `*` or `c.*`."""
 
     source: str | None = None
 
@@ -100,14 +100,14 @@ class Cast(Node, frozen=True):
 
 
 class Item(Node, frozen=True):
-    """`tags[1]`, `scores['ann']`."""
+    """A subscript, such as `tags[1]` or `scores['ann']`."""
 
     operand: Expression
     index: Expression
 
 
 class Field(Node, frozen=True):
-    """`address->city`; `*` for all of them."""
+    """A struct field access, such as `address->city`. The name `*` selects all fields."""
 
     operand: Expression
     name: str
@@ -131,24 +131,28 @@ class Lambda(Node, frozen=True):
 
 
 class Subquery(Node, frozen=True):
-    """A query in brackets, that gives one value, or those behind IN."""
+    """A parenthesized query that supplies a scalar value or the values for IN."""
 
     query: Query
 
 
 class Over(Node, frozen=True):
-    """A function of the rows around each row."""
+    """A window function call, which is computed from the rows around each row."""
 
     name: str
     arguments: tuple[Expression, ...]
     partition_by: tuple[Expression, ...] = ()
     order_by: tuple[Order, ...] = ()
     rows: tuple[int | None, int | None] | None = None
-    """From so many rows behind it to so many (before it: less than 0; None: all). None: up to it and what is equal."""
+    """The start and end of the frame, as offsets from the current row.
+
+    Negative offsets precede the row, and a None offset is unbounded. If `rows` itself is None, the frame
+    extends from the start of the partition through the current row and its peers.
+    """
 
 
 class Type(Node, frozen=True):
-    """A type as written: `ARRAY<STRING>`, `DECIMAL(10, 2)`, `STRUCT<city STRING>`."""
+    """A type as written, such as `ARRAY<STRING>`, `DECIMAL(10, 2)` or `STRUCT<city STRING>`."""
 
     name: str
     arguments: tuple[Type, ...] = ()
@@ -156,7 +160,7 @@ class Type(Node, frozen=True):
     fields: tuple[tuple[str, Type], ...] = ()
 
 
-Expression = Union[  # noqa: UP007 names of classes that come later
+Expression = Union[  # noqa: UP007 (forward references)
     Literal,
     Parameter,
     Name,
@@ -181,17 +185,20 @@ Expression = Union[  # noqa: UP007 names of classes that come later
     Over,
 ]
 
-# -- queries -----------------------------------------------------------------------------------------------------------
+# -- queries ---------------------------------------------------------------------------------------------
 
 
 class Source(Node, frozen=True):
-    """A stream, table or topic behind FROM or JOIN, or a query there. Without a name and a query it is one row."""
+    """A stream, table, topic or subquery in a FROM or JOIN clause.
+
+    A source with neither a name nor a query produces a single row.
+    """
 
     name: str
     alias: str | None = None
     query: Query | None = None
     united: tuple[tuple[str, Query], ...] = ()
-    """What follows that query: UNION ALL, UNION, EXCEPT or INTERSECT, and another one."""
+    """The set operations applied to `query`: UNION ALL, UNION, EXCEPT or INTERSECT, each with its operand."""
 
 
 class Join(Node, frozen=True):
@@ -203,14 +210,14 @@ class Join(Node, frozen=True):
     after_ms: int | None = None
     grace_ms: int | None = None
     using: tuple[str, ...] = ()
-    """Columns that both have, and that are equal; then there is no ON."""
+    """The columns of a USING clause, which must be equal on both sides. USING replaces ON."""
 
 
 class Window(Node, frozen=True):
     kind: str
     """TUMBLING, HOPPING or SESSION."""
     size_ms: int
-    """Of a session: the gap."""
+    """The window size, or the inactivity gap of a session window."""
     advance_ms: int | None = None
     retention_ms: int | None = None
     grace_ms: int | None = None
@@ -240,21 +247,24 @@ class Query(Node, frozen=True):
     limit: int | None = None
     offset: int = 0
     counts: tuple[tuple[str, Parameter], ...] = ()
-    """Which of these two come beside the text: see `rewriting.with_counts`."""
+    """The placeholders given for `limit` and `offset`. See `rewriting.with_counts`."""
     is_distinct: bool = False
-    """Each row once."""
+    """Whether duplicate rows are removed."""
     emit: str | None = None
-    """CHANGES: endless; FINAL: endless, each window once it is over; None: what is there now."""
+    """CHANGES or FINAL for a push query, or None for a pull query.
+
+    FINAL emits each window once, after it has closed.
+    """
 
 
-# -- statements --------------------------------------------------------------------------------------------------------
+# -- statements ------------------------------------------------------------------------------------------
 
 
 class Column(Node, frozen=True):
     name: str
     type: Type
     role: str | None = None
-    """KEY, PRIMARY KEY, HEADERS, or HEADER with the header's name."""
+    """KEY, PRIMARY KEY, HEADERS or HEADER. For HEADER, `header` holds the name of the header."""
     header: str | None = None
 
 
@@ -262,7 +272,7 @@ Options = tuple[tuple[str, Any], ...]
 
 
 class Create(Node, frozen=True):
-    """CREATE STREAM or TABLE over a topic."""
+    """A CREATE STREAM or CREATE TABLE statement that declares the schema of a topic."""
 
     kind: str
     name: str
@@ -274,7 +284,7 @@ class Create(Node, frozen=True):
 
 
 class CreateAs(Node, frozen=True):
-    """CREATE STREAM or TABLE ... AS SELECT: a query that goes on."""
+    """A CREATE STREAM or CREATE TABLE ... AS SELECT statement, which defines a persistent query."""
 
     kind: str
     name: str
@@ -305,7 +315,7 @@ class Drop(Node, frozen=True):
 
 
 class Show(Node, frozen=True):
-    """SHOW STREAMS, TABLES, TOPICS, QUERIES, FUNCTIONS."""
+    """A SHOW statement for STREAMS, TABLES, TOPICS, QUERIES or FUNCTIONS."""
 
     what: str
 
@@ -328,14 +338,14 @@ class Print(Node, frozen=True):
 
 
 class Control(Node, frozen=True):
-    """TERMINATE, PAUSE and RESUME a query, or ALL."""
+    """A TERMINATE, PAUSE or RESUME statement. `name` is None for ALL."""
 
     what: str
     name: str | None
 
 
 class Assert(Node, frozen=True):
-    """ASSERT [NOT EXISTS] TOPIC, STREAM or TABLE; or VALUES that a stream has."""
+    """An ASSERT [NOT EXISTS] statement for a TOPIC, STREAM or TABLE, or ASSERT VALUES for a row."""
 
     kind: str
     name: str

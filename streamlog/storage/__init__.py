@@ -1,1 +1,1 @@
-"""Bytes in LMDB: layouts, the environment, the log and its cleaner. No rules live here."""
+"""LMDB storage: layouts, the environment, logs and the log cleaner. The broker's rules are in `core`."""

@@ -1,12 +1,14 @@
-"""The aborted transactions of a log, each under the offset of its marker: Kafka's transaction index.
+"""The index of a log's aborted transactions, keyed by marker offset (Kafka's transaction index).
 
     log 7:  [ batches ... ][ checkpoints ][ 2**63 + 2**62 + marker offset: producer id, first offset ] ...
 
-A reader of committed records asks for those that reach into the range it reads: one look, and one step more for each.
+A `read_committed` reader looks up the transactions that overlap its range. That costs one seek, plus one
+cursor step per entry from there on.
 
 Invariants:
- 1. An entry is written in the transaction that appends its marker, and goes with it: deleted at the head, cut at the
-    tail, compacted away (as late as that: while the marker is there, an entry without records does no harm).
+ 1. An entry is written in the LMDB transaction that appends its marker. It is removed only together with the
+    marker, by deletion of old records, truncation or compaction. Until then, an entry whose records were
+    deleted is harmless.
  2. No two entries of one producer overlap.
 
 Source: Kafka TransactionIndex, AbortedTxn, LogSegment.collectAbortedTxns.
@@ -31,7 +33,7 @@ from streamlog.storage.keys import (
 
 
 def put_aborted(transaction: WriteTransaction, log_id: int, aborted: AbortedTransaction) -> None:
-    """Note an aborted transaction whose marker is being appended at `last_offset`."""
+    """Add an aborted transaction whose marker is being appended at its `last_offset`."""
     transaction.put(
         pack_key(log_id, ABORTED_BASE + aborted.last_offset),
         ABORTED_TRANSACTION.pack(aborted.producer_id, aborted.first_offset),
@@ -41,13 +43,13 @@ def put_aborted(transaction: WriteTransaction, log_id: int, aborted: AbortedTran
 def aborted_between(
     reader: Reader, log_id: int, start_offset: int, end_offset: int = OFFSET_BITS_MAX
 ) -> list[AbortedTransaction]:
-    """Those with an offset in [start_offset, end_offset), by the offset of their marker."""
+    """Return the aborted transactions that overlap [start_offset, end_offset), in marker order."""
     found: list[AbortedTransaction] = []
     for last_offset, value in _entries(reader, log_id, start_offset):
         if len(value) != ABORTED_TRANSACTION.size:
             raise CorruptStoreError(
-                f"the aborted transaction of log {log_id} with its marker at {last_offset} has {len(value)} bytes, "
-                f"expected {ABORTED_TRANSACTION.size}",
+                f"the aborted transaction entry at offset {last_offset} of log {log_id} is corrupt: it has "
+                f"{len(value)} bytes, expected {ABORTED_TRANSACTION.size}",
                 log_id=log_id,
             )
         producer_id, first_offset = ABORTED_TRANSACTION.unpack(value)
@@ -59,7 +61,7 @@ def aborted_between(
 def delete_aborted(
     transaction: WriteTransaction, log_id: int, start_offset: int, end_offset: int = OFFSET_BITS_MAX
 ) -> None:
-    """Forget those whose marker is in [start_offset, end_offset)."""
+    """Delete the entries whose marker is in [start_offset, end_offset)."""
     doomed = [
         last_offset
         for last_offset, _ in _entries(transaction, log_id, start_offset)

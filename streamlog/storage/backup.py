@@ -1,8 +1,8 @@
-"""A consistent copy of an environment in use; `cp` of a live one gives a torn file.
+"""Consistent backups of an LMDB environment that is in use, where `cp` would give an inconsistent copy.
 
-The copy is compact: free pages stay behind. The engine's plain copy is not offered: it waits for the writer,
-and waits for ever if the writer is the same thread. A liblmdb of the system (py-lmdb built with LMDB_FORCE_SYSTEM)
-copies only what is newest; there a snapshot is written anew.
+A backup is compacted, so it has no free pages. LMDB's plain copy is not offered because it waits for the
+writer, which deadlocks if the writer is the same thread. A system liblmdb (py-lmdb built with
+LMDB_FORCE_SYSTEM) can copy only the latest commit. With such a build, a snapshot is copied key by key.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, FILE_MODE,
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment, Snapshot
 
-WRITTEN_AT_ONCE_BYTES: Final = 16 * 1024 * 1024
-LOOKS_MAX: Final = 1_000_000
-"""Some ten seconds without a moment's rest in all stores: of writers no such load is known."""
+COMMIT_EVERY_BYTES: Final = 16 * 1024 * 1024
+SNAPSHOT_ATTEMPTS_MAX: Final = 1_000_000
+"""Enough attempts for about ten seconds. No known workload keeps committing that long without a pause."""
 
 
-def at_one_instant(environments: Sequence[Environment]) -> list[Snapshot]:
-    """A snapshot of each environment, all of one instant: there was a moment at which each was its newest.
+def consistent_snapshots(environments: Sequence[Environment]) -> list[Snapshot]:
+    """Return one snapshot per environment, all showing the state at the same instant.
 
-    Nobody is kept from writing, in this process or another. Looking at all of them again, until none has a newer commit,
-    takes a microsecond each; so it succeeds soon, however busy they are. Raises StreamlogTimeoutError if it does not,
-    and what `Environment.snapshot` raises.
+    Writers in this and other processes are not blocked. Instead, the snapshots are renewed until no
+    environment has a newer commit. Each check takes about a microsecond, so this succeeds quickly even under
+    load. Raises StreamlogTimeoutError if it does not. Errors from `Environment.snapshot` propagate.
     """
     snapshots: list[Snapshot] = []
     try:
         for environment in environments:
             snapshots.append(environment.snapshot())
-        _agree(environments, snapshots)
+        _renew_until_consistent(environments, snapshots)
     except BaseException:
         for snapshot in snapshots:
             snapshot.close()
@@ -42,18 +42,19 @@ def at_one_instant(environments: Sequence[Environment]) -> list[Snapshot]:
     return snapshots
 
 
-def _agree(environments: Sequence[Environment], snapshots: list[Snapshot]) -> None:
-    for _ in range(LOOKS_MAX):
+def _renew_until_consistent(environments: Sequence[Environment], snapshots: list[Snapshot]) -> None:
+    for _ in range(SNAPSHOT_ATTEMPTS_MAX):
         if not _renew(environments, snapshots):
             return
     raise StreamlogTimeoutError(
-        f"{len(environments)} stores were written to without a pause, and {LOOKS_MAX} looks found no instant common to "
-        "them; nothing was copied. Try again when there is less to write"
+        f"could not take a consistent snapshot of {len(environments)} stores in {SNAPSHOT_ATTEMPTS_MAX} attempts "
+        "because they are being written to continuously; nothing was copied; try again when the write load "
+        "is lower"
     )
 
 
 def _renew(environments: Sequence[Environment], snapshots: list[Snapshot]) -> bool:
-    """Replace those that have a newer commit; whether there was one."""
+    """Replace the snapshots that are out of date, and return whether there were any."""
     has_moved = False
     for index, environment in enumerate(environments):
         other = environment.snapshot()
@@ -71,13 +72,13 @@ def copy_into(
     snapshot: Snapshot | None = None,
     open_store: Callable[..., Environment] | None = None,
 ) -> None:
-    """Copy what the engine (an lmdb.Environment) holds, or what a snapshot of it shows, into a new or empty
-    directory; complete, or not there.
+    """Copy an `lmdb.Environment`, or a snapshot of it, into a new or empty directory.
 
-    open_store: `Environment.open` where the engine itself cannot do the latter.
+    On failure, the partial copy is removed. Pass `Environment.open` as `open_store` if LMDB cannot copy a
+    snapshot itself.
     """
     path = Path(path)
-    made = not path.exists()
+    created = not path.exists()
     path.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
     if any(path.iterdir()):
         raise StorageError(f"cannot back up into {path}: it is not empty", path=str(path))
@@ -86,19 +87,19 @@ def copy_into(
         if snapshot is None or open_store is None:
             engine.copy(str(path), compact=True, txn=snapshot and snapshot.transaction)
         else:
-            _write_anew(snapshot, path, open_store)
+            _copy_by_key(snapshot, path, open_store)
         file.chmod(FILE_MODE)
         with open(file, "rb+") as copied:
             sync_file(copied.fileno())
         sync_directory(path)
     except BaseException:
         file.unlink(missing_ok=True)
-        if made:
+        if created:
             path.rmdir()
         raise
 
 
-def _write_anew(snapshot: Snapshot, path: Path, open_store: Callable[..., Environment]) -> None:
+def _copy_by_key(snapshot: Snapshot, path: Path, open_store: Callable[..., Environment]) -> None:
     copy = open_store(path, sync="off", allow_network_fs=True)
     try:
         _put_all(snapshot, copy)
@@ -112,9 +113,9 @@ def _write_anew(snapshot: Snapshot, path: Path, open_store: Callable[..., Enviro
 def _put_all(snapshot: Snapshot, copy: Environment) -> None:
     transaction, written_bytes = copy.write(), 0
     for key, value in snapshot.cursor():
-        transaction.transaction.put(key, value, append=True)  # in order, so that pages are filled
+        transaction.transaction.put(key, value, append=True)  # appending in key order fills the pages
         written_bytes += len(value)
-        if written_bytes >= WRITTEN_AT_ONCE_BYTES:
+        if written_bytes >= COMMIT_EVERY_BYTES:
             transaction.commit()
             transaction, written_bytes = copy.write(), 0
     transaction.commit()

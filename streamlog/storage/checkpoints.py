@@ -1,7 +1,7 @@
-"""What a log is without reading it: its checkpoint beside its newest batch, and other values kept there.
+"""Checkpoints: a log's summary and other derived state, stored right after its newest batch.
 
-Written in the transaction of the batches it covers, on the same leaf page. A checkpoint is a cache: `verification`
-rebuilds it from the batches.
+A checkpoint is written in the same LMDB transaction as the batches that it covers, usually on the same leaf
+page. It is a cache, which `verification` can rebuild from the batches.
 """
 
 from __future__ import annotations
@@ -24,16 +24,14 @@ from streamlog.storage.keys import (
 if TYPE_CHECKING:
     from typing import Protocol
 else:
-    Protocol = object  # real ones cost import time, and nobody asks isinstance of them
+    Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
 
 Reader: TypeAlias = Snapshot | WriteTransaction
 _pack: Final = LOG_CHECKPOINT.pack
 
 
 class LogCheckpoint(msgspec.Struct, frozen=True, gc=False):
-    """What a log is without reading it (LOG_CHECKPOINT_LAYOUT); written in the transaction of the batches it
-    covers.
-    """
+    """A log's summary (LOG_CHECKPOINT_LAYOUT), written in the same transaction as its batches."""
 
     log_start_offset: int = 0
     log_end_offset: int = 0
@@ -43,13 +41,16 @@ class LogCheckpoint(msgspec.Struct, frozen=True, gc=False):
     leader_epoch: int = -1
 
     def fits(self, newest: tuple[int, int] | None) -> bool:
-        """Whether it can be true of a log with this newest batch (last offset, running maximum; None: no batch)."""
+        """Return whether the checkpoint is consistent with a log's newest batch.
+
+        `newest` is that batch's last offset and running maximum timestamp, or None if there are no batches.
+        """
         in_order = 0 <= self.log_start_offset <= self.high_watermark <= self.log_end_offset
         return in_order and newest in (None, (self.log_end_offset - 1, self.max_timestamp))
 
 
 class CheckpointFields(Protocol):
-    """What `put_checkpoint` reads."""
+    """The attributes that `put_checkpoint` reads."""
 
     @property
     def log_start_offset(self) -> int: ...
@@ -66,7 +67,7 @@ class CheckpointFields(Protocol):
 
 
 def put_checkpoint(transaction: WriteTransaction, log_id: int, checkpoint: CheckpointFields) -> None:
-    """Store the checkpoint of a log: a LogCheckpoint, or whatever has its fields."""
+    """Store a log's checkpoint, given as a LogCheckpoint or any object with the same fields."""
     value = _pack(
         CHECKPOINT_VERSION,
         checkpoint.leader_epoch,
@@ -76,21 +77,21 @@ def put_checkpoint(transaction: WriteTransaction, log_id: int, checkpoint: Check
         checkpoint.size_bytes,
         checkpoint.max_timestamp,
     )
-    try:  # as `transaction.put`, without the call
+    try:  # `transaction.put`, inlined
         transaction.transaction.put(pack_key(log_id, CHECKPOINT_BASE), value)
     except EngineError as error:
         raise transaction.environment.named(error) from error
 
 
 def load_checkpoint(reader: Reader, log_id: int) -> LogCheckpoint | None:
-    """The checkpoint of a log; None if it was never written."""
+    """Load a log's checkpoint, or return None if it has none."""
     value = reader.get(checkpoint_key(log_id, CheckpointKind.LOG))
     if value is None:
         return None
     if len(value) != LOG_CHECKPOINT.size or value[0] != CHECKPOINT_VERSION:
         raise CorruptStoreError(
-            f"the checkpoint of log {log_id} begins {value[:1]!r} and has {len(value)} bytes, expected "
-            f"version {CHECKPOINT_VERSION} and {LOG_CHECKPOINT.size} bytes",
+            f"the checkpoint of log {log_id} is corrupt: it starts with {value[:1]!r} and has {len(value)} "
+            f"bytes, expected version {CHECKPOINT_VERSION} and {LOG_CHECKPOINT.size} bytes",
             log_id=log_id,
         )
     _, leader_epoch, start, end, high_watermark, size_bytes, max_timestamp = LOG_CHECKPOINT.unpack(value)
@@ -98,12 +99,10 @@ def load_checkpoint(reader: Reader, log_id: int) -> LogCheckpoint | None:
 
 
 def put_extra(transaction: WriteTransaction, log_id: int, kind: int, value: bytes) -> None:
-    """Store another checkpoint (CheckpointKind, or any kind the floors above agree on) beside the log's
-    own.
-    """
+    """Store an additional checkpoint. `kind` is a CheckpointKind or a number that a higher layer defines."""
     transaction.put(checkpoint_key(log_id, kind), value)
 
 
 def get_extra(reader: Reader, log_id: int, kind: int) -> bytes | None:
-    """A checkpoint stored by `put_extra`; None if there is none."""
+    """Return a checkpoint stored by `put_extra`, or None if there is none."""
     return reader.get(checkpoint_key(log_id, kind))

@@ -1,10 +1,9 @@
-"""Which batches belong to aborted transactions, and which markers have lost their data: walking a log in
-order.
+"""Transaction tracking for the cleaner: which batches were aborted, and which markers have no data left.
 
-1. A batch is aborted if it is transactional and lies in an aborted range of its producer. Ranges whose marker
-   is gone (compacted away since) end where they say, so a later transaction of the same producer is not
-   touched.
-2. A marker may go when the walk has met no batch of its transaction: all of its data is gone.
+1. A batch is aborted if it is transactional and within an aborted range of its producer. A range ends at its
+   recorded offset even if its marker has been compacted away, so the producer's later transactions are not
+   affected.
+2. A marker can be removed if the scan found no batch of its transaction.
 
 Source: Kafka CleanedTransactionMetadata.
 """
@@ -18,7 +17,7 @@ from streamlog.format.batch import Batch, ControlType
 
 
 class AbortedTransaction(NamedTuple):
-    """Offsets of one producer's aborted transaction: first record to abort marker, both included."""
+    """The offset range of an aborted transaction, from its first record to its marker, inclusive."""
 
     producer_id: int
     first_offset: int
@@ -26,21 +25,21 @@ class AbortedTransaction(NamedTuple):
 
 
 class CleanedTransactions:
-    """The walk. Feed every batch from `start_offset` on, in order, to `on_batch` or `on_marker`."""
+    """The state of a scan. Pass every batch from `start_offset`, in order, to `on_batch` or `on_marker`."""
 
     __slots__ = ("_committed", "_met", "_next", "_open", "_ranges")
 
     def __init__(self, aborted: Sequence[AbortedTransaction], start_offset: int) -> None:
-        """aborted: all ranges that reach `start_offset` or begin behind it; others do no harm."""
+        """Start a scan. `aborted` must include every range that ends at or after `start_offset`."""
         within = (transaction for transaction in aborted if transaction.last_offset >= start_offset)
         self._ranges = sorted(within, key=lambda transaction: transaction.first_offset)
         self._next = 0
         self._open: dict[int, AbortedTransaction] = {}  # by producer
-        self._met: set[int] = set()  # producers whose open aborted transaction still has a batch
-        self._committed: set[int] = set()  # producers with other batches since their last marker
+        self._met: set[int] = set()  # producers whose current aborted transaction still has a batch
+        self._committed: set[int] = set()  # producers with non-aborted batches since their last marker
 
     def on_batch(self, batch: Batch) -> bool:
-        """True if the batch holds records of an aborted transaction."""
+        """Return whether the batch belongs to an aborted transaction."""
         self._advance(batch.last_offset)
         if not batch.is_transactional:
             return False
@@ -53,7 +52,7 @@ class CleanedTransactions:
         return False
 
     def on_marker(self, batch: Batch) -> bool:
-        """True if no data of the marker's transaction is left, so that the marker may go at its horizon."""
+        """Return whether the marker's transaction has no data left, so that the marker can expire."""
         self._advance(batch.last_offset)
         if not batch.record_count:
             return True

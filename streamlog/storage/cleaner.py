@@ -1,28 +1,34 @@
-"""Compaction of one log: planned from snapshots, outside every turn; applied in a turn.
+"""Log compaction, which is planned from read-only snapshots and then applied in small write transactions.
 
-    1. cleanable_end_offset, measure_dirty, needs_compaction     whether, and how far
-    2. Compaction(environment, log id, CompactionWork).plans()   a pass, as a sequence of plans
-    3. apply_compaction(transaction, log id, plan)               each in a turn, truncations compared
-    4. save_cleaner_checkpoint                                   where the next pass begins
+Planning does not block the broker. Each plan is applied in a turn (one round of request processing).
 
-    log start            first dirty          map end          uncleanable
-        [ cleaned before ) [ offsets of keys  ) [ map was full ) [ head: open transactions, young, newest
-                            are collected here
-        [ ----------- records are filtered here ----------- )
+    1. cleanable_end_offset, measure_dirty, needs_compaction     decide whether to compact, and how far
+    2. Compaction(environment, log id, CompactionWork).plans()   run a pass, as a sequence of plans
+    3. apply_compaction(transaction, log id, plan)               one per turn, unless the log was truncated
+    4. save_cleaner_checkpoint                                   record where the next pass starts
+
+    log start            first dirty        map end          uncleanable
+        [ already cleaned ) [ keys go into  ) [ map was full ) [ open transactions, recent batches,
+                              the offset map                     the newest batch
+        [ --- records are filtered here --- )
 
 Invariants:
- 1. A record goes only if a record with its key at a higher offset lies in the dirty range or its own batch, or it is a
-    tombstone past its horizon, or its transaction was aborted, or it has no key. So every prefix of a pass is
-    safe.
- 2. Survivors keep offset, order and timestamp; a recoded batch keeps base and last offset, hence its key.
- 3. A plan replaces exactly the batches it was made from (base offset and CRC are compared), so applying one
-    late or twice changes nothing.
- 4. Memory: `map_bytes_max` for the offsets of keys, `slice_bytes_max` for batches. No transaction is held
-    between two slices.
+ 1. A record is removed only in these cases: a later record with the same key is in the dirty range or in the
+    same batch; it is a tombstone past its delete horizon; its transaction was aborted; or it has no key. A
+    pass can therefore be stopped safely at any point.
+ 2. Retained records keep their offset, order and timestamp. A rewritten batch keeps its base and last
+    offsets, and hence its LMDB key.
+ 3. A plan replaces only the exact batches that it was computed from (base offset and CRC are compared), so it
+    is harmless to apply it late or twice.
+ 4. Memory is bounded by `map_bytes_max` for the offset map and `slice_bytes_max` for each slice (the
+    batches that are read in one step). No LMDB transaction stays open between slices.
+ 5. A transaction marker outlives the last batch of its transaction by `delete.retention.ms`, so that a reader
+    of that batch can still learn the outcome. Consumers need only abort markers for this, while followers
+    need both kinds. If a log cannot have followers, a commit marker is removed together with the last batch.
 
 Sources: Kafka Cleaner, LogCleanerManager, CleanedTransactionMetadata; KIP-58 (min lag), KIP-354 (max lag),
 KIP-534 (delete horizon), KIP-98 (markers).
-Not implemented: merging small batches into larger ones; legacy message formats' tombstones.
+Not implemented: merging small batches into larger ones; tombstones in legacy message formats.
 """
 
 from __future__ import annotations
@@ -34,7 +40,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from streamlog.errors import CorruptStoreError
-from streamlog.format.batch import Batch, parse_header
+from streamlog.format.batch import Batch, ControlType, parse_header
 from streamlog.storage.cleaned_transactions import AbortedTransaction as AbortedTransaction
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.env import EngineError, Environment, WriteTransaction
@@ -51,29 +57,29 @@ from streamlog.storage.log import (
     Reader,
     get_extra,
     iterate_headers,
-    newest_place,
+    newest_batch_end,
     put_extra,
     read,
 )
 
 MAP_ENTRY_BYTES: Final = 128
-"""One key of the offset map: key or digest (33 to 50 bytes), its place among the others (30 to 100, as the map grows)."""
+"""The size of an offset map entry: 33 to 50 bytes of key or digest, plus 30 to 100 of dict overhead."""
 SLICE_REPLACEMENTS_MAX: Final = 1000
-HEADERS_AT_ONCE: Final = 64
-BYTES_AT_ONCE: Final = 64 * 1024
-"""After so much work others come to run. Each time may cost 5 ms beside busy threads, so not for every small batch."""
+YIELD_EVERY_HEADERS: Final = 64
+YIELD_EVERY_BYTES: Final = 64 * 1024
+"""The bytes to process before yielding to other threads. A yield can cost 5 ms if they are busy."""
 BATCH_COST_BYTES: Final = 512
-"""What a batch costs beside its bytes, in bytes."""
+"""The fixed cost of processing a batch, expressed in bytes."""
 DELETE_HORIZON_MS_MAX: Final = 1 << 62
-"""Later is never: a horizon is an i64, and so are the timestamps against it."""
+"""The latest delete horizon, in effect "never". Horizons and timestamp deltas must fit in an i64."""
 _DIGEST_BYTES: Final = 16
 
 
 class Dirtiness(msgspec.Struct, frozen=True, gc=False):
-    """How much of a log a pass would look at for the first time."""
+    """The sizes of the compacted and the not yet compacted parts of a log."""
 
     clean_bytes: int
-    dirty_bytes: int  # cleanable ones
+    dirty_bytes: int  # cleanable bytes only
     earliest_dirty_timestamp: int  # -1 = none
 
     @property
@@ -83,21 +89,21 @@ class Dirtiness(msgspec.Struct, frozen=True, gc=False):
 
 
 class ProducerTail(NamedTuple):
-    """The newest state of an active producer; its last batch is kept, even empty."""
+    """The latest state of an active producer. Its last batch is kept even if it is empty."""
 
-    last_data_offset: int | None  # None: its newest entry is a marker
+    last_data_offset: int | None  # None if its latest entry is a marker
     producer_epoch: int
 
 
 class CleanerCheckpoint(msgspec.Struct, frozen=True, gc=False):
-    """Where the next pass begins (CLEANER_CHECKPOINT_LAYOUT)."""
+    """The starting point of the next pass (CLEANER_CHECKPOINT_LAYOUT)."""
 
     first_dirty_offset: int
     next_delete_horizon_ms: int = -1
 
 
 class CompactionWork(msgspec.Struct, frozen=True):
-    """One pass: the range and the rules."""
+    """The range and settings of one compaction pass."""
 
     log_start_offset: int
     first_dirty_offset: int
@@ -108,10 +114,11 @@ class CompactionWork(msgspec.Struct, frozen=True):
     producers: Mapping[int, ProducerTail] = {}
     map_bytes_max: int = 128 * 1024 * 1024
     slice_bytes_max: int = 1024 * 1024
+    is_replicated: bool = True  # whether the log can have followers
 
 
 class Replacement(msgspec.Struct, frozen=True, gc=False):
-    """A stored batch, told by base offset and CRC, and what comes in its place; None = nothing."""
+    """A stored batch, identified by base offset and CRC, and its replacement. None deletes the batch."""
 
     last_offset: int
     base_offset: int
@@ -120,20 +127,18 @@ class Replacement(msgspec.Struct, frozen=True, gc=False):
 
 
 class CompactionPlan(msgspec.Struct, frozen=True, gc=False):
-    """A slice of a pass, small enough for a turn."""
+    """A slice of a pass, small enough to apply in one turn."""
 
     replacements: tuple[Replacement, ...]
 
 
-# -- compaction: whether and how far -----------------------------------------------------------------
+# -- deciding whether to compact ---------------------------------------------------------------------
 
 
 def first_dirty_offset(
     checkpoint: CleanerCheckpoint | None, log_start_offset: int, log_end_offset: int
 ) -> int:
-    """Where the dirty range begins. A checkpoint outside of the log (truncated since, or behind) is not
-    believed.
-    """
+    """Return the start of the dirty range, ignoring a checkpoint that is outside the log's current range."""
     if checkpoint is None or not log_start_offset <= checkpoint.first_dirty_offset <= log_end_offset:
         return log_start_offset
     return checkpoint.first_dirty_offset
@@ -147,10 +152,12 @@ def cleanable_end_offset(
     now_ms: int,
     min_compaction_lag_ms: int,
 ) -> int:
-    """The end of what may be cleaned: min(last stable offset, first young dirty batch, newest batch),
-    exclusive.
+    """Return the exclusive end of the cleanable range.
+
+    It is the lowest of the last stable offset, the start of the newest batch, and the start of the first
+    dirty batch that is younger than `min_compaction_lag_ms`.
     """
-    newest = newest_place(reader, log_id)
+    newest = newest_batch_end(reader, log_id)
     if newest is None:
         return first_dirty
     stored = next(iterate_headers(reader, log_id, newest[0]), None)
@@ -173,14 +180,14 @@ def measure_dirty(
     size_bytes: int,
     give_way: Callable[[], object] = bool,
 ) -> Dirtiness:
-    """Sizes of the clean and the cleanable dirty range; `size_bytes` is the whole log's.
+    """Measure the clean range and the cleanable dirty range.
 
-    give_way: called between pieces of the work, so that others come to run.
+    `size_bytes` is the size of the whole log. `give_way` is called periodically to let other threads run.
     """
     dirty_bytes = head_bytes = 0
     earliest = -1
     for count, stored in enumerate(iterate_headers(reader, log_id, first_dirty), 1):
-        if not count % HEADERS_AT_ONCE:
+        if not count % YIELD_EVERY_HEADERS:
             give_way()
         header = stored.header
         if header.last_offset >= end_offset:
@@ -201,8 +208,10 @@ def needs_compaction(
     max_compaction_lag_ms: int,
     next_delete_horizon_ms: int = -1,
 ) -> bool:
-    """Whether a pass is due: dirty enough, dirty for too long, or (beyond Kafka) a delete horizon has
-    passed.
+    """Return whether a compaction pass is due.
+
+    A pass is due if the log is dirty enough, if it has been dirty for too long, or (unlike in Kafka) if a
+    delete horizon has passed.
     """
     if dirtiness.dirty_bytes:
         if dirtiness.ratio > min_cleanable_dirty_ratio:
@@ -214,14 +223,14 @@ def needs_compaction(
 
 
 def load_cleaner_checkpoint(reader: Reader, log_id: int) -> CleanerCheckpoint | None:
-    """Where the next pass begins; None if there was no pass."""
+    """Load the cleaner's checkpoint, or return None if the log was never compacted."""
     value = get_extra(reader, log_id, CheckpointKind.CLEANER)
     if value is None:
         return None
     if len(value) != CLEANER_CHECKPOINT.size or value[0] != CHECKPOINT_VERSION:
         raise CorruptStoreError(
-            f"the cleaner's checkpoint of log {log_id} begins {value[:1]!r} and has {len(value)} bytes, "
-            f"expected version {CHECKPOINT_VERSION} and {CLEANER_CHECKPOINT.size} bytes",
+            f"the cleaner checkpoint of log {log_id} is corrupt: it starts with {value[:1]!r} and has "
+            f"{len(value)} bytes, expected version {CHECKPOINT_VERSION} and {CLEANER_CHECKPOINT.size} bytes",
             log_id=log_id,
         )
     return CleanerCheckpoint(*CLEANER_CHECKPOINT.unpack(value)[1:])
@@ -230,18 +239,18 @@ def load_cleaner_checkpoint(reader: Reader, log_id: int) -> CleanerCheckpoint | 
 def save_cleaner_checkpoint(
     transaction: WriteTransaction, log_id: int, checkpoint: CleanerCheckpoint
 ) -> None:
-    """Store where the next pass begins."""
+    """Store the cleaner's checkpoint."""
     value = CLEANER_CHECKPOINT.pack(
         CHECKPOINT_VERSION, checkpoint.first_dirty_offset, checkpoint.next_delete_horizon_ms
     )
     put_extra(transaction, log_id, CheckpointKind.CLEANER, value)
 
 
-# -- compaction: a pass ------------------------------------------------------------------------------
+# -- running a pass ----------------------------------------------------------------------------------
 
 
 class Compaction:
-    """One pass over one log. Take its `plans` one by one, apply each; then read what it found."""
+    """One compaction pass over one log. Apply each of its `plans` in order, then read its results."""
 
     def __init__(
         self,
@@ -250,38 +259,44 @@ class Compaction:
         work: CompactionWork,
         give_way: Callable[[], object] = bool,
     ) -> None:
-        """give_way: called between pieces of the work, so that others come to run."""
+        """Prepare a pass. `give_way` is called periodically to let other threads run."""
         self.environment = environment
         self._give_way = give_way
-        self._worked_bytes = 0  # since others came to run
+        self._worked_bytes = 0  # since the last `give_way`
         self.log_id = log_id
         self.work = work
         self.cleaned_end_offset = work.first_dirty_offset  # the next pass's first dirty offset
-        self.next_delete_horizon_ms = -1  # earliest among what was kept
+        self.next_delete_horizon_ms = -1  # the earliest among the retained batches
         self.records_read = 0
         self.records_kept = 0
         self._latest: dict[bytes | None, int] = {}
-        """Key -> the base offset of the newest batch that has it: one number for all keys of a batch."""
+        """The offset map, from each key to the base offset of the newest batch that contains it.
+
+        Using the batch's offset saves memory, because all keys of a batch share one int object.
+        """
         self._last_kept_offset = -1
+        self._with_data: set[int] = set()  # producers with a retained batch since their last marker
 
     @property
     def checkpoint(self) -> CleanerCheckpoint:
-        """What to save when the last plan is applied."""
+        """The checkpoint to save after the last plan has been applied."""
         return CleanerCheckpoint(self.cleaned_end_offset, self.next_delete_horizon_ms)
 
     def plans(self) -> Iterator[CompactionPlan]:
-        """Read the log in slices and yield what to replace. Nothing is held open while the caller applies a
-        plan.
-        """
+        """Read the log in slices and yield plans. No snapshot is open while the caller applies one."""
         self.cleaned_end_offset = self._collect_latest()
         with self.environment.snapshot() as snapshot:
-            last_kept = newest_place(snapshot, self.log_id, self.cleaned_end_offset)
+            last_kept = newest_batch_end(snapshot, self.log_id, self.cleaned_end_offset)
         self._last_kept_offset = -1 if last_kept is None else last_kept[0]
         transactions = CleanedTransactions(self.work.aborted, self.work.log_start_offset)
         replacements: list[Replacement] = []
         for batches in self._slices(self.work.log_start_offset, self.cleaned_end_offset):
             for batch in batches:
                 cleaned = self._clean(batch, transactions)
+                if batch.is_control:
+                    self._with_data.discard(batch.producer_id)
+                elif cleaned is not None and batch.is_transactional:
+                    self._with_data.add(batch.producer_id)
                 self.records_read += batch.record_count
                 self.records_kept += 0 if cleaned is None else cleaned.record_count
                 if cleaned is not batch:
@@ -306,7 +321,7 @@ class Compaction:
             offset = batches[-1].next_offset
 
     def _collect_latest(self) -> int:
-        """Fill the map of keys to their newest offset from the dirty range; where it ended."""
+        """Build the offset map from the dirty range, and return the offset at which it ends."""
         work = self.work
         transactions = CleanedTransactions(work.aborted, work.first_dirty_offset)
         latest = self._latest
@@ -325,7 +340,7 @@ class Compaction:
         return work.end_offset
 
     def _overflows(self, found: Mapping[bytes | None, int]) -> bool:
-        """Whether the map has no room for these keys, of which it may know some."""
+        """Return whether adding these keys would overflow the offset map. Only new keys count."""
         latest, entries_max = self._latest, max(1, self.work.map_bytes_max // MAP_ENTRY_BYTES)
         if len(latest) + len(found) <= entries_max:
             return False
@@ -333,26 +348,29 @@ class Compaction:
 
     def _worked_on(self, batch: Batch) -> None:
         self._worked_bytes += batch.size_bytes + BATCH_COST_BYTES
-        if self._worked_bytes >= BYTES_AT_ONCE:
+        if self._worked_bytes >= YIELD_EVERY_BYTES:
             self._worked_bytes = 0
             self._give_way()
 
     def _clean(self, batch: Batch, transactions: CleanedTransactions) -> Batch | None:
-        """The batch itself if nothing changes, its successor, or None if it goes. Source:
-        Cleaner.cleanInto.
+        """Return the batch itself if it is unchanged, its replacement, or None to delete it.
+
+        Source: Cleaner.cleanInto.
         """
         work = self.work
         horizon_ms = batch.delete_horizon_ms
         past_horizon = horizon_ms is not None and horizon_ms <= work.now_ms
         if batch.is_control:
-            # A marker goes when all data of its transaction is gone and its own horizon has passed (3.7.5).
+            # A marker is removed once its transaction has no data left and its delete horizon has passed.
             discardable = transactions.on_marker(batch)
+            if self._is_unneeded_commit(batch):
+                return None
             kept = [] if discardable and past_horizon else list(range(batch.record_count))
             expiring = discardable and bool(kept)
         else:
             kept, expiring = self._surviving(batch, transactions.on_batch(batch), past_horizon)
         if not kept:
-            if batch.last_offset == self._last_kept_offset or self._is_last_of_producer(batch):
+            if self._must_remain(batch):
                 return batch.retain(()) if batch.record_count else batch
             return None
         stamp_ms = None
@@ -367,8 +385,9 @@ class Compaction:
         return batch.retain(kept, stamp_ms)
 
     def _surviving(self, batch: Batch, aborted: bool, past_horizon: bool) -> tuple[list[int], bool]:
-        """Positions of the records that stay, and whether a tombstone is among them.
-        Cleaner.shouldRetainRecord.
+        """Return the indexes of the retained records, and whether they include a tombstone.
+
+        Source: Cleaner.shouldRetainRecord.
         """
         if aborted or not batch.record_count:
             return [], False
@@ -389,6 +408,16 @@ class Compaction:
             kept = [index for index in kept if values[index] is not None]
         return kept, any(values[index] is None for index in kept)
 
+    def _is_unneeded_commit(self, marker: Batch) -> bool:
+        """Return whether this is a commit marker that needs no delete horizon (invariant 5)."""
+        if self.work.is_replicated or marker.producer_id in self._with_data or self._must_remain(marker):
+            return False
+        return bool(marker.record_count) and marker.control_record().kind is ControlType.COMMIT
+
+    def _must_remain(self, batch: Batch) -> bool:
+        """Return whether the batch must stay in the log, even if it has no records left."""
+        return batch.last_offset == self._last_kept_offset or self._is_last_of_producer(batch)
+
     def _is_last_of_producer(self, batch: Batch) -> bool:
         if not batch.has_producer:
             return False
@@ -401,10 +430,10 @@ class Compaction:
 
 
 def apply_compaction(transaction: WriteTransaction, log_id: int, plan: CompactionPlan) -> int:
-    """Put a plan's batches in the place of the ones it was made from; the change of the log's size in bytes.
+    """Apply a plan's replacements and return the change in the log's size, in bytes.
 
-    The caller has checked that the log was not truncated since. A batch that is gone (head deletion) or that
-    changed is left alone.
+    The caller must have checked that the log was not truncated after planning. Batches that have since been
+    changed or deleted from the head are skipped.
     """
     change_bytes = 0
     try:
@@ -421,15 +450,15 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
                 cursor.delete()
                 change_bytes -= header.size_bytes
             else:
-                # The running maximum stays: it bounds what was ever below this offset.
+                # Keep the running maximum, which is an upper bound on all earlier timestamps.
                 transaction.put(key, bytes(value[:BATCH_START]) + replacement.batch.encode())
                 change_bytes += replacement.batch.size_bytes - header.size_bytes
             if header.is_control and (replacement.batch is None or not replacement.batch.record_count):
-                # Real clients take all of a producer for aborted, up to a marker that says so. (Last: what `value` shows
-                # may move.)
+                # Kafka clients skip a producer's records until they see the abort marker, so the index entry
+                # must be removed with it. Do this last, because a write may move the memory of `value`.
                 transaction.delete(pack_key(log_id, ABORTED_BASE + replacement.last_offset))
-        # A fold's checkpoint may know values whose tombstones went just now: replayed over what is left of the log, they
-        # would live again. It is a cache.
+        # A checkpoint of state replayed from this log (a fold) may contain values whose tombstones were just
+        # removed. Resuming the replay from it would resurrect them. It is only a cache, so delete it.
         transaction.delete(checkpoint_key(log_id, CheckpointKind.FOLD))
     except EngineError as error:
         raise transaction.environment.named(error) from error
@@ -437,8 +466,9 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
 
 
 def _fingerprints(keys: Sequence[bytes | None]) -> list[bytes | None]:
-    """Of each key itself, or its digest if that is shorter. A digest is a byte longer than the longest key kept as it
-    is.
+    """Return short keys unchanged, and a digest for each long key.
+
+    A digest is one byte longer than the longest unhashed key, so the two kinds cannot collide.
     """
     return [key if key is None or len(key) <= _DIGEST_BYTES else _digest(key) for key in keys]
 

@@ -1,9 +1,8 @@
-"""Columns straight from stored bytes: what `consumer.poll_columns` reads, with no object per record in between.
+"""Decode stored batches directly into columns for `consumer.poll_columns`, without per-record objects.
 
-    stored batches --only the columns asked for--> parts --joined--> Columns
-    runs of single-record batches --as one--^
+    stored batches --decode the requested columns--> parts --join--> Columns
 
-The same walk over the same batches as `storage.records`, with its guarantees.
+A run of single-record batches becomes one part. The scan and its guarantees are those of `storage.records`.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class FoundColumns(NamedTuple):
-    """What one read found. `next_offset`: behind the last batch looked at; None if there was none."""
+    """The result of a read. `next_offset` follows the last batch read, or is None if there was none."""
 
     records: Columns | tuple[()]
     next_offset: int | None
@@ -45,7 +44,7 @@ def read_columns(
     aborted: Sequence[AbortedTransaction] = (),
     fields: Fields = frozenset(),
 ) -> FoundColumns:
-    """As `records.read_records`, in columns."""
+    """Read like `records.read_records`, but return columns."""
     reading = _ColumnReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
     reading.fields, reading.parts = fields, []
     reading.read(snapshot, aborted)
@@ -72,7 +71,7 @@ class _ColumnReading(Reading):
                 return True
         batch = parse_batch(value, check_crc=self.check_crcs, position=BATCH_START)
         if batch.last_offset != last_offset:
-            raise CorruptRecordError(f"the batch stored there ends at offset {batch.last_offset}")
+            raise CorruptRecordError(f"the batch header has a different last offset, {batch.last_offset}")
         if batch.is_control or not batch.record_count:
             return False
         fields, first = self.fields, batch.base_offset

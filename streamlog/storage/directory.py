@@ -1,21 +1,23 @@
-"""The directory of a cluster: what it is, whose it is, and the one that lives in memory.
+"""The cluster directory: its format file, its lock, and temporary directories for ":memory:".
+
+The directory's *owner* is the one process that has it open for writing.
 
     data/
-      FORMAT       two lines: `streamlog-store 1`, `written-by 0.1.0`. Read by people and by `read_format`.
-      LOCK         held with flock by the owner; says who that is
-      CONTROL      a socket, while somebody answers there (client/cluster/control_socket.py)
-      metadata/    an environment: the metadata log
-      broker-0/    an environment per broker
-      streams/     state that can be computed again (client/state_store.py); backups leave it out
+      FORMAT       two lines: `streamlog-store 1`, `written-by 0.1.0`; see `read_format`
+      LOCK         locked with flock by the owner; its text identifies the owner
+      CONTROL      a socket, present while it is being served (client/cluster/control_socket.py)
+      metadata/    the environment of the metadata log
+      broker-0/    one environment per broker
+      streams/     state that can be recomputed (client/state_store.py); not included in backups
       ...
 
 Invariants:
- 1. Nothing is ever written into a directory that is neither empty nor a cluster's.
- 2. FORMAT appears whole (written aside, synced, renamed) and only under the lock. When it is there, power loss takes back
-    neither its name nor the directory's.
- 3. The lock is flock's, on an open file, never the mere existence of a file and never POSIX fcntl locks: it
-    ends with its owner, also by kill -9, and no other close() in the process can lose it.
- 4. A forked child drops its copy of the lock's descriptor, so that it cannot keep a dead parent's lock alive.
+ 1. Nothing is ever written to a directory that is neither empty nor a cluster directory.
+ 2. FORMAT is created atomically (written under another name, synced, renamed), and only under the lock. Once
+    it has been created, both it and the directory survive a power loss.
+ 3. The lock is an flock on an open file, not the existence of a file and not a POSIX fcntl lock. It is
+    therefore released when its owner dies, even by kill -9, and no other close() in the process can drop it.
+ 4. A forked child closes its copy of the lock's descriptor, so it cannot keep a dead parent's lock alive.
 
 Source: flock(2).
 Not implemented: Windows.
@@ -30,7 +32,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.clock import give_way
 from streamlog.errors import (
     ClusterLockedError,
     CorruptStoreError,
@@ -39,13 +40,14 @@ from streamlog.errors import (
     StorageError,
     UnsupportedFormatError,
 )
+from streamlog.runtime.clock import give_way
 from streamlog.storage.filesystem import (
     FILE_MODE,
     LOST_AND_FOUND,
     failed,
     free_bytes,
     make_directory,
-    refuse_network_file_system,
+    reject_network_file_system,
     sync_file,
     sync_new_directory,
 )
@@ -59,7 +61,7 @@ if TYPE_CHECKING:
     AnyPath = str | os.PathLike[str]
 
 FORMAT_FILE: Final = "FORMAT"
-FORMAT_ASIDE: Final = "FORMAT.new"
+FORMAT_TEMP_FILE: Final = "FORMAT.new"
 METADATA: Final = "metadata"
 BROKER_PREFIX: Final = "broker-"
 STREAMS: Final = "streams"
@@ -69,24 +71,25 @@ FORMAT_NUMBER: Final = 1
 
 SHARED_MEMORY: Final = "/dev/shm"
 MEMORY_BYTES_MIN: Final = 256 * 1024 * 1024
-"""Less room than this in shared memory (a container's default is 64 MB) and the temporary directory is
-used.
+"""With less free space than this in shared memory, the temporary directory is used instead.
+
+Containers have only 64 MB of shared memory by default.
 """
 MEMORY_PREFIX: Final = "streamlog-memory-"
 _MEMORY_ATTEMPTS_MAX: Final = 16
 _LOCK_ATTEMPTS_MAX: Final = 20
-"""Who asks from another container whether there is an owner holds the lock for a moment (see `ownership`)."""
+"""A process that checks for an owner may briefly hold the lock (see `ownership`), so locking is retried."""
 
 
 class StoreFormat(msgspec.Struct, frozen=True, gc=False):
-    """What FORMAT says."""
+    """The contents of the FORMAT file."""
 
     number: int
     written_by: str
 
 
 class ClusterDirectory:
-    """An open cluster directory; its owner's lock is held until `close()` unless it is `read_only`."""
+    """An open cluster directory. Unless it is `read_only`, it holds the owner's lock until `close()`."""
 
     __slots__ = (
         "__weakref__",
@@ -103,7 +106,7 @@ class ClusterDirectory:
     )
 
     def __init__(self, location: str, store_format: StoreFormat, descriptor: int, in_memory: bool) -> None:
-        """Use `open` or `memory_directory`."""
+        """Do not call this directly; use `open` or `memory_directory`."""
         self.location = location
         self.format = store_format
         self.read_only = descriptor < 0
@@ -113,7 +116,7 @@ class ClusterDirectory:
         self._is_new = False
         self._is_unused: Callable[[], bool] | None = None
         self._pid = os.getpid()
-        # The interpreter's exit counts as closing, for whoever forgets.
+        # If `close` is never called, release the directory on garbage collection or at exit.
         self._finalizer = weakref.finalize(self, _release, location, descriptor, in_memory, self._pid)
         if descriptor >= 0:
             _locks[descriptor] = self
@@ -127,42 +130,45 @@ class ClusterDirectory:
         allow_network_fs: bool = False,
         written_by: str = "unknown",
     ) -> ClusterDirectory:
-        """Open the cluster in `path`; unless `read_only`, become its owner and create it if there is none.
+        """Open the cluster in `path`. Unless `read_only`, lock it, and create it if it does not exist.
 
-        written_by:  this program's version, for FORMAT.
-        Raises       NotAStreamlogDirectoryError, UnsupportedFormatError, ClusterLockedError, ReadOnlyError,
-                     NetworkFileSystemError, StorageError.
+        `written_by` is the version of this program, which is recorded in FORMAT.
+
+        Raises NotAStreamlogDirectoryError, UnsupportedFormatError, ClusterLockedError, ReadOnlyError,
+        NetworkFileSystemError or StorageError.
         """
-        place = _absolute(path)
-        if os.path.exists(place) and not os.path.isdir(place):
-            raise NotAStreamlogDirectoryError(f"{place} is a file; a cluster is a directory", path=place)
+        location = _absolute(path)
+        if os.path.exists(location) and not os.path.isdir(location):
+            raise NotAStreamlogDirectoryError(f"{location} is a file, not a cluster directory", path=location)
         if read_only:
-            if not os.path.exists(place):
-                raise NotAStreamlogDirectoryError(f"{place} does not exist; nothing to read", path=place)
-            store_format = _read_existing_format(place)
+            if not os.path.exists(location):
+                raise NotAStreamlogDirectoryError(
+                    f"{location} does not exist, so it cannot be opened read-only", path=location
+                )
+            store_format = _read_existing_format(location)
             if not allow_network_fs:
-                refuse_network_file_system(place)
-            return cls(place, store_format, -1, False)
-        _make_directory(place)
+                reject_network_file_system(location)
+            return cls(location, store_format, -1, False)
+        _make_directory(location)
         if not allow_network_fs:
-            refuse_network_file_system(place)
-        _check_ours(place)
-        descriptor = _lock(place)
+            reject_network_file_system(location)
+        _check_cluster_or_empty(location)
+        descriptor = _lock(location)
         try:
-            is_new = read_format(place) is None
-            store_format = _ensure_format(place, written_by)
-            opened = cls(place, store_format, descriptor, False)
+            is_new = read_format(location) is None
+            store_format = _ensure_format(location, written_by)
+            opened = cls(location, store_format, descriptor, False)
         except BaseException as error:
             _unlock(descriptor)
             if isinstance(error, OSError) and not isinstance(error, StorageError):
-                raise failed(f"write {FORMAT_FILE} in {place}", place, error) from error
+                raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
         opened._is_new = is_new
         return opened
 
     @property
     def path(self) -> Path:
-        """The directory. Inside the library `location` is used: importing pathlib takes milliseconds."""
+        """The directory as a Path. The library uses `location`, as importing pathlib takes milliseconds."""
         from pathlib import Path
 
         return Path(self.location)
@@ -180,11 +186,11 @@ class ClusterDirectory:
 
     @staticmethod
     def streams_path_of(location: str) -> str:
-        """Where the state of applications lies; it belongs to whoever locks it, not to the owner of the directory."""
+        """Return the directory of the state stores. They have their own locks and do not use LOCK."""
         return os.path.join(location, STREAMS)
 
     def brokers(self) -> list[int]:
-        """The brokers that have a directory here, in order."""
+        """Return the sorted ids of the brokers that have a directory here."""
         names = (
             name.removeprefix(BROKER_PREFIX)
             for name in os.listdir(self.location)
@@ -193,30 +199,31 @@ class ClusterDirectory:
         return sorted(int(number) for number in names if number.isdecimal())
 
     def owner(self) -> Owner:
-        """Who LOCK says owns the cluster."""
+        """Return the owner recorded in LOCK."""
         return read_owner(self.location)
 
     def announce(self, listener: str | None = None, incarnation: str | None = None) -> None:
-        """Tell who comes to a locked door where the owner listens ("" = nowhere), and readers which opening this
-        is; None = as it is.
+        """Record the owner's listener address and incarnation in LOCK. None leaves a value unchanged.
+
+        The address ("" for none) is shown to processes that find the directory locked. The incarnation is an
+        id generated each time the cluster is opened. Read-only processes use it to ignore stale group
+        members.
         """
         if self._descriptor >= 0 and self._pid == os.getpid():
-            said = self._owner
+            previous = self._owner
             self._owner = _write_owner(
                 self._descriptor,
-                said.listener if listener is None else listener,
-                said.incarnation if incarnation is None else incarnation,
+                previous.listener if listener is None else listener,
+                previous.incarnation if incarnation is None else incarnation,
             )
 
     def discard(self, is_unused: Callable[[], bool]) -> None:
-        """Have `close` empty the directory if this opening made it and it `is_unused` by then."""
+        """Make `close` delete the cluster if `open` created it and `is_unused()` is true at that time."""
         if self._is_new:
             self._is_unused = is_unused
 
     def close(self) -> None:
-        """Let go of the lock; remove a directory in memory. Idempotent; a forked child's call changes
-        nothing.
-        """
+        """Release the lock, and remove an in-memory directory. Idempotent; a no-op in a forked child."""
         is_unused, self._is_unused = self._is_unused, None
         try:
             if (
@@ -228,44 +235,48 @@ class ClusterDirectory:
                 self._empty()
         finally:
             if self._pid == os.getpid():
-                self._finalizer.detach()  # it would run once, also if it was interrupted
+                self._finalizer.detach()  # an interrupted finalizer cannot be rerun, so do its work here
                 if self.in_memory:
                     _remove_tree(self.location)
                 _free(self)
 
     def _empty(self) -> None:
-        """LOCK goes last, and FORMAT before it: whoever comes meanwhile finds a cluster with an owner, or nothing."""
-        for place in (self.metadata_path, *map(self.broker_path, self.brokers())):
-            _remove_tree(place)
+        """Delete the cluster.
+
+        FORMAT and LOCK are deleted last, so other processes see either a locked cluster or no cluster.
+        """
+        for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
+            _remove_tree(location)
         for name in (FORMAT_FILE, LOCK_FILE):
             os.unlink(os.path.join(self.location, name))
 
 
 class DirectoryLock:
-    """The lock of a directory that belongs to one opening at a time and is no cluster's."""
+    """An exclusive lock on a directory that is not a cluster directory."""
 
     __slots__ = ("__weakref__", "_descriptor")
 
     def __init__(self, location: str) -> None:
-        """Raises ClusterLockedError, StorageError."""
+        """Acquire the lock. Raises ClusterLockedError or StorageError."""
         self._descriptor = _lock(location)
         _locks[self._descriptor] = self
 
     @property
     def is_held(self) -> bool:
-        """False after `release`, and in a forked child."""
+        """Whether the lock is held. False after `release`, and in a forked child."""
         return self._descriptor >= 0
 
     def release(self) -> None:
-        """Let others have it. Idempotent; a forked child's call changes nothing."""
+        """Release the lock. Idempotent; a no-op in a forked child."""
         _free(self)
 
 
 def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> ClusterDirectory:
-    """A new private directory for ":memory:", gone when closed. What killed processes left is removed first.
+    """Create a private directory for ":memory:", which is removed when it is closed.
 
-    name:           a word for the directory's name, for people.
-    shared_memory:  used if it has MEMORY_BYTES_MIN of room, else the temporary directory.
+    Directories left by killed processes are removed first. `name` is included in the directory's name as a
+    label. The directory is created in `shared_memory` if that has MEMORY_BYTES_MIN free, and otherwise in the
+    temporary directory.
     """
     from tempfile import mkdtemp
 
@@ -277,7 +288,7 @@ def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> C
         try:
             descriptor = _lock(path)
         except (OSError, StorageError):
-            continue  # somebody's sweep came between making and locking it
+            continue  # `sweep_memory` in another process removed it before it was locked
         try:
             return ClusterDirectory(path, _ensure_format(path, "memory"), descriptor, True)
         except BaseException:
@@ -287,28 +298,28 @@ def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> C
 
 
 def sweep_memory(base: AnyPath) -> int:
-    """Remove this user's memory directories whose owner is gone: their lock is free. Returns how many."""
+    """Remove this user's memory directories that are no longer locked, and return their number."""
     removed = 0
     mine = f"{MEMORY_PREFIX}{os.getuid()}-"
-    for place in sorted(os.path.join(base, name) for name in os.listdir(base) if name.startswith(mine)):
+    for location in sorted(os.path.join(base, name) for name in os.listdir(base) if name.startswith(mine)):
         try:
-            descriptor = _lock(place, create=False)
+            descriptor = _lock(location, create=False)
         except FileNotFoundError:
             try:
-                os.rmdir(place)  # its owner died before it locked, or is about to: then it tries again
+                os.rmdir(location)  # its owner died before locking, or is about to lock and will retry
             except OSError:
                 continue
         except (OSError, StorageError):
             continue
         else:
-            _remove_tree(place)
+            _remove_tree(location)
             os.close(descriptor)
         removed += 1
     return removed
 
 
 def read_format(path: AnyPath) -> StoreFormat | None:
-    """What FORMAT says; None if there is none. Raises UnsupportedFormatError, CorruptStoreError."""
+    """Parse FORMAT, or return None if it is missing. Raises UnsupportedFormatError, CorruptStoreError."""
     file = os.path.join(path, FORMAT_FILE)
     try:
         text = read_text(file)
@@ -320,14 +331,15 @@ def read_format(path: AnyPath) -> StoreFormat | None:
     magic, _, number = (lines[0] if lines else "").partition(" ")
     if magic != FORMAT_MAGIC or not number.isdecimal():
         raise CorruptStoreError(
-            f"{file} should begin '{FORMAT_MAGIC} <number>', it begins {text[:40]!r}", path=str(path)
+            f"{file} is corrupt: expected it to start with '{FORMAT_MAGIC} <number>', found {text[:40]!r}",
+            path=str(path),
         )
     facts = dict(line.split(" ", 1) for line in lines[1:] if " " in line)
     written_by = facts.get("written-by", "unknown")
     if int(number) > FORMAT_NUMBER:
         raise UnsupportedFormatError(
-            f"{path} has store format {number}, written by streamlog {written_by}; this version reads up to "
-            f"{FORMAT_NUMBER}. Upgrade streamlog; the directory was not touched",
+            f"{path} has store format {number}, written by streamlog {written_by}, but this version "
+            f"supports formats up to {FORMAT_NUMBER}; the directory was not modified; upgrade streamlog",
             path=str(path),
             format=int(number),
             written_by=written_by,
@@ -339,40 +351,43 @@ def read_format(path: AnyPath) -> StoreFormat | None:
 
 
 def _absolute(path: AnyPath) -> str:
-    """As pathlib has it: `..` stays, since it may lead out of a symbolic link."""
-    place = os.path.join(os.getcwd(), path)
-    return place if "/../" in f"{place}/" else os.path.normpath(place)
+    """Make a path absolute. Like pathlib, keep `..`, since it may follow a symbolic link."""
+    location = os.path.join(os.getcwd(), path)
+    return location if "/../" in f"{location}/" else os.path.normpath(location)
 
 
 def _make_directory(path: str) -> None:
     if not os.path.exists(path):
-        _check_beside(path)
+        _check_not_nested(path)
     make_directory(path)
     if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
-        raise ReadOnlyError(f'{path} is not writable for this user; open it with mode="r"', path=path)
+        raise ReadOnlyError(f'{path} is not writable by this user; open it with mode="r"', path=path)
 
 
-def _check_beside(path: str) -> None:
-    """Refuse to make a cluster inside another one: it would go with it, into its backups and when it is deleted."""
+def _check_not_nested(path: str) -> None:
+    """Reject a cluster nested in another, since it would be backed up and deleted with the outer one."""
     inner, outer = path, os.path.dirname(path)
     while outer != inner:
         if os.path.exists(os.path.join(outer, FORMAT_FILE)) and os.path.isdir(os.path.join(outer, METADATA)):
             raise NotAStreamlogDirectoryError(
-                f"{path} would lie inside the cluster {outer}; choose a directory beside it", path=path
+                f"cannot create a cluster at {path}: it is inside the cluster directory {outer}; choose a "
+                "directory outside it",
+                path=path,
             )
         inner, outer = outer, os.path.dirname(outer)
 
 
-def _check_ours(path: str) -> None:
-    """Invariant 1. What a creation that was cut short leaves (LOCK, FORMAT.new) counts as empty."""
+def _check_cluster_or_empty(path: str) -> None:
+    """Enforce invariant 1. Leftovers of an interrupted creation (LOCK, FORMAT.new) count as empty."""
     if read_format(path) is not None:
         return
-    ours = (LOCK_FILE, FORMAT_ASIDE, LOST_AND_FOUND)
-    foreign = sorted(name for name in os.listdir(path) if name not in ours)
-    if foreign and read_format(path) is None:  # else another process has just made it
+    expected = (LOCK_FILE, FORMAT_TEMP_FILE, LOST_AND_FOUND)
+    foreign = sorted(name for name in os.listdir(path) if name not in expected)
+    if foreign and read_format(path) is None:  # another process may have just created it
         raise NotAStreamlogDirectoryError(
-            f"{path} is not empty and has no {FORMAT_FILE}: it holds {', '.join(foreign[:3])}"
-            f"{', ...' if len(foreign) > 3 else ''}. It was not touched; choose an empty or a new directory",
+            f"{path} is not empty and has no {FORMAT_FILE} file: it contains "
+            f"{', '.join(foreign[:3])}{', ...' if len(foreign) > 3 else ''}; nothing was modified; choose "
+            "an empty or new directory",
             path=path,
         )
 
@@ -381,7 +396,7 @@ def _read_existing_format(path: str) -> StoreFormat:
     store_format = read_format(path)
     if store_format is None:
         raise NotAStreamlogDirectoryError(
-            f"{path} has no {FORMAT_FILE}: it is not a streamlog cluster", path=path
+            f"{path} is not a streamlog cluster: it has no {FORMAT_FILE} file", path=path
         )
     return store_format
 
@@ -390,20 +405,20 @@ def _ensure_format(path: str, written_by: str) -> StoreFormat:
     store_format = read_format(path)
     if store_format is not None:
         return store_format
-    aside = os.path.join(path, FORMAT_ASIDE)
+    temp_file = os.path.join(path, FORMAT_TEMP_FILE)
     with open(
-        os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="utf-8"
+        os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="utf-8"
     ) as file:
         file.write(f"{FORMAT_MAGIC} {FORMAT_NUMBER}\nwritten-by {written_by}\n")
         file.flush()
         sync_file(file.fileno())
-    os.rename(aside, os.path.join(path, FORMAT_FILE))
+    os.rename(temp_file, os.path.join(path, FORMAT_FILE))
     sync_new_directory(path)
     return StoreFormat(FORMAT_NUMBER, written_by)
 
 
 def _lock(path: str, create: bool = True) -> int:
-    """Take the owner's lock and say who we are; the descriptor that holds it."""
+    """Acquire the lock, record this process as the owner, and return the locked descriptor."""
     import fcntl
 
     file = os.path.join(path, LOCK_FILE)
@@ -430,11 +445,11 @@ def _lock(path: str, create: bool = True) -> int:
         except BaseException:
             os.close(descriptor)
             raise
-        os.close(descriptor)  # the file we locked was removed meanwhile
+        os.close(descriptor)  # the locked file was deleted in the meantime
 
 
 def _unlock(descriptor: int) -> None:
-    """Closing alone leaves it to a copy: every program that another thread starts has one for a moment."""
+    """Unlock, then close. Closing is not enough, as a starting subprocess briefly shares the descriptor."""
     import fcntl
 
     try:
@@ -444,7 +459,7 @@ def _unlock(descriptor: int) -> None:
 
 
 def _free(lock: ClusterDirectory | DirectoryLock) -> None:
-    """Let go of a lock. Again changes nothing, and goes on after an interrupt."""
+    """Release a lock. Idempotent; if it is interrupted, calling it again finishes the work."""
     import fcntl
 
     descriptor = lock._descriptor
@@ -453,7 +468,7 @@ def _free(lock: ClusterDirectory | DirectoryLock) -> None:
     _locks.pop(descriptor, None)
     fcntl.flock(descriptor, fcntl.LOCK_UN)  # see `_unlock`
     if lock._descriptor == descriptor:
-        # These lines call nothing before it is closed: neither a signal nor another thread comes between them.
+        # There is no call between the check and the close, so no signal or thread can intervene.
         lock._descriptor = -1
         os.close(descriptor)
 
@@ -470,21 +485,27 @@ def _same_file(descriptor: int, file: str) -> bool:
 def _locked(path: str) -> ClusterLockedError:
     owner = read_owner(path)
     if (owner.pid, owner.pid_namespace) == (os.getpid(), pid_namespace()):
-        who, advice = "this process", "use the cluster you have"
+        holder, advice = "this process", "use the cluster that is already open"
     else:
-        who = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
+        holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
         if owner.host not in ("", os.uname().nodename):
-            who += f" on {owner.host}"
-        advice = 'stop it, read beside it with mode="r"'
+            holder += f" on {owner.host}"
+        advice = 'stop that process, open the directory read-only with mode="r"'
         if is_inherited(path):
-            advice = "this one was forked from it and cannot even read there; fork first, use the 'spawn' start method"
-        advice += ", or share the log: "
+            advice = (
+                "this process was forked from it and cannot open the directory, even read-only; fork "
+                "before opening it, use the 'spawn' start method"
+            )
+        advice += ", or share the cluster: "
         if owner.listener:
             advice += f'streamlog.connect("kafka://{owner.listener}")'
         else:
-            advice += 'run `streamlog serve` instead, and streamlog.connect("kafka://127.0.0.1:9092") in each process'
+            advice += (
+                'run `streamlog serve` instead and call streamlog.connect("kafka://127.0.0.1:9092") in '
+                "each process"
+            )
     return ClusterLockedError(
-        f"{path} is open in {who}: {advice}",
+        f"{path} is already open in {holder}; {advice}",
         path=path,
         pid=owner.pid,
         process=owner.process,
@@ -501,8 +522,8 @@ def _write_owner(descriptor: int, listener: str, incarnation: str = "") -> Owner
     text = "".join(
         f"{name} {getattr(owner, name)}\n" for name in Owner.__struct_fields__ if getattr(owner, name)
     )
-    # One write, the rest of what stood there becomes empty lines: a reader never finds half of it, and cutting a file
-    # short takes a file system longer than all of this (0.3 ms on ext4).
+    # Use a single write, padded with newlines to cover the old contents. Readers never see partial text, and
+    # truncating would take longer than all the rest of this function (0.3 ms on ext4).
     os.pwrite(descriptor, text.encode("utf-8", "replace").ljust(os.fstat(descriptor).st_size, b"\n"), 0)
     return owner
 
@@ -517,7 +538,7 @@ def _memory_base(shared_memory: str) -> str:
 
 
 def _release(path: str, descriptor: int, in_memory: bool, pid: int) -> None:
-    """What closing does, for whoever forgets it: with the object, or at the interpreter's exit."""
+    """Release a directory that was never closed, on garbage collection or at interpreter exit."""
     if descriptor < 0 or pid != os.getpid():
         return
     try:
@@ -540,7 +561,7 @@ _locks: weakref.WeakValueDictionary[int, ClusterDirectory | DirectoryLock] = wea
 
 
 def _drop_locks() -> None:
-    """Invariant 4: closing a copy of the descriptor leaves the parent's lock as it is."""
+    """Close the inherited descriptors in a forked child (invariant 4). The parent keeps its locks."""
     for descriptor, directory in list(_locks.items()):
         directory._descriptor = -1
         os.close(descriptor)

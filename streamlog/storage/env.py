@@ -1,21 +1,24 @@
-"""The environment: one LMDB file, its transactions, and a name for everything that can go wrong with them.
+"""The environment: one LMDB file, its transactions, and the translation of their errors.
 
-The only module that imports lmdb. Above it there are keys and values (`keys`) and logs (`log`), nothing else.
+This is the only module that imports lmdb, which the code calls "the engine". Other modules see only keys and
+values (`keys`) and logs (`log`).
 
-    Environment.write()    -> WriteTransaction   one at a time, its owner's turn lock sees to that
-    Environment.snapshot() -> Snapshot           any number, from any thread, short: begin, copy, end
+    Environment.write()    -> WriteTransaction   one at a time, serialized by the broker's turn lock
+    Environment.snapshot() -> Snapshot           any number, from any thread; keep them short
 
 Invariants:
- 1. A commit is whole or did not happen; its number, `WriteTransaction.id`, is `last_transaction_id()` then.
- 2. Memory handed out by a cursor belongs to its transaction: whoever reads copies before it ends.
- 3. The engine's environment is closed by nobody while a snapshot is open: `close()` refuses new ones, the last
-    open one closes the file. Readers append to `_readers` before they look at `_begin`, and `close()` replaces
-    `_begin` before it looks at `_readers`; so one of the two sees the other.
- 4. A forked child never touches the engine: its copy of the environment only raises StoreForkedError.
- 5. Every engine error leaves this floor under a streamlog name.
+ 1. Commits are atomic. After a commit, `last_transaction_id()` equals its `WriteTransaction.id`.
+ 2. Memory returned by a cursor belongs to its transaction, so it must be copied before the transaction ends.
+ 3. LMDB is never closed while a snapshot is open: `close()` rejects new snapshots, and the last open one
+    closes the file. Readers append to `_readers` before they read `_begin`, and `close()` replaces `_begin`
+    before it reads `_readers`, so at least one of the two sees the other.
+ 4. A forked child never touches LMDB. Its copy of the environment only raises StoreForkedError.
+ 5. Every LMDB error is translated to a streamlog error before it leaves this layer.
+ 6. A new data file is renamed into place only after its first pages are on disk, so an empty or zero-filled
+    file is corrupt.
 
 Sources: lmdb.h "Caveats".
-Not implemented: growing the map (reserved large at opening), named databases, several writers.
+Not implemented: growing the map (a large one is reserved on opening), named databases, multiple writers.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from streamlog.errors import (
     ReadOnlyError,
     StoreFullError,
 )
+from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.storage import filesystem
 from streamlog.storage.lmdb_errors import forked, inherited, named
 from streamlog.storage.statistics import (
@@ -56,22 +60,25 @@ if TYPE_CHECKING:
 Sync = Literal["full", "normal", "off"]
 
 DATA_FILE: Final = "data.mdb"
-LIB_VERSION: Final = 0  # LMDB 0.9's file format, whatever LMDB_DEFAULT_LIB_VERSION says
+NEW_DATA_FILE: Final = "data.mdb.new"
+LIB_VERSION: Final = 0  # LMDB 0.9's file format, regardless of LMDB_DEFAULT_LIB_VERSION
 COPIES_SNAPSHOTS: Final = bool(lmdb.version(subpatch=True)[3])  # the system's liblmdb lacks py-lmdb's patches
 MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
+ADDRESS_SPACE_SHARE: Final = 1 / 16
+"""The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
 DISK_BYTES_MIN: Final = 1 << 20
 RECLAIM_RESERVE_SHARE: Final = 16
 RECLAIM_RESERVE_BYTES: Final = (1 << 18, 1 << 26)
-"""Of `disk_bytes_max`, 1/16 but between these two is kept for deleting: copy-on-write needs pages to free pages."""
+"""Deleting needs free pages, so 1/16 of `disk_bytes_max` is reserved for it, clamped to this range."""
 
-EngineError = (lmdb.Error, struct_error)  # the second: a damaged page gave a key or a value a wrong length
+EngineError = (lmdb.Error, struct_error)  # struct_error: a corrupt key or value has the wrong length
 
 
 class Snapshot(msgspec.Struct, gc=False, eq=False):
-    """A read transaction: the store as one commit left it. `with` it, copy what you need, leave."""
+    """A read transaction, which sees the store as of one commit. Use it in a short `with` block."""
 
     environment: Environment
-    transaction: Any  # lmdb.Transaction[memoryview]; Any is a field type msgspec need not look at
+    transaction: Any  # lmdb.Transaction[memoryview]; declared as Any so that msgspec need not inspect it
     readers: deque[None] | None
 
     def get(self, key: bytes) -> bytes | None:
@@ -83,13 +90,13 @@ class Snapshot(msgspec.Struct, gc=False, eq=False):
         return cursor
 
     def close(self) -> None:
-        """End the snapshot; every memoryview of its cursors is invalid from now on. May be called twice."""
+        """End the snapshot, which invalidates all memoryviews from its cursors. Idempotent."""
         readers = self.readers
         if readers is None:
             return
         self.readers = None
         self.transaction.abort()
-        self.transaction = _ENDED  # the engine frees the reader's slot only with the last reference
+        self.transaction = _ENDED  # LMDB frees the reader slot only when the last reference is dropped
         readers.pop()
         if self.environment.closing and not readers:
             self.environment._close_engine()
@@ -104,7 +111,7 @@ class Snapshot(msgspec.Struct, gc=False, eq=False):
 
 
 class _Ended:
-    """Stands where the transaction of a closed snapshot was."""
+    """A placeholder for the transaction of a closed snapshot."""
 
     def get(self, *_: object) -> NoReturn:
         raise ClosedError("this snapshot was closed")
@@ -116,7 +123,7 @@ _ENDED: Final = _Ended()
 
 
 class WriteTransaction(msgspec.Struct, gc=False, eq=False):
-    """The write transaction. Ends with `commit()` or `abort()`; after an error only `abort()` is left."""
+    """The write transaction. End it with `commit()` or `abort()`; after an error, only with `abort()`."""
 
     environment: Environment
     transaction: Any
@@ -136,7 +143,7 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
         return None if found is None else bytes(found)
 
     def delete(self, key: bytes) -> bool:
-        """Remove a key; False if it was not there."""
+        """Remove a key, and return whether it existed."""
         try:
             deleted: bool = self.transaction.delete(key)
         except EngineError as error:
@@ -148,14 +155,20 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
         return cursor
 
     def commit(self) -> None:
-        """Make it so. An error means that nothing of it is in the store."""
+        """Commit the transaction.
+
+        If this raises, nothing was stored, unless the error came from the sync that follows the commit (see
+        `sync_every_commit`).
+        """
         try:
             self.transaction.commit()
         except EngineError as error:
             raise self.environment.named(error) from error
+        if self.environment._syncs_after_commit:
+            self.environment.sync()
 
     def abort(self) -> None:
-        """Drop it; a no-op after `commit()` or `abort()`."""
+        """Roll back the transaction. This is a no-op after `commit()` or `abort()`."""
         self.transaction.abort()
 
 
@@ -174,6 +187,7 @@ class Environment:
         "newest_write",
         "_live_pages_max",
         "_readers",
+        "_syncs_after_commit",
         "closed",
         "closing",
         "disk_bytes_max",
@@ -192,22 +206,27 @@ class Environment:
         bytes_max: int | None = None,
         has_new_name: bool = False,
     ) -> None:
-        """Use `open`."""
+        """Do not call this directly; use `open`."""
         self.location = location
         self.sync_mode: Sync = sync
         self.read_only = read_only
         self.disk_bytes_max = disk_bytes_max
         self.closing = self.closed = self._forked = False
         self._engine = engine
-        # The hot path's only check for "closed", "forked" and "read-only" is which function stands here.
+        # In a closed, forked or read-only environment, these are replaced by methods that raise, so the hot
+        # path needs no check.
         self._begin: Any = engine.begin
         self._begin_write: Any = self._refuse_write if read_only else engine.begin
         self._readers: deque[None] = deque()  # its length counts open snapshots; append and pop are atomic
-        self.newest_write: Any = None  # lmdb.Transaction; whoever is interrupted aborts it, in its own thread
-        self._live_pages_max = (0, 0)  # (for everybody, for reclaiming transactions); 0 = no bound
+        # The latest LMDB write transaction, kept so that an interrupted writer can find and abort it. LMDB
+        # lets only the thread that began a transaction end it.
+        self.newest_write: Any = None
+        # The limits for normal writes and for `write(reclaiming=True)`; 0 means no limit.
+        self._live_pages_max = (0, 0)
         self._close_token = [None]
+        self._syncs_after_commit = False
         self._has_new_name = has_new_name
-        """Power loss may take back the file's name, or the directory's."""
+        """Whether the file and its directory are new, and their directory entries are not yet synced."""
         self._bytes_max = 0
         if bytes_max is not None and bytes_max >= DISK_BYTES_MIN:
             self._bytes_max = bytes_max
@@ -228,49 +247,67 @@ class Environment:
         disk_bytes_max: int | None = None,
         max_readers: int = 1024,
         allow_network_fs: bool = False,
+        address_space_share: float = ADDRESS_SPACE_SHARE,
     ) -> Environment:
-        """Open the environment in directory `path`; create it unless `read_only`.
+        """Open the environment in the directory `path`, creating it unless `read_only`.
 
-        sync:           "full": an acknowledged commit survives power loss; "normal": the store stays intact,
-                        the last commits may be missing; "off": survives `kill -9` only.
-        map_bytes:      address space to reserve; None: the largest that works, up to 1 TiB.
-        disk_bytes_max: bound of the data file; a share of it is kept for deleting (`write(reclaiming=True)`).
-        Raises          NotAStreamlogDirectoryError, NetworkFileSystemError, UnsupportedFormatError,
-                        CorruptStoreError, IllegalStateError (open in this process already), StorageError.
+        Args:
+            sync: With "full", an acknowledged commit survives power loss. With "normal", the store stays
+                intact but may lose its last commits. With "off", the store survives a process crash
+                (`kill -9`), but may not survive power loss.
+            map_bytes: The address space to reserve. Defaults to the largest size that works, up to 1 TiB.
+            disk_bytes_max: The size limit of the data file. Part of it is reserved for
+                `write(reclaiming=True)`.
+            address_space_share: Under `ulimit -v`, the share of that limit to reserve beyond the file's size.
+
+        Raises NotAStreamlogDirectoryError, NetworkFileSystemError, UnsupportedFormatError, CorruptStoreError,
+        IllegalStateError (already open in this process) or StorageError.
         """
         path = os.fspath(path)
         if disk_bytes_max is not None and disk_bytes_max < DISK_BYTES_MIN:
-            says = f"disk_bytes_max={disk_bytes_max} is too small: a store needs at least {DISK_BYTES_MIN}"
-            raise ConfigError(says, option="disk_bytes_max", value=disk_bytes_max)
+            message = (
+                f"disk_bytes_max={disk_bytes_max} is too small: a store needs at least {DISK_BYTES_MIN} bytes"
+            )
+            raise ConfigError(message, option="disk_bytes_max", value=disk_bytes_max)
         if sync not in ("full", "normal", "off"):
-            raise ConfigError(f'sync={sync!r}: allowed: "full", "normal", "off"', option="sync", value=sync)
+            raise ConfigError(
+                f'invalid sync={sync!r}: expected "full", "normal" or "off"', option="sync", value=sync
+            )
         filesystem.prepare_directory(path, DATA_FILE, read_only)
         if not allow_network_fs:
-            filesystem.refuse_network_file_system(path)
-        candidates: tuple[int, ...] = MAP_BYTES if map_bytes is None else (map_bytes,)
-        if disk_bytes_max is not None:
-            candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
+            filesystem.reject_network_file_system(path)
         for known in _environments.valuerefs():
             left = known()
             if left is not None and left.location == path and left.closing:
-                left.close()  # where an interrupt has kept its last snapshot from doing it
-        is_new = not read_only and not os.path.exists(os.path.join(path, DATA_FILE))
+                left.close()  # its last snapshot should have closed it, but was interrupted
+        if not read_only and not os.path.exists(os.path.join(path, DATA_FILE)):
+            _create(path)
+        if not has_data(path):
+            raise CorruptStoreError(f"{os.path.join(path, DATA_FILE)} is empty", path=path)
+        candidates = _map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
+        if disk_bytes_max is not None:
+            candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
         engine = _open_engine(path, candidates, sync, read_only, max_readers)
-        if is_being_read(engine):  # by one who was killed and had our pid, 1 in containers: closing frees it
+        # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
+        if is_being_read(engine):
             engine.close()
             engine = _open_engine(path, candidates, sync, read_only, max_readers)
         try:
             _check_complete(path, engine)
-            # A map the user made small is a bound as well: without a reserve a full one could not even be deleted from.
+            # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
             bytes_max = map_bytes if disk_bytes_max is None else disk_bytes_max
+            if map_bytes is None and address_space_limit() is not None:
+                bytes_max = engine.info()["map_size"]
+            # Also true if the process that created the file was killed before it synced the directory.
+            is_new = not read_only and engine.info()["last_txnid"] == 0
             if not read_only:
-                # Row 28: a writer killed in its commit may leave the lock file, kept alive by readers, one commit behind.
-                # Snapshots would show that one, and writing go on from the newer. Taking the write lock mends it.
+                # A writer killed during a commit can leave the lock file one commit behind, and LMDB does not
+                # reset that file while readers have it open. Snapshots would then see the older commit while
+                # writes continue from the newer one. Taking the write lock repairs this.
                 engine.begin(write=True).abort()
             engine.reader_check()
             environment = cls(path, engine, sync, read_only, disk_bytes_max, bytes_max, is_new)
             if is_new and sync != "off":
-                # A power loss must not leave half of the engine's two first pages: such a file cannot be opened again.
                 environment.sync()
             return environment
         except BaseException:
@@ -279,7 +316,7 @@ class Environment:
 
     @property
     def path(self) -> Path:
-        """The directory. Inside the library `location` is used: importing pathlib takes milliseconds."""
+        """The directory as a Path. Internal code uses `location` (a str), as pathlib is slow to import."""
         from pathlib import Path
 
         return Path(self.location)
@@ -287,20 +324,21 @@ class Environment:
     # -- transactions ------------------------------------------------------------------------------
 
     def write(self, *, reclaiming: bool = False) -> WriteTransaction:
-        """Begin the write transaction. The caller owns the right to write (its turn lock).
+        """Begin the write transaction. The caller must hold the turn lock, which serializes writers.
 
-        reclaiming: the transaction mostly deletes and may use the pages kept for that.
-        A transaction that its turn left open when it was cut short (Ctrl-C) is aborted first.
-        Raises StoreFullError, ReadOnlyError, ClosedError, StoreForkedError.
+        Set `reclaiming` if the transaction mostly deletes, which lets it use the reserved pages. A
+        transaction left open by an interrupted turn (Ctrl-C) is aborted first.
+
+        Raises StoreFullError, ReadOnlyError, ClosedError or StoreForkedError.
         """
         left_open = self.newest_write
         if left_open is not None:
             left_open.abort()
         if self._live_pages_max[0]:
-            self._check_room(reclaiming)
+            self._check_free_space(reclaiming)
         try:
-            # The engine's transaction never has a local name: an interrupt finds it in `newest_write`, or
-            # nowhere. A frame of its traceback would keep it alive, and the next turn could not begin.
+            # Never bind the LMDB transaction to a local variable. After an interrupt, a traceback frame would
+            # keep it alive and block the next turn. In `newest_write` it can always be found and aborted.
             self.newest_write = self._begin_write(None, None, True, True)
             return WriteTransaction(self, self.newest_write, self.newest_write.id())
         except EngineError as error:
@@ -315,7 +353,7 @@ class Environment:
         except BaseException as error:
             try:
                 if isinstance(error, EngineError):
-                    return self._snapshot_after(error)
+                    return self._retry_snapshot(error)
                 raise
             except BaseException:
                 readers.pop()
@@ -324,32 +362,46 @@ class Environment:
                 raise
 
     def last_transaction_id(self) -> int:
-        """The number of the newest commit. Raises ClosedError."""
+        """Return the id of the latest commit. Raises ClosedError."""
         try:
             return self._live_engine().info()["last_txnid"]
         except EngineError as error:
             raise self.named(error) from error
 
-    # -- care --------------------------------------------------------------------------------------
+    # -- maintenance -------------------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Force everything committed so far to the disk."""
+        """Flush all commits to disk."""
         try:
             self._sync(self._live_engine())
         except EngineError as error:
             raise self.named(error) from error
 
+    def sync_every_commit(self) -> None:
+        """Make a store that was opened with sync="normal" sync fully after each commit from now on.
+
+        `commit` calls `sync` itself, because LMDB's sync flags are fixed on opening.
+        """
+        if self.sync_mode == "normal":
+            self._syncs_after_commit = True
+            self.sync()
+
     def release_stale_readers(self) -> int:
-        """Free the reader slots of killed processes; how many there were."""
+        """Free the reader slots of killed processes, and return their number."""
         return self._live_engine().reader_check()
 
     def oldest_reader(self) -> OldReader | None:
-        """The oldest snapshot that is open in any process, if there were commits since: the file grows."""
+        """Return the oldest snapshot in any process, or None if none is older than the latest commit.
+
+        Such a snapshot prevents the reuse of freed pages.
+        """
         return oldest_reader(self._live_engine())
 
     def backup(self, path: str | os.PathLike[str], snapshot: Snapshot | None = None) -> None:
-        """Copy it, as `snapshot` (None: the newest commit) has it and without free pages, into a new or empty directory,
-        while it is in use. Raises StorageError."""
+        """Write a compacted copy of the live store into a new or empty directory.
+
+        The copy shows `snapshot`, or the latest commit by default. Raises StorageError.
+        """
         from streamlog.storage.backup import copy_into
 
         try:
@@ -359,14 +411,14 @@ class Environment:
             raise named(error, os.fspath(path), DATA_FILE) from error
 
     def stats(self) -> EnvironmentStats:
-        """What it holds and how far it may grow."""
+        """Return the environment's size, limits and reader statistics."""
         return read_stats(self._live_engine(), self.location, self.disk_bytes_max, len(self._readers))
 
     def close(self, *, force: bool = False) -> bool:
-        """Refuse everything from now on and close the file; True if it is closed when this returns.
+        """Reject further use and close the file. Return whether the file is now closed.
 
-        With snapshots open in other threads it answers False, and the last of them closes the file (invariant
-        3). force: close in spite of them. Only for an owner that knows that no thread is reading.
+        If other threads have open snapshots, return False; the last snapshot then closes the file (invariant
+        3). `force` closes it regardless, and is safe only if the caller knows that no thread is reading.
         """
         if self._forked:
             return True
@@ -377,7 +429,7 @@ class Environment:
         if left_open is not None:
             left_open.abort()
         try:
-            # Before `closing`: from then on the last snapshot of another thread may close the engine under us.
+            # Sync before setting `closing`. After that, another thread's last snapshot may close LMDB.
             if not self.closing and self.sync_mode != "full" and not self.read_only:
                 self._sync(self._engine)
         except EngineError as error:
@@ -389,12 +441,12 @@ class Environment:
         return self.closed
 
     def check_process(self) -> None:
-        """Raises StoreForkedError in a child process that inherited this environment."""
+        """Raise StoreForkedError in a child process that inherited this environment."""
         if self._forked:
             self._refuse()
 
     def named(self, error: Exception) -> Exception:
-        """The streamlog error for an engine error."""
+        """Translate an LMDB error to a streamlog error."""
         return named(error, self.location, DATA_FILE, None if self.closed else self._engine)
 
     def _sync(self, engine: lmdb.Environment) -> None:
@@ -408,12 +460,12 @@ class Environment:
 
     def _close_engine(self) -> None:
         try:
-            self._close_token.pop()  # of several threads that come here, one goes on
+            self._close_token.pop()  # only one of several concurrent callers gets the token
             self._engine.close()
         except IndexError:
             return
         except BaseException:
-            self._close_token.append(None)  # interrupted: calling again goes on
+            self._close_token.append(None)  # interrupted, so let the next call finish the work
             raise
         self.closed = True
 
@@ -428,32 +480,94 @@ class Environment:
         raise ClosedError(f"the store {self.location} is closed", path=self.location)
 
     def _refuse_write(self, *_: object) -> NoReturn:
-        raise ReadOnlyError(f'{self.location} is open for reading only (mode="r")', path=self.location)
+        raise ReadOnlyError(f'{self.location} is open read-only (mode="r")', path=self.location)
 
-    def _check_room(self, reclaiming: bool) -> None:
-        """Row 1: `disk_bytes_max` is the map's size, so the engine holds it; this keeps pages for deleting."""
+    def _check_free_space(self, reclaiming: bool) -> None:
+        """Keep normal writes from using the space that is reserved for deletions.
+
+        LMDB itself enforces the overall limit, which is its map size.
+        """
         stat = self._live_engine().stat()
         pages = live_pages(stat)  # type: ignore[arg-type]
         if pages > self._live_pages_max[reclaiming]:
             raise StoreFullError(
-                f"{self.location} holds {pages * stat['psize']} bytes; disk_bytes_max (or map_bytes) is "
-                f"{self._bytes_max}, the rest is kept for deleting. Shorten retention, delete records or raise it",
+                f"the store {self.location} is full: it holds {pages * stat['psize']} bytes, and the rest "
+                f"of disk_bytes_max (or map_bytes), {self._bytes_max} bytes, is reserved for deletions; "
+                f"shorten retention, delete records or raise the limit{address_space_hint()}",
                 path=self.location,
                 disk_bytes_max=self._bytes_max,
             )
 
-    def _snapshot_after(self, error: Exception) -> Snapshot:
-        """Once more, after what stood in the way is removed. The reader is announced already."""
-        if isinstance(error, lmdb.ReadersFullError):
-            self.release_stale_readers()
-        elif isinstance(error, lmdb.MapResizedError) and len(self._readers) == 1:
-            self._engine.set_mapsize(0)
-        else:
+    def _retry_snapshot(self, error: Exception) -> Snapshot:
+        """Fix the cause of a failed snapshot and retry once. The reader is already in `_readers`."""
+        is_resized = isinstance(error, lmdb.MapResizedError) and len(self._readers) == 1
+        if not is_resized and not isinstance(error, lmdb.ReadersFullError):
             raise self.named(error) from error
         try:
+            if not is_resized:
+                self.release_stale_readers()
+            elif address_space_limit() is None:
+                self._engine.set_mapsize(0)  # 0 adopts the map size that the writer set
+            else:
+                self._engine.set_mapsize(_map_sizes(self.location, ADDRESS_SPACE_SHARE)[0])
             return Snapshot(self, self._begin(None, None, False, True), self._readers)
         except EngineError as again:
             raise self.named(again) from again
+
+
+def has_data(path: str) -> bool:
+    """Return whether the directory `path` has a data file that is not empty."""
+    file = os.path.join(path, DATA_FILE)
+    try:
+        return os.stat(file).st_size > 0
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError as error:
+        raise filesystem.failed(f"read {file}", path, error) from error
+
+
+def remove_files(path: str, *names: str) -> None:
+    """Remove those of the named files that exist in the directory `path`."""
+    for name in names:
+        try:
+            os.unlink(os.path.join(path, name))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise filesystem.failed(f"remove {name} in {path}", path, error) from error
+
+
+def _create(path: str) -> None:
+    """Create an empty store atomically: write it under another name, sync it and rename it."""
+    # Remove the lock file too. A reader of a deleted data file may still have it open, and it would then keep
+    # the deleted file's transaction id.
+    remove_files(path, NEW_DATA_FILE, filesystem.ENGINE_LOCK)
+    new_file = os.path.join(path, NEW_DATA_FILE)
+    try:
+        with lmdb.Environment(
+            new_file,
+            map_size=DISK_BYTES_MIN,
+            subdir=False,
+            lock=False,
+            mode=filesystem.DIRECTORY_MODE,
+            lib_version=LIB_VERSION,
+        ) as engine:
+            engine.sync(True)
+        os.rename(new_file, os.path.join(path, DATA_FILE))
+    except lmdb.Error as error:
+        raise named(error, path, NEW_DATA_FILE) from error
+    except OSError as error:
+        raise filesystem.failed(f"create a store in {path}", path, error) from error
+
+
+def _map_sizes(path: str, address_space_share: float) -> tuple[int, ...]:
+    """Return the map sizes to try, largest first."""
+    limit = address_space_limit()
+    if limit is None:
+        return MAP_BYTES
+    file_bytes = os.stat(os.path.join(path, DATA_FILE)).st_size
+    growth_bytes = min(int(limit * address_space_share), MAP_BYTES[0])
+    return tuple((file_bytes + max(growth_bytes >> shift, DISK_BYTES_MIN)) & ~0xFFFF for shift in (0, 2, 4))
 
 
 def _open_engine(
@@ -469,39 +583,40 @@ def _open_engine(
                 metasync=sync == "full",
                 mode=filesystem.DIRECTORY_MODE,
                 create=not read_only,
-                writemap=False,  # a full disk would kill the process
+                writemap=False,  # with a writable map, a full disk would kill the process
                 max_readers=max_readers,
-                lock=not read_only or filesystem.can_announce(path),
+                lock=not read_only or filesystem.can_register_reader(path),
                 max_spare_txns=0,  # a cached reader would keep its slot across a fork
                 lib_version=LIB_VERSION,
             )
         except lmdb.Error as error:
-            # RLIMIT_AS, a container or an old kernel may refuse a large map
+            # RLIMIT_AS, a container or an old kernel may reject a large map.
             no_memory = isinstance(error, lmdb.MemoryError) or error.code == errno.ENOMEM
             if no_memory and index + 1 < len(candidates):
                 continue
             raise named(error, path, DATA_FILE) from error
-    raise AssertionError("no candidate for the size of the map")
+    raise AssertionError("no map size to try")
 
 
 def _check_complete(path: str, engine: lmdb.Environment) -> None:
-    """A file that lost its tail would kill the process with SIGBUS at the first touch of a lost page."""
+    """Reject a truncated data file. Touching a missing page would kill the process with SIGBUS."""
     file_bytes_expected = (engine.info()["last_pgno"] + 1) * engine.stat()["psize"]
     file = os.path.join(path, DATA_FILE)
     if os.stat(file).st_size >= file_bytes_expected:
         return
-    # Pages at the end that were allocated and freed in one transaction are never written: only a walk can tell.
+    # A valid file can be short too: trailing pages that were allocated and freed in one transaction are never
+    # written. Only a walk of the pages can tell the difference.
     problems = verify_file(path)
     if problems:
         raise CorruptStoreError(
-            f"{file} is torn: it should have {file_bytes_expected} bytes ({problems[0]}). Restore a backup",
+            f"{file} is truncated: expected {file_bytes_expected} bytes ({problems[0]}); restore a backup",
             path=path,
             problems=problems[:10],
         )
 
 
 def verify_file(path: str | os.PathLike[str]) -> list[str]:
-    """Walk the pages of an environment nobody writes to, without the engine: what is wrong with them."""
+    """Walk the pages of an environment without LMDB and return the problems. There must be no writer."""
     from lmdb.verify import VerifyError, verify
 
     try:
@@ -515,7 +630,10 @@ _environments: weakref.WeakValueDictionary[int, Environment] = weakref.WeakValue
 
 
 def _mark_forked() -> None:
-    """Row 5: in a child the engine would silently work, and closing it there would free the parent's reader slots."""
+    """Disable inherited environments in a forked child.
+
+    LMDB would silently keep working there, and closing it would free the parent's reader slots.
+    """
     environments = list(_environments.values())
     for environment in environments:
         environment._forked = True

@@ -1,7 +1,8 @@
-"""What storage must know of the file system below it: is it local, is it full, does it keep a name.
+"""File system helpers: detecting network mounts and full disks, and syncing files and directories.
 
-Sources: proc(5) "/proc/[pid]/mountinfo"; lmdb.h "Caveats" (never on a remote file system); fsync(2), also of macOS.
-Not implemented: detection outside Linux (there `file_system_type` answers None, and nothing is refused).
+Sources: proc(5) "/proc/[pid]/mountinfo"; lmdb.h "Caveats" (never on a remote file system); fsync(2),
+including the macOS version.
+Not implemented: detection outside Linux, where `file_system_type` returns None and nothing is rejected.
 """
 
 from __future__ import annotations
@@ -30,58 +31,58 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
         "vboxsf", "virtiofs", "vmhgfs",
     }
 )  # fmt: skip
-"""File systems whose server or host keeps the pages: locks and mapped pages of two machines do not agree
-there. `fakeowner` is how Docker Desktop shows a directory of the host in a container.
+"""File systems served by another machine, on which locks and mapped pages are not coherent.
+
+`fakeowner` is the type of a host directory that Docker Desktop mounts in a container.
 """
 
 MOUNTINFO: Final = "/proc/self/mountinfo"
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 DISK_FULL_BYTES: Final = 1 << 20
-"""With less free space than this a failed write is called a full disk: the engine reports a short write as
-EIO.
-"""
+"""LMDB reports short writes as EIO. With less free space than this, EIO is taken to mean a full disk."""
 LOST_AND_FOUND: Final = "lost+found"
-"""What an empty volume holds (ext4)."""
+"""The only entry in an empty ext4 volume."""
 ENGINE_LOCK: Final = "lock.mdb"
 FULL_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-REFUSED_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
+PERMISSION_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
 
 
 def failed(doing: str, path: AnyPath, error: OSError) -> StorageError:
-    """The streamlog error for one of the operating system's, met while `doing` something for `path`."""
-    text, place = f"cannot {doing}: {error.strerror}", str(path)
-    if error.errno in REFUSED_CODES:
-        return ReadOnlyError(text, path=place)
-    return (DiskFullError if error.errno in FULL_CODES else StorageError)(text, path=place, errno=error.errno)
+    """Translate an OSError about `path` to a streamlog error. `doing` describes the failed operation."""
+    text, location = f"cannot {doing}: {error.strerror}", str(path)
+    if error.errno in PERMISSION_CODES:
+        return ReadOnlyError(text, path=location)
+    return (DiskFullError if error.errno in FULL_CODES else StorageError)(
+        text, path=location, errno=error.errno
+    )
 
 
 def is_new(path: Path) -> bool:
-    """Whether there is nothing, or a directory with nothing in it."""
+    """Return whether the path does not exist or is an empty directory."""
     return not path.exists() or (
         path.is_dir() and all(file.name == LOST_AND_FOUND for file in path.iterdir())
     )
 
 
-def can_announce(path: AnyPath) -> bool:
-    """Whether who reads the environment in `path` can let its writer know. Without, it is read as it lies there: who
-    does must see to it that nobody writes.
+def can_register_reader(path: AnyPath) -> bool:
+    """Return whether a reader can register in the lock file of the environment in `path`.
+
+    If it cannot, the store is read without locking, and the caller must make sure that there is no writer.
     """
     file = os.path.join(path, ENGINE_LOCK)
     return os.access(file if os.path.exists(file) else path, os.W_OK)
 
 
 def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
-    """The type of the file system that holds `path` ("ext4", "nfs4", "fuse.sshfs"); None where it cannot be
-    told.
-    """
+    """Return the file system type of `path` ("ext4", "nfs4", "fuse.sshfs"), or None if it is unknown."""
     if mountinfo is None:
         try:
             with open(MOUNTINFO, encoding="utf-8", errors="surrogateescape") as file:
                 mountinfo = file.read()
         except OSError:
             return None
-    place = os.path.realpath(path)
+    location = os.path.realpath(path)
     best_length, best_type = -1, None
     for line in mountinfo.splitlines():
         # 36 35 98:0 /root /mount/point rw,noatime shared:1 - ext4 /dev/root rw
@@ -90,7 +91,7 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
         if not separator or len(fields) < 5:
             continue
         mount_point = _unescape(fields[4])
-        inside = place == mount_point or place.startswith(mount_point.rstrip("/") + "/")
+        inside = location == mount_point or location.startswith(mount_point.rstrip("/") + "/")
         if inside and len(mount_point) >= best_length:  # a later mount hides an earlier one on the same point
             best_length, best_type = len(mount_point), after.split(" ", 1)[0]
     return best_type
@@ -105,26 +106,24 @@ def _unescape(mount_point: str) -> str:
 
 
 def is_network_file_system(kind: str | None) -> bool:
-    """True for types known to live on another machine; a FUSE mount counts, since nobody can tell what is
-    behind it.
-    """
+    """Return whether a file system type may be remote. FUSE counts, since its backend is unknown."""
     return kind is not None and (kind in NETWORK_FILE_SYSTEMS or kind == "fuse" or kind.startswith("fuse."))
 
 
-def refuse_network_file_system(path: AnyPath) -> None:
-    """Raise NetworkFileSystemError if `path` lies on a network file system."""
+def reject_network_file_system(path: AnyPath) -> None:
+    """Raise NetworkFileSystemError if `path` is on a network file system."""
     kind = file_system_type(path)
     if is_network_file_system(kind):
         raise NetworkFileSystemError(
-            f"{path} lies on a network file system ({kind}): mapped pages and locks are not reliable there "
-            "and data can be lost. Use a local directory, or allow_network_fs=True at your own risk",
+            f"{path} is on a network file system ({kind}), where memory maps and locks are unreliable and "
+            "data can be lost; use a local directory, or pass allow_network_fs=True at your own risk",
             path=str(path),
             file_system=kind,
         )
 
 
 def free_bytes(path: AnyPath) -> int | None:
-    """Bytes an unprivileged process may still write to the file system of `path`; None if unknown."""
+    """Return the bytes available to an unprivileged process at `path`, or None if that is unknown."""
     try:
         facts = os.statvfs(path)
     except OSError:
@@ -133,9 +132,7 @@ def free_bytes(path: AnyPath) -> int | None:
 
 
 def is_full(path: AnyPath, file: AnyPath) -> bool:
-    """True if a failed write to `file` below `path` is explained by a full disk or this process's file size
-    limit.
-    """
+    """Return whether a full disk at `path` or the file size limit explains a failed write to `file`."""
     free = free_bytes(path)
     if free is not None and free < DISK_FULL_BYTES:
         return True
@@ -149,7 +146,7 @@ def is_full(path: AnyPath, file: AnyPath) -> bool:
 
 
 def device(path: AnyPath) -> int | None:
-    """What tells one mounted file system from another; None if there is no such path."""
+    """Return the device id of a path's file system, or None if the path does not exist."""
     try:
         return os.stat(path).st_dev
     except OSError:
@@ -157,21 +154,21 @@ def device(path: AnyPath) -> int | None:
 
 
 def sync_file(descriptor: int) -> None:
-    """Bring what was written to a file, or the names in a directory, to the disk."""
+    """Flush a file's contents, or a directory's entries, to disk."""
     import fcntl
 
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:  # macOS, whose fsync leaves it in the disk's cache
+    if full_sync is not None:  # on macOS, fsync leaves the data in the drive's cache
         try:
             fcntl.fcntl(descriptor, full_sync)
             return
         except OSError:
-            pass  # not every file system has it; what else is wrong fsync says, too
+            pass  # some file systems lack it; fsync reports any other error
     os.fsync(descriptor)
 
 
 def sync_directory(path: AnyPath) -> None:
-    """Make the names in a directory survive power loss."""
+    """Sync a directory, so that its entries survive a power loss."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         sync_file(descriptor)
@@ -180,19 +177,20 @@ def sync_directory(path: AnyPath) -> None:
 
 
 def sync_new_directory(path: AnyPath) -> None:
-    """Make the names in a directory survive power loss, and its own."""
-    place = os.path.realpath(path)
-    sync_directory(place)
+    """Sync a directory and its parent, so that the directory itself also survives a power loss."""
+    location = os.path.realpath(path)
+    sync_directory(location)
     try:
-        sync_directory(os.path.dirname(place))
+        sync_directory(os.path.dirname(location))
     except PermissionError:
-        os.sync()  # a directory may be made where none may be listed, and only what can be read can be synced alone
+        os.sync()  # the parent is not readable, so it cannot be opened and synced on its own
 
 
 def make_directory(path: AnyPath) -> None:
-    """Make a directory for its owner only, and those above it. Raises StorageError.
+    """Create a directory and its parents, accessible only to their owner. Raises StorageError.
 
-    Whoever makes the first file in it calls `sync_new_directory`; for those above it is done here.
+    New parents are synced here. Call `sync_new_directory` on the directory itself after creating its first
+    file.
     """
     above = os.path.dirname(path)
     try:
@@ -205,12 +203,12 @@ def make_directory(path: AnyPath) -> None:
 
 
 def prepare_directory(path: AnyPath, data_file: str, read_only: bool) -> None:
-    """Make the directory of an environment; to read it, it must be there.
+    """Create an environment's directory or, if `read_only`, check that it has a store.
 
-    Raises   NotAStreamlogDirectoryError, ReadOnlyError, StorageError.
+    Raises NotAStreamlogDirectoryError, ReadOnlyError or StorageError.
     """
     if os.path.exists(path) and not os.path.isdir(path):
-        raise NotAStreamlogDirectoryError(f"{path} is a file; a store is a directory", path=str(path))
+        raise NotAStreamlogDirectoryError(f"{path} is a file, not a store directory", path=str(path))
     if read_only:
         if not os.path.exists(os.path.join(path, data_file)):
             raise NotAStreamlogDirectoryError(f"there is no store in {path}", path=str(path))

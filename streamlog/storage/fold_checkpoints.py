@@ -1,14 +1,18 @@
-"""The checkpoint of a fold, in pieces where it is large: no transaction has to take more than one of them.
+"""Store checkpoints of folds, which are states computed by replaying a log.
 
-    value <= 1 piece    FOLD -> the value
-    larger              FOLD -> head(set 0)    set 0: piece | piece | piece
-                                               set 1: what the next one is written to, piece by piece, head last
+A large checkpoint is split into pieces, so that each piece can be written in its own short transaction. There
+are two sets of keys for pieces. The FOLD key then holds a "head": the current set and its number of pieces.
 
-What the pieces hold is said by the floor above. A checkpoint is a cache: where a piece is missing, there is none.
+    one piece    FOLD -> the value
+    larger       FOLD -> head(set 0)    set 0: piece | piece | piece
+                                        set 1: receives the next checkpoint, piece by piece
+
+The caller defines the contents of the pieces. A checkpoint is only a cache, so one with a missing piece
+counts as absent.
 
 Invariants:
- 1. The head is written last: a crash between two pieces leaves the old checkpoint.
- 2. The set the head names is never written to.
+ 1. The head is written last, so a crash between two pieces leaves the old checkpoint intact.
+ 2. The set that the head refers to is never written to.
 """
 
 from __future__ import annotations
@@ -30,18 +34,18 @@ from streamlog.storage.keys import (
 )
 
 PIECE_BYTES_MAX: Final = 512 * 1024
-"""About a millisecond of writing."""
+"""The size of a piece, which takes about a millisecond to write."""
 
 Entry: TypeAlias = tuple[int, bytes | None]
-"""A kind of checkpoint and its value; None: it is deleted."""
+"""A checkpoint kind and the value to write, or None to delete it."""
 
 
 def load_fold(reader: Reader, log_id: int) -> list[bytes] | None:
-    """The pieces of a fold's checkpoint; None if there is none. One that is incomplete has a piece that is empty."""
+    """Return the pieces of a fold's checkpoint, or None if there is none. A missing piece is `b""`."""
     head = get_extra(reader, log_id, CheckpointKind.FOLD)
     if head is None:
         return None
-    named = _named_by(head)
+    named = _parse_head(head)
     if named is None:
         return [head]
     piece_set, count = named
@@ -50,11 +54,11 @@ def load_fold(reader: Reader, log_id: int) -> list[bytes] | None:
 
 
 def plan_fold(reader: Reader, log_id: int, pieces: Sequence[bytes]) -> list[Entry]:
-    """What to write, in this order, to make `pieces` the checkpoint; each may be a transaction of its own."""
+    """Return the ordered writes that store `pieces` as the checkpoint. Each can be its own transaction."""
     if len(pieces) == 1:
         return [(CheckpointKind.FOLD, pieces[0])]
     head = get_extra(reader, log_id, CheckpointKind.FOLD)
-    named = None if head is None else _named_by(head)
+    named = None if head is None else _parse_head(head)
     piece_set = 0 if named is None else 1 - named[0]
     first = _first_kind(piece_set)
     entries: list[Entry] = [(first + number, piece) for number, piece in enumerate(pieces)]
@@ -62,9 +66,9 @@ def plan_fold(reader: Reader, log_id: int, pieces: Sequence[bytes]) -> list[Entr
 
 
 def stale_pieces(reader: Reader, log_id: int) -> list[Entry]:
-    """Pieces that the head does not name: of older checkpoints, and of one whose writing was cut short."""
+    """Return deletions for the pieces left over from older checkpoints and interrupted writes."""
     head = get_extra(reader, log_id, CheckpointKind.FOLD)
-    named = None if head is None else _named_by(head)
+    named = None if head is None else _parse_head(head)
     live = range(0)
     if named is not None:
         live = range(_first_kind(named[0]), _first_kind(named[0]) + named[1])
@@ -76,7 +80,7 @@ def stale_pieces(reader: Reader, log_id: int) -> list[Entry]:
             found_log_id, number = unpack_key(cursor.key())
             kind = number - CHECKPOINT_BASE
             if found_log_id != log_id or not is_piece(kind):
-                break  # behind the pieces are aborted transactions
+                break  # aborted transactions are stored after the pieces
             if kind not in live:
                 stale.append((kind, None))
             found = cursor.next()
@@ -86,14 +90,14 @@ def stale_pieces(reader: Reader, log_id: int) -> list[Entry]:
 
 
 def split(value: bytes) -> list[bytes]:
-    """The value in pieces, for who joins them again."""
+    """Split a value into pieces that can be concatenated again."""
     return [value[start : start + PIECE_BYTES_MAX] for start in range(0, len(value), PIECE_BYTES_MAX)] or [
         b""
     ]
 
 
 def is_piece(kind: int) -> bool:
-    """Whether a kind of checkpoint is a piece."""
+    """Return whether a checkpoint kind denotes a piece."""
     return FOLD_PIECES <= kind < FOLD_PIECES + 2 * FOLD_PIECES_MAX
 
 
@@ -101,8 +105,8 @@ def _first_kind(piece_set: int) -> int:
     return FOLD_PIECES + piece_set * FOLD_PIECES_MAX
 
 
-def _named_by(head: bytes) -> tuple[int, int] | None:
-    """The set and the count in a head; None if the value is the checkpoint itself."""
+def _parse_head(head: bytes) -> tuple[int, int] | None:
+    """Return the set and piece count of a head, or None if the value is an unsplit checkpoint."""
     if len(head) != FOLD_HEAD.size or head[0] != FOLD_HEAD_MARK:
         return None
     _, piece_set, count = FOLD_HEAD.unpack(head)

@@ -1,6 +1,6 @@
-"""A streamlog name for everything that can go wrong in the engine.
+"""Translation of LMDB errors to streamlog errors.
 
-The engine's classes are told apart by their names, so that `env` stays the only module that imports lmdb.
+LMDB's exception classes are recognized by name, so that `env` remains the only module that imports lmdb.
 
 Sources: lmdb.h "Return Codes".
 """
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+from struct import calcsize, pack
 from struct import error as struct_error
 from typing import Any, Final
 
@@ -24,99 +25,130 @@ from streamlog.errors import (
     StoreFullError,
     UnsupportedFormatError,
 )
+from streamlog.runtime.address_space import address_space_hint
 from streamlog.storage import filesystem
-from streamlog.storage.statistics import who_fills
+from streamlog.storage.statistics import blocking_reader
 
 _FULL: Final = frozenset({"MapFullError", "TxnFullError"})
 _FOREIGN: Final = frozenset({"VersionMismatchError", "InvalidError"})
+_MAGIC: Final = pack("=I", 0xBEEFC0DE)
+_MAGIC_OFFSET: Final = calcsize("N") + 8  # in LMDB 0.9, after a page number and four 16-bit fields
 _CORRUPT: Final = frozenset({"CorruptedError", "PageNotFoundError", "PanicError", "PageFullError"})
 
 
 inherited: Final[set[str]] = set()
-"""Environments that the parent had open when this process was forked; the engine opens none of them again here."""
+"""The environments that were open when this process was forked. LMDB cannot reopen them here."""
 
 
 def is_inherited(path: str) -> bool:
-    """Whether a directory, or an environment in it, is the parent's."""
+    """Return whether `path`, or an environment below it, was inherited from the parent process."""
     real = os.path.realpath(path)
     return any(one == real or one.startswith(real + os.sep) for one in inherited)
 
 
 def forked(path: str) -> StoreForkedError:
     return StoreForkedError(
-        f"{path} was open in the parent when this process was forked, and can be neither used nor opened here: fork "
-        "first, use the 'spawn' start method, or connect through the parent's listener",
+        f"{path} was open in the parent process when this process was forked, so it cannot be used or "
+        "reopened here; fork before opening it, use the 'spawn' start method, or connect through the "
+        "parent's listener",
         path=path,
     )
 
 
-def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Exception:
-    """The streamlog error for an engine error of the environment `path`, whose file is `data_file`.
+def _has_other_layout(file: str) -> bool:
+    """Return whether a file's first page has the header of a different LMDB version."""
+    try:
+        with open(file, "rb") as opened:
+            return opened.read(64).find(_MAGIC) not in (-1, _MAGIC_OFFSET)
+    except OSError:
+        return False
 
-    engine: the lmdb.Environment, to be asked why it is full.
+
+def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Exception:
+    """Translate an LMDB error of the environment in `path`, whose file is `data_file`.
+
+    If the store is full, the optional `engine` (an `lmdb.Environment`) is used to find out why.
     """
     name, text = type(error).__name__, str(error)
     file = os.path.join(path, data_file)
     code: int = getattr(error, "code", 0)
     if isinstance(error, struct_error):
         return CorruptStoreError(
-            f"{file} has a key or a value of a length that nothing of ours has ({text}). Run `streamlog verify`",
+            f"{file} is corrupt: a key or value has an invalid length ({text}); run `streamlog verify`",
             path=path,
         )
     if name in _FULL:
-        reader = None if engine is None else who_fills(engine)
-        if reader is not None:
-            return StoreFullError(
-                f"the store {path} is full, and nothing of this is stored: process {reader.pid} has a snapshot open that "
-                f"is {reader.commits_since} commits old, and what was deleted since cannot be used again. If it is "
-                f"suspended let it go on (kill -CONT {reader.pid}), or end it",
-                path=path,
-                reader_pid=reader.pid,
-            )
-        return StoreFullError(
-            f"the store {path} is full (its map or disk_bytes_max is used up); nothing of it is stored."
-            " Shorten retention, delete records or topics, or raise disk_bytes_max",
+        return _full(path, engine)
+    if name == "MemoryError" or code == errno.ENOMEM:
+        return StorageError(
+            f"not enough memory or address space for {file} ({text}){address_space_hint()}",
             path=path,
+            errno=code,
         )
     if name == "ReadersFullError":
         return ReadersFullError(
-            f"all reader slots of {path} are taken: raise max_readers, or find who keeps them", path=path
+            f"all reader slots of {path} are in use; raise max_readers, or find the processes that hold them",
+            path=path,
         )
     if name == "MapResizedError":
-        return StorageError(f"another process grew {path}; try again", path=path, retriable=True)
+        return StorageError(f"another process resized {path}; try again", path=path, retriable=True)
     if code in filesystem.FULL_CODES or (code == errno.EIO and filesystem.is_full(path, file)):
         return DiskFullError(
-            f"no space left for {file} ({text}); nothing of this write is stored, nothing before it is lost",
+            f"no space left for {file} ({text}); this write was not stored, and earlier data is intact",
             path=path,
             errno=code,
         )
     if code == errno.EAGAIN:
-        # of its lock on the byte at this pid: processes of two containers have the same one
+        # LMDB locks the byte at its pid's offset, and processes in two containers can have the same pid.
         return StorageError(
-            f"{path} is open in another container, in a process whose pid is {os.getpid()} as well, and the engine tells "
-            "processes apart by that. Let the containers share their pids (docker run --pid=container:NAME, "
-            "shareProcessNamespace in Kubernetes), or start one of the two below a shell: sh -c '...; exit $?'",
+            f"{path} is open in a process in another container that also has pid {os.getpid()}, and LMDB "
+            "identifies processes by pid; make the containers share a pid namespace (docker run "
+            "--pid=container:NAME, or shareProcessNamespace in Kubernetes), or start one of the processes "
+            "from a shell to give it another pid: sh -c '...; exit $?'",
             path=path,
             errno=code,
         )
-    if name == "ReadonlyError" or code in filesystem.REFUSED_CODES:
+    if name == "ReadonlyError" or code in filesystem.PERMISSION_CODES:
         return ReadOnlyError(f"{path}: {text}", path=path)
+    if name == "InvalidError" and not _has_other_layout(file):
+        return CorruptStoreError(
+            f"{file} was truncated or overwritten: it has no valid header ({text})", path=path
+        )
     if name in _FOREIGN:
         return UnsupportedFormatError(
             f"{file} is not in the format this version reads (LMDB 0.9): {text}", path=path
         )
     if name == "BadTxnError":
-        return IllegalStateError(f"{path}: the transaction failed or ended before: {text}", path=path)
+        return IllegalStateError(f"{path}: the transaction has already failed or ended: {text}", path=path)
     if name in _CORRUPT:
         return CorruptStoreError(
-            f"{file} contradicts itself, or the engine gave up on it: {text}. Close it and run "
-            "`streamlog verify`",
+            f"{file} is corrupt, or LMDB had a fatal error: {text}; close the cluster and run `streamlog "
+            "verify`",
             path=path,
         )
     if "already open" in text:
         if is_inherited(path):
             return forked(path)
-        return IllegalStateError(f"{path} is open in this process: use the environment you have", path=path)
+        return IllegalStateError(
+            f"{path} is already open in this process; use the existing environment", path=path
+        )
     if "closed" in text:
-        return ClosedError(f"the store {path}, or the transaction, is closed", path=path)
+        return ClosedError(f"the store {path} or its transaction is closed", path=path)
     return StorageError(f"{path}: {text}", path=path, errno=code)
+
+
+def _full(path: str, engine: Any) -> StoreFullError:
+    reader = None if engine is None else blocking_reader(engine)
+    if reader is not None:
+        return StoreFullError(
+            f"the store {path} is full, and this write was not stored: process {reader.pid} holds a "
+            f"snapshot that is {reader.commits_since} commits old, so the space freed since then cannot be "
+            f"reused; resume the process if it is suspended (kill -CONT {reader.pid}), or terminate it",
+            path=path,
+            reader_pid=reader.pid,
+        )
+    return StoreFullError(
+        f"the store {path} is full (it has reached its map size or disk_bytes_max), and this write was not "
+        f"stored; shorten retention, delete records or topics, or raise disk_bytes_max{address_space_hint()}",
+        path=path,
+    )

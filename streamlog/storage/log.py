@@ -1,21 +1,27 @@
-"""One log in a transaction: append, read, cut at both ends, find an offset by time. Rules stand above.
+"""Operations on one log: append, read, delete from either end, and look up offsets by timestamp.
 
     log start offset          start_offset                end_offset (exclusive)      log end offset
           |                        |                            |                          |
-    [ batch 0..9 ][ batch 10..19 ] . . hole . . [ batch 30..30 ][ batch 31..44 ]  checkpoints
-                                     (compacted)
+    [ batch 0..9 ][ batch 10..19 ] . . gap  . . [ batch 30..30 ][ batch 31..44 ]  checkpoints
+                                   (compacted)
 
-A log is a run of keys of one environment (see `keys`); every function takes the transaction it works in,
-which outlives the call. `Reader` means: a snapshot, or a write transaction that sees its own writes.
+A log is a contiguous range of keys in one environment (see `keys`). Each function works in a transaction that
+the caller provides and ends. A `Reader` is a snapshot, or a write transaction, which sees its own writes.
+Higher layers decide when to call these functions.
+
+Each batch is stored with the *running maximum*, the largest timestamp in the log up to and including that
+batch. Large deletions are split into *slices*, each small enough for one short write transaction.
 
 Invariants:
- 1. The key of a batch is its last offset; its base offset is above the last offset of the one before.
- 2. Running maximum timestamps never fall from batch to batch, and are at least the batch's own maximum.
- 3. What leaves this module is bytes or parsed values, never memory of the engine (but for `iterate_values`).
- 4. Batches are deleted whole, oldest first at the head, newest first at the tail: any slice leaves a log.
+ 1. A batch's key is its last offset. Its base offset is greater than the previous batch's last offset.
+ 2. The running maximum timestamp never decreases from batch to batch, and is at least the batch's own
+    maximum.
+ 3. Functions return copies or parsed values, never LMDB's memory. `iterate_values` is the exception.
+ 4. Batches are deleted whole, oldest first at the head and newest first at the tail, so the log is valid
+    after every slice.
 
 Sources: KIP-74 (the first batch is always returned), KIP-101 (truncation), KIP-79 (offsets by time).
-Not implemented: segments and index files; LMDB's tree is the index.
+Not implemented: segments and index files, because LMDB's tree is the index.
 """
 
 from __future__ import annotations
@@ -55,24 +61,24 @@ from streamlog.storage.keys import (
 if TYPE_CHECKING:
     from streamlog.storage.env import Cursor
 
-# What stands before the payload of a stored batch, in one step: the running maximum and the batch's first fields.
+# Packs everything before a stored batch's payload in one call: the running maximum and the header prefix.
 _pack_head: Final = Struct(
     BATCH_VALUE_PREFIX.format + "".join(field.code for field in HEADER_LAYOUT[:PREFIX_FIELDS])
 ).pack
 
 SLICE_BATCHES_MAX: Final = 4096
-"""Small batches cost by number, not by bytes: 4,096 deletions take about 4 ms."""
+"""The maximum number of batches per slice. Even tiny batches take time to delete: about 4 ms for 4,096."""
 
 
 class StoredHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of a stored batch, its body not read, and what the store adds to it."""
+    """The header of a stored batch, together with its running maximum timestamp."""
 
     running_max_timestamp: int
     header: BatchHeader
 
 
 class DeletedSlice(msgspec.Struct, frozen=True, gc=False):
-    """What one slice of deleting removed; `done`: nothing is left to delete."""
+    """The result of deleting one slice. `done` means that nothing is left to delete."""
 
     bytes: int
     batches: int
@@ -80,12 +86,12 @@ class DeletedSlice(msgspec.Struct, frozen=True, gc=False):
 
 
 class TruncatedTail(msgspec.Struct, frozen=True, gc=False):
-    """What cutting the tail removed, and where the log ends now."""
+    """The result of a truncation: the amount removed, and the new end of the log."""
 
     bytes: int
     batches: int
-    log_end_offset: int  # from_offset, or the base of the batch that held it: batches go whole
-    max_timestamp: int  # running maximum of the newest batch left; -1 = none
+    log_end_offset: int  # from_offset, or the base offset of the batch that contained it
+    max_timestamp: int  # running maximum of the newest remaining batch; -1 = none
     done: bool
 
 
@@ -102,14 +108,14 @@ def append(
 ) -> int:
     """Store a batch at `base_offset`, the log end offset, and return its size in bytes.
 
-    max_timestamp:  the running maximum of the log including this batch; never below the previous one.
-    One put. The caller writes the checkpoint in the same transaction.
+    `max_timestamp` is the log's running maximum including this batch, and must not be lower than the previous
+    one. This is a single put; the caller writes the checkpoint in the same transaction.
     """
     size_bytes = batch.size_bytes
     head = _pack_head(
         max_timestamp, base_offset, size_bytes - LENGTH_END, leader_epoch, batch.magic, batch.crc
     )
-    try:  # as `transaction.put`, without the call
+    try:  # `transaction.put`, inlined
         transaction.transaction.put(
             pack_key(log_id, base_offset + batch.last_offset_delta), head + batch.payload
         )
@@ -124,14 +130,13 @@ def append(
 def read(
     snapshot: Reader, log_id: int, start_offset: int, end_offset: int, bytes_max: int, check_crcs: bool = True
 ) -> list[Batch]:
-    """The batches that hold offsets of [start_offset, end_offset), whole, up to `bytes_max` but at least the
-    first.
+    """Return the whole batches in [start_offset, end_offset), up to `bytes_max` but at least one.
 
-    start_offset:  may lie inside a batch (its earlier records come along) or in a hole (the next batch
-                   follows).
-    end_offset:    a batch that reaches beyond it is not returned.
-    Raises         CorruptRecordError with `log_id` and `last_offset` if the first is damaged; a later one
-                   ends the list before it.
+    `start_offset` may be inside a batch, whose earlier records are then included, or in a gap. A batch that
+    extends beyond `end_offset` is not returned.
+
+    Raises CorruptRecordError, with `log_id` and `last_offset`, if the first batch is corrupt. If a later
+    batch is corrupt, the batches before it are returned.
     """
     batches: list[Batch] = []
     bytes_left = bytes_max
@@ -141,18 +146,18 @@ def read(
         while found:
             key, value = cursor.item()
             found_log_id, last_offset = unpack_key(key)
-            # A checkpoint's number is above every offset, so one comparison ends the log in both ways.
+            # Checkpoint keys sort after every offset, so the offset comparison stops at them too.
             if last_offset >= end_offset or found_log_id != log_id:
                 break
             bytes_left -= len(value) - BATCH_START
             if bytes_left < 0 and batches:
                 break
-            # The one copy of the bytes is the slice inside:
+            # The slice in `parse_batch` is the only copy of the bytes.
             batch = parse_batch(value, check_crc=check_crcs, position=BATCH_START)
             if batch.base_offset + batch.last_offset_delta != last_offset:
-                raise CorruptRecordError(f"the batch stored there ends at offset {batch.last_offset}")
+                raise CorruptRecordError(f"the batch header has a different last offset, {batch.last_offset}")
             batches.append(batch)
-            if bytes_left <= 0 or last_offset + 1 >= end_offset:  # at the tail: spare looking for more
+            if bytes_left <= 0 or last_offset + 1 >= end_offset:  # avoid a needless cursor step
                 break
             found = cursor.next()
     except EngineError as error:
@@ -164,8 +169,13 @@ def read(
     return batches
 
 
-def newest_place(reader: Reader, log_id: int, below_offset: int = CHECKPOINT_BASE) -> tuple[int, int] | None:
-    """Last offset and running maximum of the newest batch that ends below an offset, whatever its header says."""
+def newest_batch_end(
+    reader: Reader, log_id: int, below_offset: int = CHECKPOINT_BASE
+) -> tuple[int, int] | None:
+    """Return the last offset and running maximum of the newest batch that ends below an offset.
+
+    The header is not parsed, so this works even if it is corrupt.
+    """
     try:
         cursor = reader.cursor()
         if not _to_newest(cursor, log_id, below_offset):
@@ -177,7 +187,10 @@ def newest_place(reader: Reader, log_id: int, below_offset: int = CHECKPOINT_BAS
 
 
 def iterate_values(reader: Reader, log_id: int, start_offset: int = 0) -> Iterator[tuple[int, memoryview]]:
-    """(last offset, stored value) of the batches that end at or behind `start_offset`, in order; memory of the engine."""
+    """Yield (last offset, stored value) for the batches that end at or after `start_offset`, in order.
+
+    The values point into LMDB's memory.
+    """
     try:
         cursor = reader.cursor()
         found = cursor.set_range(pack_key(log_id, start_offset))
@@ -193,8 +206,9 @@ def iterate_values(reader: Reader, log_id: int, start_offset: int = 0) -> Iterat
 
 
 def iterate_headers(reader: Reader, log_id: int, start_offset: int = 0) -> Iterator[StoredHeader]:
-    """The headers of the batches that end at or behind `start_offset`, in order. Use them while the
-    transaction lives.
+    """Yield the headers of the batches that end at or after `start_offset`, in order.
+
+    The iterator is valid only while the transaction is open.
     """
     for last_offset, value in iterate_values(reader, log_id, start_offset):
         try:
@@ -205,7 +219,7 @@ def iterate_headers(reader: Reader, log_id: int, start_offset: int = 0) -> Itera
 
 
 def log_ids(reader: Reader) -> list[int]:
-    """The ids of all logs that hold anything, batches or checkpoints; without the environment's own."""
+    """Return the ids of all logs that have batches or checkpoints, except log 0."""
     found: list[int] = []
     try:
         cursor = reader.cursor()
@@ -221,21 +235,22 @@ def log_ids(reader: Reader) -> list[int]:
 
 # -- offsets by time -------------------------------------------------------------------------------
 #
-# Timestamps need not rise with offsets, but the running maximum that every batch stores does:
+# Timestamps need not increase with offsets, but the running maximum stored with each batch never decreases:
 #
 #     offset       0..9   10..19   20..29   30..39
 #     max            10       30       20       40
 #     running max    10       30       30       40      lookup 15 -> batch 10..19, then its records
 #
-# The first batch that reaches a time is found by halving the offset range; from there the batches' own maxima
-# are scanned. The scan passes more than one batch only if the record that raised the running maximum is gone.
-# With LogAppendTime the batch's maximum is the timestamp of each record; control records count, as in Kafka.
+# A binary search over the offsets finds the first batch whose running maximum reaches the timestamp. From
+# there, the batches' own maxima are scanned. The scan covers more than one batch only if the record that
+# raised the running maximum has been deleted. With LogAppendTime, every record has the batch's maximum as its
+# timestamp. Control records count, as in Kafka.
 
 
 def offset_for_timestamp(
     reader: Reader, log_id: int, start_offset: int, end_offset: int, timestamp: int
 ) -> OffsetAndTimestamp | None:
-    """The first record of [start_offset, end_offset), in offset order, that is not older than `timestamp`."""
+    """Find the first record in [start_offset, end_offset) whose timestamp is at least `timestamp`."""
     first = _first_reaching(reader, log_id, start_offset, end_offset, timestamp)
     for header in _headers(reader, log_id, first, end_offset):
         if header.max_timestamp >= timestamp:
@@ -248,15 +263,13 @@ def offset_for_timestamp(
 def offset_of_max_timestamp(
     reader: Reader, log_id: int, start_offset: int, end_offset: int
 ) -> OffsetAndTimestamp | None:
-    """The first record of [start_offset, end_offset) that carries their largest timestamp (ListOffsets
-    -3).
-    """
+    """Find the first record in [start_offset, end_offset) with the largest timestamp (ListOffsets -3)."""
     bound = _running_max(reader, log_id, end_offset)
     if bound is None:
         return None
     found = offset_for_timestamp(reader, log_id, start_offset, end_offset, bound)
     if found is not None:
-        return found  # nothing is above the bound, so this is the first that reaches it
+        return found  # no timestamp exceeds the bound, so this one is the maximum
     best: OffsetAndTimestamp | None = None
     for header in _headers(reader, log_id, start_offset, end_offset):
         if best is not None and header.max_timestamp <= best.timestamp:
@@ -268,9 +281,7 @@ def offset_of_max_timestamp(
 
 
 def _first_reaching(reader: Reader, log_id: int, start_offset: int, end_offset: int, timestamp: int) -> int:
-    """The lowest offset such that it, or the batch behind it, has a running maximum of at least
-    `timestamp`.
-    """
+    """Return the offset from which to scan, skipping the batches with a running maximum < `timestamp`."""
     low, high = start_offset, end_offset
     try:
         cursor = reader.cursor()
@@ -292,7 +303,7 @@ def _first_reaching(reader: Reader, log_id: int, start_offset: int, end_offset: 
 
 
 def _running_max(reader: Reader, log_id: int, end_offset: int) -> int | None:
-    """A bound of all timestamps below `end_offset`; None if the log holds nothing."""
+    """Return an upper bound on the timestamps below `end_offset`, or None if the log is empty."""
     try:
         cursor = reader.cursor()
         if end_offset > 0 and cursor.set_range(pack_key(log_id, end_offset - 1)):
@@ -303,12 +314,12 @@ def _running_max(reader: Reader, log_id: int, end_offset: int) -> int | None:
                 return bound
     except EngineError as error:
         raise reader.environment.named(error) from error
-    newest = newest_place(reader, log_id)
+    newest = newest_batch_end(reader, log_id)
     return None if newest is None else newest[1]
 
 
 def _headers(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> Iterator[BatchHeader]:
-    """Headers of the batches with records that reach into [start_offset, end_offset)."""
+    """Yield the headers of the non-empty batches that overlap [start_offset, end_offset)."""
     for stored in iterate_headers(reader, log_id, start_offset):
         if stored.header.base_offset >= end_offset:
             return
@@ -319,7 +330,7 @@ def _headers(reader: Reader, log_id: int, start_offset: int, end_offset: int) ->
 def _times(
     reader: Reader, log_id: int, header: BatchHeader, start_offset: int, end_offset: int
 ) -> Iterator[tuple[int, int]]:
-    """(offset, timestamp) of the records of a batch that lie in [start_offset, end_offset)."""
+    """Yield (offset, timestamp) for a batch's records in [start_offset, end_offset)."""
     [batch] = read(reader, log_id, header.last_offset, header.next_offset, 1)
     try:
         columns = batch.columns()
@@ -340,10 +351,10 @@ def delete_head(
     bytes_max: int,
     batches_max: int = SLICE_BATCHES_MAX,
 ) -> DeletedSlice:
-    """Delete the oldest batches that end below `below_offset`: one slice of at least one batch, about
-    `bytes_max` bytes.
+    """Delete one slice of the oldest batches that end below `below_offset`.
 
-    A batch that holds `below_offset` stays whole; its earlier records are hidden by the log start offset.
+    A slice has about `bytes_max` bytes, but at least one batch. A batch that contains `below_offset` is kept
+    whole, and the log start offset hides its earlier records.
     """
     return _delete_forward(transaction, log_id, below_offset, bytes_max, batches_max)
 
@@ -351,9 +362,10 @@ def delete_head(
 def delete_all_slice(
     transaction: WriteTransaction, log_id: int, bytes_max: int, batches_max: int = SLICE_BATCHES_MAX
 ) -> bool:
-    """Delete a slice of everything a log has, its checkpoints last; True when nothing is left.
+    """Delete one slice of an entire log, checkpoints last. Return True when nothing is left.
 
-    Until then the log `is_doomed`: one without its first batches must not pass for a whole one after a crash.
+    Until then the log is marked (see `is_doomed`), so that after a crash it is not mistaken for a complete
+    log.
     """
     is_done = _delete_forward(transaction, log_id, None, bytes_max, batches_max).done
     if not is_done:
@@ -362,27 +374,27 @@ def delete_all_slice(
 
 
 def is_doomed(reader: Reader, log_id: int) -> bool:
-    """Whether a part of the log was deleted, and the rest is still to go."""
+    """Return whether deletion of the log has started but not finished."""
     return reader.get(pack_key(log_id, DOOMED)) is not None
 
 
 def truncate_tail(
     transaction: WriteTransaction, log_id: int, from_offset: int, bytes_max: int | None = None
 ) -> TruncatedTail:
-    """Delete the batches that end at or behind `from_offset`, newest first.
+    """Delete the batches that end at or after `from_offset`, newest first.
 
-    bytes_max:  stop after about so many bytes; not `done` then, and `log_end_offset` is where the log ends
-                meanwhile.
+    With `bytes_max`, stop after about that many bytes. In that case `done` is false, and `log_end_offset` is
+    the log's current end.
     """
     deleted_bytes = deleted_batches = 0
-    end_offset, max_timestamp, done, has_damage = from_offset, -1, True, False
+    end_offset, max_timestamp, done, is_corrupt = from_offset, -1, True, False
     try:
         cursor = transaction.cursor()
         while _to_newest(cursor, log_id):
             last_offset = unpack_key(cursor.key())[1]
             value = cursor.value()
-            if has_damage:  # nobody knows where the batch behind this one began
-                end_offset, has_damage = min(end_offset, last_offset + 1), False
+            if is_corrupt:  # the batch just deleted was corrupt, so its base offset is unknown
+                end_offset, is_corrupt = min(end_offset, last_offset + 1), False
             if last_offset < from_offset:
                 max_timestamp = unpack_running_max(value)[0]
                 break
@@ -391,15 +403,15 @@ def truncate_tail(
                 break
             try:
                 header = parse_header(value, BATCH_START)
-                has_damage = header.last_offset != last_offset
-                end_offset = end_offset if has_damage else min(end_offset, header.base_offset)
+                is_corrupt = header.last_offset != last_offset
+                end_offset = end_offset if is_corrupt else min(end_offset, header.base_offset)
             except (CorruptRecordError, InvalidRecordError):
-                has_damage = True
+                is_corrupt = True
             deleted_bytes += len(value) - BATCH_START
             deleted_batches += 1
             cursor.delete()
         else:
-            end_offset = 0 if has_damage else end_offset
+            end_offset = 0 if is_corrupt else end_offset
         _lower_cleaner_checkpoint(transaction, log_id, end_offset)
     except EngineError as error:
         raise transaction.environment.named(error) from error
@@ -407,7 +419,7 @@ def truncate_tail(
 
 
 def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_offset: int) -> None:
-    """What is appended anew is dirty. Source: LogCleanerManager.maybeTruncateCheckpoint."""
+    """Mark the offsets from `end_offset` as dirty. Source: LogCleanerManager.maybeTruncateCheckpoint."""
     key = checkpoint_key(log_id, CheckpointKind.CLEANER)
     value = transaction.get(key)
     if value is not None and len(value) == CLEANER_CHECKPOINT.size:
@@ -419,13 +431,13 @@ def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_of
 def _delete_forward(
     transaction: WriteTransaction, log_id: int, below_number: int | None, bytes_max: int, batches_max: int
 ) -> DeletedSlice:
-    """Delete keys of a log in order while their number is below `below_number` (None: checkpoints too)."""
+    """Delete a log's keys in order, up to `below_number`. None includes the checkpoints."""
     deleted_bytes = deleted_batches = 0
     done = True
     try:
         cursor = transaction.cursor()
         cursor.set_range(pack_key(log_id, 0))
-        while key := cursor.key():  # empty behind the last key
+        while key := cursor.key():  # empty after the last key
             found_log_id, number = unpack_key(key)
             if found_log_id != log_id or (below_number is not None and number >= below_number):
                 break
@@ -433,7 +445,7 @@ def _delete_forward(
                 done = False
                 break
             size = len(cursor.value())
-            cursor.delete()  # the cursor stands on the next key now
+            cursor.delete()  # this moves the cursor to the next key
             deleted_bytes += size - BATCH_START
             deleted_batches += 1
     except EngineError as error:
@@ -445,14 +457,14 @@ def _delete_forward(
 
 
 def _to_newest(cursor: Cursor, log_id: int, below_offset: int = CHECKPOINT_BASE) -> bool:
-    """Put the cursor on the newest batch of a log that ends below an offset; False if there is none."""
+    """Move the cursor to a log's newest batch that ends below an offset; return False if there is none."""
     found = cursor.prev() if cursor.set_range(pack_key(log_id, below_offset)) else cursor.last()
     return found and unpack_key(cursor.key())[0] == log_id
 
 
 def corrupt(log_id: int, last_offset: int, error: Exception) -> CorruptRecordError:
     return CorruptRecordError(
-        f"log {log_id}, batch that ends at offset {last_offset}: {error}",
+        f"log {log_id}, batch ending at offset {last_offset}: {error}",
         log_id=log_id,
         last_offset=last_offset,
     )

@@ -1,8 +1,11 @@
-"""Who owns a cluster's directory: what LOCK says, and whether that is so, asked without touching the lock.
+"""Find the owner of a cluster directory, without taking its lock if possible.
 
-Taking the lock to see whether it is free would, for that moment, stand in a starting owner's way. Linux lists the
-locks held in /proc/locks, but those of other containers not, or under another pid: only there, and where there is no such
-list and the process that LOCK names lives, the lock is tried, and who starts tries again.
+The owner is the process that has the directory open for writing.
+
+Probing the lock would briefly block an owner that is starting, so on Linux /proc/locks is read instead. That
+file omits the locks of other containers, or lists them under another pid. The lock is therefore probed in two
+cases: the process named in LOCK is in another pid namespace and its lock is not listed, or there is no
+/proc/locks and that process is alive. A starting owner retries locking in case it collides with a probe.
 
 Sources: proc(5) "/proc/locks"; pid_namespaces(7); flock(2).
 """
@@ -25,18 +28,18 @@ PROC_LOCKS: Final = "/proc/locks"
 
 
 class Owner(msgspec.Struct, frozen=True, gc=False):
-    """What LOCK says of its holder. Only flock tells whether there is one."""
+    """The contents of the LOCK file. Only the flock shows whether the named process is still the owner."""
 
     pid: int | None = None
     host: str = ""
     process: str = ""
     listener: str = ""
-    incarnation: str = ""  # of this opening, see `core.group.group_records`
-    pid_namespace: str = ""  # where `pid` counts: each container has numbers of its own
+    incarnation: str = ""  # an id generated each time the cluster is opened; see `core.group.group_records`
+    pid_namespace: str = ""  # the namespace of `pid`, since each container has its own pids
 
 
 def read_owner(path: AnyPath) -> Owner:
-    """What LOCK says; an empty Owner if it says nothing."""
+    """Parse the LOCK file. Return an empty Owner if it is missing, unreadable or empty."""
     try:
         text = read_text(os.path.join(path, LOCK_FILE))
     except OSError:
@@ -54,7 +57,7 @@ def read_owner(path: AnyPath) -> Owner:
 
 
 def pid_namespace() -> str:
-    """Tells this container's process ids from another's; "" where there is no such thing."""
+    """Return the id of this process's pid namespace, or "" if the system has none."""
     try:
         return str(os.stat(PID_NAMESPACE).st_ino)
     except OSError:
@@ -67,7 +70,7 @@ def read_text(file: str) -> str:
 
 
 def live_owner(path: Path) -> Owner | None:
-    """The process that owns the cluster in `path` now; None if nobody does."""
+    """Return the process that currently owns the cluster in `path`, or None."""
     try:
         inode = (path / LOCK_FILE).stat().st_ino
     except OSError:
@@ -85,9 +88,9 @@ def live_owner(path: Path) -> Owner | None:
 
 
 def _is_lock_on(line: str, inode: int, pid: int | None) -> bool:
-    # "1: FLOCK  ADVISORY  WRITE 4711 fe:00:9979414 0 EOF". A process of another pid namespace is listed as 0,
-    # and an overlay's device number is not stat's: so the inode and the kind of lock must do, with the pid
-    # where it is known.
+    # Example: "1: FLOCK  ADVISORY  WRITE 4711 fe:00:9979414 0 EOF". A process in another pid namespace is
+    # listed as 0, and on an overlay file system the device number differs from stat's. So match only the
+    # inode, the lock type and, if it is known, the pid.
     fields = line.split()
     if len(fields) < 6 or fields[1] != "FLOCK" or fields[3] != "WRITE":
         return False
@@ -102,10 +105,10 @@ def _is_locked(file: Path) -> bool:
     except FileNotFoundError:
         return False
     except OSError:
-        return True  # nobody can tell
+        return True  # unknown, so assume that it is locked
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        # Closing it would leave a copy to a child that is being forked.
+        # Unlock explicitly, since a child that is being forked would keep a copy of the descriptor.
         fcntl.flock(descriptor, fcntl.LOCK_UN)
         return False
     except OSError:

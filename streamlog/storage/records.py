@@ -1,19 +1,23 @@
-"""Records straight from stored bytes: what consumers read, with no object per batch in between.
+"""Decode stored batches directly into records for consumers, without per-batch objects.
 
     cursor over [start, end) --value--> one copy of the payload --CRC, decode--> list[Record]
-                             --run of single-record batches, some hundreds--> list[Record]
+                             --a run of a few hundred single-record batches--> list[Record]
 
-Same guarantees as `storage.log.read`: whole batches, at least one if there is any, none that reaches beyond `end_offset`;
-control batches are stepped over. A corrupt batch, or one whose codec is not installed, ends the list before it, and is
-an error when it comes first: what is whole stays readable.
+The guarantees are those of `storage.log.read`: batches are read whole, at least one is read if there is any,
+and none extends beyond `end_offset`. Control batches are skipped. A batch that is corrupt, or whose codec is
+not installed, ends the read, and raises an error only if it is the first. Intact batches therefore stay
+readable.
 
-Batches are read one by one until several single ones came in a row; then runs of them are read at once, until one is not
-what it should be: that run is read one by one again, and the next try waits for longer. Runs change the time a read
-takes, never what it finds.
+Batches are read one at a time until several consecutive ones have a single record. The read then switches to
+decoding a whole *run* of such batches in one step. If a batch in the run does not qualify, the run is read
+again one batch at a time, and the next attempt is delayed with exponential backoff. Runs affect only the
+speed of a read, never its result.
 
-The compiled part takes all batches that are as usual, of whatever size. What it stops at is read here.
+If the C extension is available, it reads batches of any size until it reaches one that its fast path cannot
+decode. The Python code continues from there.
 
-`Reading` walks over the batches; what becomes of them is for `add` and `add_run` to say, here and in `storage.columns`.
+`Reading` implements the scan. Its subclasses, here and in `storage.columns`, build the result in `add` and
+`add_run`.
 """
 
 from __future__ import annotations
@@ -21,11 +25,11 @@ from __future__ import annotations
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from streamlog._native import speedups
 from streamlog.errors import CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError
 from streamlog.format.batch import parse_batch, parse_header, records_of, single_record_of, single_records_of
 from streamlog.format.single_record_batches import RUN_RECORDS
 from streamlog.record import Record
-from streamlog.speedups import speedups
 from streamlog.storage.env import EngineError
 from streamlog.storage.keys import BATCH_START, pack_key, unpack_key
 from streamlog.storage.log import Reader, corrupt
@@ -41,19 +45,19 @@ _CONTROL: Final = 0x20
 _TRANSACTIONAL: Final = 0x10
 _NO_RUNS: Final = 1 << 62
 SINGLE_BYTES_MAX: Final = 4096
-"""Smaller batches are looked at for being a single record: its short path costs half."""
+"""Smaller batches are tried on the single-record fast path, which costs half as much."""
 SINGLE_BATCHES_MIN: Final = 16
-"""After so many single-record batches in a row a run of them is tried; after more where the last try brought little."""
-RUN_RECORDS_WORTH: Final = 128
-"""What a try must bring to be worth the next one as soon: where single-record batches come forty at a time, none is."""
+"""The initial number of consecutive single-record batches after which a read switches to runs."""
+RUN_RECORDS_WORTHWHILE: Final = 128
+"""If runs end after fewer records than this, the threshold for switching to them again is quadrupled."""
 RUN_RECORDS_MIN: Final = 24
-"""A shorter run costs as much as its batches one by one."""
+"""The minimum length of a run. A shorter one is no faster than reading its batches individually."""
 STEP_RECORDS: Final = 32
-"""A run is taken from the cursor in such steps: at most so many values are looked at in vain."""
+"""The number of values taken from the cursor at a time, which limits the work wasted on a failed run."""
 
 
 Found: TypeAlias = tuple[list[Record], int | None, int]
-"""The records of a read, where its last batch ends (None: there was none), and how many bytes its batches have."""
+"""A read's records, the offset after its last batch (None if there was none), and the bytes read."""
 
 
 def read_records(
@@ -67,15 +71,17 @@ def read_records(
     check_crcs: bool = True,
     aborted: Sequence[AbortedTransaction] = (),
 ) -> Found:
-    """The records at offsets [start_offset, end_offset), of batches of up to `bytes_max` together but at least one.
+    """Read the records in [start_offset, end_offset), from batches totaling at most `bytes_max`.
 
-    aborted: transactions whose records are stepped over, all that reach into the range.
-    Raises   CorruptRecordError if the very first batch is damaged, with `log_id`, `last_offset`.
+    The first batch is read even if it is larger. Records of the `aborted` transactions are skipped; the list
+    must include all that overlap the range.
+
+    Raises CorruptRecordError, with `log_id` and `last_offset`, if the first batch is corrupt.
     """
     found: Found | None = None
     if speedups is not None and not aborted:
         try:
-            is_over, batches, found = speedups.read_batches(
+            is_finished, batches, found = speedups.read_batches(
                 snapshot.transaction.cursor(),
                 log_id,
                 topic,
@@ -89,7 +95,7 @@ def read_records(
             )
         except EngineError as error:
             raise snapshot.environment.named(error) from error
-        if is_over:
+        if is_finished:
             return found  # type: ignore[no-any-return]
     reading = _RecordReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
     if found is not None:
@@ -99,7 +105,7 @@ def read_records(
 
 
 class Reading:
-    """One read of a log: what is asked, and how far it got: up to `next_offset`."""
+    """The parameters and progress of one read of a log. It has read up to `next_offset`."""
 
     __slots__ = (
         "log_id", "topic", "partition", "start_offset", "end_offset", "bytes_max", "check_crcs",
@@ -129,15 +135,15 @@ class Reading:
         self.aborted: dict[int, list[AbortedTransaction]] = {}
 
     def add(self, value: memoryview, last_offset: int, size_bytes: int) -> bool:
-        """Take the records of a stored batch; whether it has a single record. Raises what is wrong with it."""
+        """Add a stored batch's records, and return whether it had just one. Raises if it is corrupt."""
         raise NotImplementedError
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
-        """Take the records of a run of single-record batches; False: one is something else, and nothing was taken."""
+        """Add a run of single-record batches. If any does not qualify, add nothing and return False."""
         raise NotImplementedError
 
     def read(self, snapshot: Reader, aborted: Sequence[AbortedTransaction]) -> None:
-        """aborted:  transactions whose records are stepped over, all that reach into the range."""
+        """Read the range, skipping the `aborted` transactions, which must include all that overlap it."""
         if aborted:
             self.hide(aborted)
         try:
@@ -148,13 +154,13 @@ class Reading:
             raise snapshot.environment.named(error) from error
 
     def hide(self, aborted: Sequence[AbortedTransaction]) -> None:
-        """Step over the records of these. Batches are looked at one by one then."""
+        """Skip the records of these transactions. This disables runs."""
         for transaction in aborted:
             self.aborted.setdefault(transaction.producer_id, []).append(transaction)
         self.singles_min = _NO_RUNS
 
     def is_hidden(self, value: memoryview) -> bool:
-        """Whether a stored batch is of an aborted transaction."""
+        """Return whether a stored batch belongs to an aborted transaction."""
         if (
             len(value) <= _ATTRIBUTES_LOW
             or value[_ATTRIBUTES_LOW] & (_TRANSACTIONAL | _CONTROL) != _TRANSACTIONAL
@@ -167,9 +173,9 @@ class Reading:
         )
 
     def one_by_one(self, cursor: Cursor) -> bool:
-        """Read batch by batch from `next_offset`; whether it ended for a run of single ones, else all is read.
+        """Read batches individually from `next_offset`. Return True to switch to runs, False when done.
 
-        Raises   CorruptRecordError if the very first batch is damaged.
+        Raises CorruptRecordError if the first batch of the read is corrupt.
         """
         log_id, end_offset, bytes_max = self.log_id, self.end_offset, self.bytes_max
         next_offset, left = self.next_offset, self.singles_min
@@ -179,7 +185,7 @@ class Reading:
         is_run = False
         for key, value in cursor.iternext():
             found_log_id, found_offset = unpack_key(key)
-            # A checkpoint's number is above every offset, so one comparison ends the log in both ways.
+            # Checkpoint keys sort after every offset, so the offset comparison stops at them too.
             if found_offset >= end_offset or found_log_id != log_id:
                 break
             size = len(value) - BATCH_START
@@ -198,7 +204,7 @@ class Reading:
                 if batches:
                     break
                 if isinstance(error, UnsupportedCompressionTypeError):
-                    raise  # whole, but its codec's library is not here
+                    raise  # the batch is intact, but its codec is not installed
                 raise corrupt(log_id, found_offset, error) from error
             next_offset = found_offset + 1
             batches += 1
@@ -212,23 +218,25 @@ class Reading:
         return is_run
 
     def in_runs(self, cursor: Cursor) -> bool:
-        """Read runs of single-record batches from `next_offset`; whether something else follows, else all is read."""
+        """Read runs of single-record batches. Return True to switch back to `one_by_one`, False when done."""
         taken = 0
         while self.end_offset - self.next_offset >= RUN_RECORDS_MIN:
-            asked = min(self.run_max, self.end_offset - self.next_offset)
-            values = self._take(cursor, asked)
+            wanted_count = min(self.run_max, self.end_offset - self.next_offset)
+            values = self._take(cursor, wanted_count)
             sizes = list(map(len, values))
-            room = self.bytes_max - self.size_bytes
+            bytes_left = self.bytes_max - self.size_bytes
             size_bytes = sum(sizes) - BATCH_START * len(sizes)
-            is_full = size_bytes >= room
-            if size_bytes > room:
+            is_full = size_bytes >= bytes_left
+            if size_bytes > bytes_left:
                 from bisect import bisect_right
 
                 ends = list(accumulate([size - BATCH_START for size in sizes]))
-                fitting = bisect_right(ends, room)
+                fitting = bisect_right(ends, bytes_left)
                 values, sizes, size_bytes = values[:fitting], sizes[:fitting], ends[fitting - 1]
             if len(values) < RUN_RECORDS_MIN or not self.add_run(values, sizes):
-                self.singles_min = SINGLE_BATCHES_MIN if taken >= RUN_RECORDS_WORTH else 4 * self.singles_min
+                self.singles_min = (
+                    SINGLE_BATCHES_MIN if taken >= RUN_RECORDS_WORTHWHILE else 4 * self.singles_min
+                )
                 self.run_max = STEP_RECORDS
                 return True
             taken += len(values)
@@ -237,14 +245,16 @@ class Reading:
             self.size_bytes += size_bytes
             if is_full:
                 return False
-            if len(values) < asked:
-                self.singles_min = SINGLE_BATCHES_MIN if taken >= RUN_RECORDS_WORTH else 4 * self.singles_min
+            if len(values) < wanted_count:
+                self.singles_min = (
+                    SINGLE_BATCHES_MIN if taken >= RUN_RECORDS_WORTHWHILE else 4 * self.singles_min
+                )
                 return True
             self.run_max = min(2 * self.run_max, RUN_RECORDS)
         return self.next_offset < self.end_offset
 
     def _take(self, cursor: Cursor, count: int) -> list[memoryview]:
-        """The next values, up to `count`, whose keys follow each other without holes: of one record each, most likely."""
+        """Return up to `count` values with consecutive keys, which most likely have one record each."""
         values: list[memoryview] = []
         log_id, first = self.log_id, self.next_offset
         if not cursor.set_key(pack_key(log_id, first)):
@@ -254,7 +264,7 @@ class Reading:
             known = len(values)
             step = min(STEP_RECORDS, count - known)
             values += islice(coming, step)
-            # Keys rise: when the last of `step` is so many further, there is none between them but these.
+            # Keys strictly increase, so if the last key is as expected, all of them are consecutive.
             if cursor.key() != pack_key(log_id, first + known + step - 1):
                 del values[known:]
                 break
@@ -262,12 +272,12 @@ class Reading:
 
 
 class _RecordReading(Reading):
-    """Makes a list of records."""
+    """A read that produces a list of records."""
 
     __slots__ = ("records",)
 
-    def __init__(self, *asked: Any) -> None:
-        super().__init__(*asked)
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
         self.records: list[Record] = []
 
     def add(self, value: memoryview, last_offset: int, size_bytes: int) -> bool:
@@ -298,14 +308,14 @@ class _RecordReading(Reading):
                 last_offset,
             )
         if self.check_crcs:
-            parse_batch(value, position=BATCH_START)  # a flipped bit must not pass for a marker
+            parse_batch(value, position=BATCH_START)  # a flipped bit must not turn data into a marker
         return []
 
     def in_runs(self, cursor: Cursor) -> bool:
-        """Compiled, it takes larger batches as well."""
+        """Read runs, using the C extension if it is available. It also decodes multi-record batches."""
         if speedups is None:
             return super().in_runs(cursor)
-        is_over, batches, found = speedups.read_batches(
+        is_finished, batches, found = speedups.read_batches(
             cursor,
             self.log_id,
             self.topic,
@@ -318,11 +328,11 @@ class _RecordReading(Reading):
             self.check_crcs,
         )
         self.add_all(batches, found)
-        self.singles_min = SINGLE_BATCHES_MIN if batches >= RUN_RECORDS_WORTH else 4 * self.singles_min
-        return not is_over
+        self.singles_min = SINGLE_BATCHES_MIN if batches >= RUN_RECORDS_WORTHWHILE else 4 * self.singles_min
+        return not is_finished
 
     def add_all(self, batches: int, found: Found) -> None:
-        """Take what the compiled part has found."""
+        """Add the results of a read by the C extension."""
         records, next_offset, size_bytes = found
         if next_offset is not None:
             self.next_offset = next_offset

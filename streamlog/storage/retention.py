@@ -1,13 +1,15 @@
-"""Retention of one log: where its start moves to, by the age of its oldest batches or by its size.
+"""Retention, which computes a log's new start offset from its size and the age of its oldest batches.
 
     outlines of the oldest batches --plan_retention, size_retention_target--> new log start offset
-    the bytes below it go later, slice by slice (`log.delete_head`)
 
-Only sizes and times are looked at, and where a header is damaged the key, the value's length and the running
-maximum have them too: a flipped bit must neither keep a log from shrinking nor a producer from writing.
+The batches below that offset are deleted later, in slices (`log.delete_head`).
 
-Source: Kafka UnifiedLog.deleteOldSegments, with "batch" for "segment".
-Not implemented: deleting inside a batch; a batch goes whole.
+Only each batch's offset, size and timestamp (its `Outline`) are needed. These come from the LMDB key, the
+length of the LMDB value and, if the header is corrupt, the stored running maximum timestamp. A flipped bit
+therefore cannot stop a log from shrinking or a producer from writing.
+
+Source: Kafka UnifiedLog.deleteOldSegments, applied to batches instead of segments.
+Not implemented: deleting part of a batch.
 """
 
 from __future__ import annotations
@@ -26,16 +28,16 @@ UNLIMITED: Final = -1
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):
-    """What retention asks of a stored batch."""
+    """The properties of a stored batch that retention needs."""
 
     next_offset: int
     size_bytes: int
     newest_timestamp: int
-    """Where it has none, Kafka falls back to the file's time; we, to the log's running maximum."""
+    """The batch's maximum timestamp or, if that is invalid, the running maximum (Kafka uses file mtime)."""
 
 
 def iterate_outlines(reader: Reader, log_id: int, start_offset: int = 0) -> Iterator[Outline]:
-    """The batches that end at or behind `start_offset`, in order. Use them while the transaction lives."""
+    """Yield outlines of the batches that end at or after `start_offset`, while the transaction is open."""
     for last_offset, value in iterate_values(reader, log_id, start_offset):
         newest: int = unpack_running_max(value)[0]
         try:
@@ -57,10 +59,10 @@ def plan_retention(
     log_start_offset: int,
     high_watermark: int,
 ) -> int:
-    """The log start offset after retention; `log_start_offset` if nothing is to go.
+    """Return the log start offset after retention, which is `log_start_offset` if nothing has expired.
 
-    outlines:     from `iterate_outlines(reader, log_id, log_start_offset)`; read up to the first survivor.
-    retention_*:  -1 = unlimited. A compact-only topic passes -1 for both.
+    `outlines` comes from `iterate_outlines(reader, log_id, log_start_offset)`, and is consumed up to the
+    first retained batch. A limit of -1 means unlimited; a compact-only topic passes -1 for both.
     """
     start_offset = log_start_offset
     by_time = retention_ms != UNLIMITED
@@ -80,9 +82,9 @@ def plan_retention(
 def size_retention_target(
     reader: Reader, log_id: int, size_bytes: int, retention_bytes: int, high_watermark: int, bytes_max: int
 ) -> int | None:
-    """The log start offset that brings a log down to `retention_bytes`, never below; None: nothing is to go.
+    """Return the start offset that shrinks a log toward `retention_bytes`, but not below that size.
 
-    bytes_max:  look at about so many bytes only, one slice of deleting.
+    Return None if nothing can be deleted. Only about `bytes_max` bytes, one slice of deletion, are examined.
     """
     target, seen_bytes = None, 0
     for outline in iterate_outlines(reader, log_id):

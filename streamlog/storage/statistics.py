@@ -1,4 +1,4 @@
-"""What an environment holds and how far it may grow, as one value."""
+"""Statistics of an LMDB environment: its size, its limits and its readers."""
 
 from __future__ import annotations
 
@@ -13,35 +13,35 @@ if TYPE_CHECKING:
     from streamlog.storage.env import Environment
 
 LIVE_SHARE_FULL: Final = 0.75
-"""A file whose pages hold less than this, and that has no room, is held back by a reader."""
+"""If less than this fraction of a full store's pages hold data, an old reader is pinning the rest."""
 
 
 class EnvironmentStats(msgspec.Struct, frozen=True, gc=False):
-    """What an environment holds and how far it may grow."""
+    """The size, limits and readers of an environment."""
 
     path: str
     entries: int
-    live_bytes: int  # pages that hold data; the file is larger by what deleting freed
+    live_bytes: int  # pages that hold data; the file also contains free pages
     file_bytes: int
     map_bytes: int
     disk_bytes_max: int | None
     disk_free_bytes: int | None
     last_transaction_id: int
-    snapshots: int  # open in this process, now
-    reader_slots: int  # taken by all processes
-    oldest_reader_transactions: int  # commits since the oldest open snapshot began: it holds back freed pages
+    snapshots: int  # currently open in this process
+    reader_slots: int  # in use by all processes
+    oldest_reader_transactions: int  # commits since the oldest open snapshot, which pins freed pages
 
 
 class OldReader(msgspec.Struct, frozen=True, gc=False):
-    """The oldest snapshot that is open, in any process. Pages freed since it began cannot be used again."""
+    """The oldest open snapshot in any process. Pages freed since it began cannot be reused."""
 
     pid: int
-    transaction_id: int  # the commit that it shows
+    transaction_id: int  # the commit that it sees
     commits_since: int
 
 
 def read_stats(engine: Any, path: str, disk_bytes_max: int | None, snapshots: int) -> EnvironmentStats:
-    """Ask the engine (an lmdb.Environment)."""
+    """Collect the statistics of an `lmdb.Environment`."""
     info, stat = engine.info(), engine.stat()
     page_bytes = stat["psize"]
     readers = _readers(engine)
@@ -61,40 +61,46 @@ def read_stats(engine: Any, path: str, disk_bytes_max: int | None, snapshots: in
 
 
 def _readers(engine: Any) -> list[tuple[int, int]]:
-    """(transaction, pid) of each open snapshot: the engine's table is a heading, then `pid thread transaction`."""
+    """Return (transaction, pid) for each open snapshot, from LMDB's `pid thread transaction` table."""
     rows = [line.split() for line in engine.readers().splitlines() if line[-1:].isdigit()]
     return [(int(transaction), int(pid)) for pid, _, transaction in rows]
 
 
 def oldest_reader(engine: Any) -> OldReader | None:
-    """None: there is no snapshot, or none that is older than the newest commit."""
+    """Return the oldest snapshot, or None if no snapshot is older than the latest commit."""
     newest = engine.info()["last_txnid"]
     transaction_id, pid = min(_readers(engine), default=(newest, 0))
     return OldReader(pid, transaction_id, newest - transaction_id) if transaction_id < newest else None
 
 
-def who_fills(engine: Any) -> OldReader | None:
-    """Of a store that is full: the reader without whom it would not be. Slots of killed ones are freed."""
+def blocking_reader(engine: Any) -> OldReader | None:
+    """Return the reader that has caused the store to fill up by keeping freed pages from being reused.
+
+    Return None if there is no such reader. The reader slots of dead processes are freed first.
+    """
     engine.reader_check()
     reader, file_pages = oldest_reader(engine), engine.info()["last_pgno"] + 1
     return reader if live_pages(engine.stat()) < file_pages * LIVE_SHARE_FULL else None
 
 
 def is_being_read(engine: Any) -> bool:
-    """Whether this process has a snapshot open, as the engine sees it: an interrupt may keep us from counting."""
-    told = engine.readers()
-    if "no reader locks" in told:  # a directory that may only be read: nobody can say
+    """Return whether LMDB lists a snapshot for this process.
+
+    The environment's own count of snapshots can be wrong after an interrupt.
+    """
+    table = engine.readers()
+    if "no reader locks" in table:  # a read-only directory has no reader table, so assume yes
         return True
-    rows = [line.split() for line in told.splitlines()]
+    rows = [line.split() for line in table.splitlines()]
     return any(len(row) == 3 and row[0] == str(os.getpid()) and row[2] != "-" for row in rows)
 
 
 def live_pages(stat: dict[str, int]) -> int:
-    """Pages that hold data, of an engine's `stat()`."""
+    """Return the number of pages that hold data, given the result of LMDB's `stat()`."""
     return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
 
 def has_reserve_left(environment: Environment) -> bool:
-    """Whether more than half of the pages kept for deleting is left."""
-    for_everybody, for_reclaiming = environment._live_pages_max
-    return live_pages(environment._live_engine().stat()) <= (for_everybody + for_reclaiming) // 2  # type: ignore[arg-type]
+    """Return whether at least half of the reserve, which lets a full store delete data, is unused."""
+    for_normal, for_reclaiming = environment._live_pages_max
+    return live_pages(environment._live_engine().stat()) <= (for_normal + for_reclaiming) // 2  # type: ignore[arg-type]

@@ -1,16 +1,17 @@
-"""Does an environment hold what its format promises? Reads every byte, changes nothing, reports all it finds.
+"""Verify an LMDB environment against the storage format. This reads every byte and changes nothing.
 
-    1. structure   every key and header, in one snapshot: kinds of keys, offsets, running maxima, epochs,
-                   checkpoints
-    2. bodies      every batch, in slices of a few MB with a snapshot each: CRC, decoding, offsets and times
-                   of its records
+    1. structure   all keys and headers, in one snapshot: key kinds, offsets, running maximum
+                   timestamps, epochs, checkpoints
+    2. bodies      all batches, in slices of a few MB with one snapshot each: CRC, decoding, and the
+                   offsets and timestamps of the records
 
-So a store in use can be walked for as long as it takes: the long part pins no pages, the short one sees one
-moment. The engine's own pages are `env.verify_file`'s business; what folds say is `broker.readonly.verification`'s.
+A store can be verified while it is in use: the short first phase sees a single commit, and the long second
+phase does not pin pages for long. `env.verify_file` checks LMDB's own pages, and
+`cluster.readonly.verification` checks the state that is rebuilt from logs (the folds).
 
-A log that was never compacted has no holes: its batches follow each other from its start to its end. One that
-was has holes, and its batches' own times may have fallen behind their running maxima; whether it was, its
-cleaner's checkpoint tells, or the caller (`compacted`).
+In a log that was never compacted, the batches are contiguous from start to end. A compacted log may have
+gaps, and its batches' timestamps may be lower than the running maximum. A log counts as compacted if it has
+a cleaner checkpoint or the caller lists it in `compacted`.
 """
 
 from __future__ import annotations
@@ -47,11 +48,11 @@ _KINDS: Final = frozenset(int(kind) for kind in CheckpointKind)
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """One contradiction."""
+    """An inconsistency found by verification."""
 
     log_id: int
     offset: int
-    """The last offset of the batch concerned, which is its key; -1: the log or its checkpoint."""
+    """The last offset (the key) of the affected batch, or -1 for the log or its checkpoint."""
     what: str
     expected: str = ""
     actual: str = ""
@@ -61,20 +62,22 @@ class Problem(msgspec.Struct, frozen=True):
 
     @property
     def place(self) -> str:
-        """Where it is, for people."""
+        """A human-readable description of the location."""
+        if self.log_id == ENVIRONMENT_LOG_ID:
+            return self.environment or "store"
         log = f"{self.topic}-{self.partition}" if self.topic else f"log {self.log_id}"
         batch = "" if self.offset < 0 else f", batch ending at {self.offset}"
         return f"{self.environment}: {log}{batch}" if self.environment else log + batch
 
     def __str__(self) -> str:
-        said = f"{self.place}: {self.what}"
+        text = f"{self.place}: {self.what}"
         if self.expected:
-            return f"{said}: expected {self.expected}, found {self.actual}"
-        return f"{said}: {self.actual}" if self.actual else said
+            return f"{text}: expected {self.expected}, found {self.actual}"
+        return f"{text}: {self.actual}" if self.actual else text
 
 
 class LogReport(msgspec.Struct):
-    """What one log holds."""
+    """A summary of one log's contents."""
 
     log_id: int
     batches: int = 0
@@ -83,19 +86,19 @@ class LogReport(msgspec.Struct):
     first_offset: int = NO_OFFSET
     """Base offset of the oldest batch."""
     end_offset: int = 0
-    """Behind the newest batch."""
+    """The offset after the newest batch."""
     hidden_batches: int = 0
-    """Wholly below the log start offset, waiting to be deleted: not a problem."""
+    """The batches entirely below the log start offset. They await deletion and are not a problem."""
     checkpoint: LogCheckpoint | None = None
     running_max: int = -1
     leader_epoch: int = -1
     was_compacted: bool = False
     is_doomed: bool = False
-    """A part of it was deleted, and the rest is to follow."""
+    """Whether deletion of the log has started but not finished."""
 
 
 class EnvironmentReport(msgspec.Struct):
-    """What one environment holds, and everything wrong with it."""
+    """A summary of one environment's contents, and the problems found in it."""
 
     name: str
     logs: dict[int, LogReport] = {}
@@ -113,7 +116,7 @@ class EnvironmentReport(msgspec.Struct):
 
 
 class Dumped(msgspec.Struct, frozen=True):
-    """One stored batch as it is found; `header` and `batch` are None where the bytes are not one."""
+    """One stored batch. `header` and `batch` are None if they cannot be parsed."""
 
     last_offset: int
     running_max_timestamp: int
@@ -124,16 +127,16 @@ class Dumped(msgspec.Struct, frozen=True):
 
 
 OnBytes = Callable[[str, int], object]
-"""Called between slices with (the environment's name, bytes checked since the last call)."""
+"""A callback run between slices, with the environment's name and the bytes checked since the last call."""
 
 
 def verify_environment(
     environment: Environment, name: str = "", compacted: Collection[int] = (), on_bytes: OnBytes | None = None
 ) -> EnvironmentReport:
-    """Everything an environment holds and everything wrong with it.
+    """Verify a whole environment and return a report.
 
-    compacted:  logs whose topic is compacted now.
-    Raises      ClosedError, StorageError; damage does not raise, it is reported.
+    `compacted` has the ids of the logs whose topics are currently compacted. Corruption is reported, not
+    raised. Raises ClosedError or StorageError.
     """
     report = check_structure(environment, name, compacted)
     for log_id in list(report.logs):
@@ -142,7 +145,7 @@ def verify_environment(
 
 
 def verify_log(environment: Environment, log_id: int, compacted: bool = False) -> list[Problem]:
-    """Everything wrong with one log; empty if it is sound."""
+    """Verify one log and return its problems, if any."""
     report = check_structure(environment, compacted=[log_id] if compacted else ())
     check_bodies(environment, report, log_id)
     return [problem for problem in report.problems if problem.log_id == log_id]
@@ -154,7 +157,7 @@ def verify_log(environment: Environment, log_id: int, compacted: bool = False) -
 def check_structure(
     environment: Environment, name: str = "", compacted: Collection[int] = ()
 ) -> EnvironmentReport:
-    """Every key, header and checkpoint, as one commit left them."""
+    """Check every key, header and checkpoint in a single snapshot."""
     report = EnvironmentReport(name)
     with environment.snapshot() as snapshot:
         try:
@@ -163,7 +166,10 @@ def check_structure(
                 _check_checkpoint(snapshot, report, log)
         except EngineError as error:
             report.add(
-                ENVIRONMENT_LOG_ID, NO_OFFSET, "the engine cannot read on", actual=environment.named(error)
+                ENVIRONMENT_LOG_ID,
+                NO_OFFSET,
+                "LMDB cannot read the rest of the store",
+                actual=environment.named(error),
             )
     return report
 
@@ -179,7 +185,8 @@ def _walk_keys(reader: Reader, report: EnvironmentReport, compacted: Collection[
         else:
             log_id, number = unpack_key(key)
             if log_id == ENVIRONMENT_LOG_ID:
-                report.add(log_id, NO_OFFSET, "unknown key", "a log id from 1", bytes(key).hex())
+                if not CHECKPOINT_BASE <= number < ABORTED_BASE:  # `store_audit` checks these keys
+                    report.add(log_id, NO_OFFSET, "unknown key", "a log id >= 1", bytes(key).hex())
             else:
                 if log_id != log.log_id:
                     log = report.logs[log_id] = LogReport(log_id)
@@ -191,12 +198,12 @@ def _walk_keys(reader: Reader, report: EnvironmentReport, compacted: Collection[
                 elif number == DOOMED:
                     log.is_doomed = True
                 elif number >= ABORTED_BASE:
-                    pass  # `broker.readonly.verification` compares them with the markers
+                    pass  # aborted transactions, checked by `cluster.readonly.verification`
                 elif number - CHECKPOINT_BASE not in _KINDS and not is_piece(number - CHECKPOINT_BASE):
                     report.add(
                         log_id,
                         NO_OFFSET,
-                        "unknown kind of checkpoint",
+                        "unknown checkpoint kind",
                         ", ".join(map(str, sorted(_KINDS))),
                         number - CHECKPOINT_BASE,
                     )
@@ -204,7 +211,7 @@ def _walk_keys(reader: Reader, report: EnvironmentReport, compacted: Collection[
 
 
 def load_raw(reader: Reader, log_id: int, kind: CheckpointKind) -> bytes | None:
-    """The bytes of a checkpoint; None if there is none."""
+    """Return the raw bytes of a checkpoint, or None if there is none."""
     return reader.get(pack_key(log_id, CHECKPOINT_BASE + kind))
 
 
@@ -217,18 +224,18 @@ def _check_header(report: EnvironmentReport, log: LogReport, last_offset: int, v
     try:
         header = parse_header(value, BATCH_START)
     except StreamlogError as error:
-        report.add(log.log_id, last_offset, "the header is no batch's", actual=error)
+        report.add(log.log_id, last_offset, "the batch header is invalid", actual=error)
         return
     running_max: int = unpack_running_max(value)[0]
     if header.last_offset != last_offset:
         report.add(
             log.log_id,
             last_offset,
-            "the batch ends elsewhere than its key says",
+            "the batch's last offset does not match its key",
             last_offset,
             header.last_offset,
         )
-        return  # its base offset is as doubtful
+        return  # its base offset cannot be trusted either
     log.records += header.record_count
     if is_first:
         log.first_offset = header.base_offset
@@ -236,7 +243,7 @@ def _check_header(report: EnvironmentReport, log: LogReport, last_offset: int, v
         report.add(
             log.log_id,
             last_offset,
-            "the batch overlaps the one before",
+            "the batch overlaps the previous batch",
             f"a base offset >= {previous_end}",
             header.base_offset,
         )
@@ -258,7 +265,11 @@ def _check_header(report: EnvironmentReport, log: LogReport, last_offset: int, v
         report.add(log.log_id, last_offset, "the running maximum timestamp is too high", lowest, running_max)
     if header.leader_epoch < log.leader_epoch:
         report.add(
-            log.log_id, last_offset, "the leader epoch falls", f">= {log.leader_epoch}", header.leader_epoch
+            log.log_id,
+            last_offset,
+            "the leader epoch decreases",
+            f">= {log.leader_epoch}",
+            header.leader_epoch,
         )
     log.running_max = max(previous_max, running_max)
     log.leader_epoch = max(log.leader_epoch, header.leader_epoch)
@@ -277,7 +288,7 @@ def _check_checkpoint(reader: Reader, report: EnvironmentReport, log: LogReport)
         wrong("a checkpoint cannot be read", "", error)
         return
     if checkpoint is None:
-        wrong("the checkpoint is missing", "one beside the newest batch", "none")
+        wrong("the checkpoint is missing", "a checkpoint after the newest batch", "none")
         return
     start, high_watermark, end = (
         checkpoint.log_start_offset,
@@ -291,30 +302,30 @@ def _check_checkpoint(reader: Reader, report: EnvironmentReport, log: LogReport)
             f"{start}, {high_watermark}, {end}",
         )
     if checkpoint.size_bytes != log.size_bytes:
-        wrong("the checkpoint's size is not that of the batches", log.size_bytes, checkpoint.size_bytes)
+        wrong("the checkpoint's size does not match the batches", log.size_bytes, checkpoint.size_bytes)
     if cleaner is not None and cleaner.first_dirty_offset > end:
-        wrong("the cleaner was beyond the end", f"<= {end}", cleaner.first_dirty_offset)
+        wrong("the cleaner checkpoint is past the log end offset", f"<= {end}", cleaner.first_dirty_offset)
     if log.batches == 0:
         if start < end and not log.was_compacted:
             wrong("there are no batches", f"batches from {start} to {end}", "none")
         return
     if end < log.end_offset or (end > log.end_offset and not log.was_compacted):
-        wrong("the checkpoint's log end offset is not behind the newest batch", log.end_offset, end)
+        wrong("the checkpoint's log end offset does not match the newest batch", log.end_offset, end)
     if start < log.first_offset and not log.was_compacted:
         wrong(
             "offsets at the start are missing",
-            f"a batch that holds {start}",
-            f"the first begins at {log.first_offset}",
+            f"a batch that contains offset {start}",
+            f"the first batch at offset {log.first_offset}",
         )
     if checkpoint.max_timestamp != log.running_max:
         wrong(
-            "the checkpoint's maximum timestamp is not the newest batch's",
+            "the checkpoint's maximum timestamp does not match the newest batch",
             log.running_max,
             checkpoint.max_timestamp,
         )
     if checkpoint.leader_epoch < log.leader_epoch:
         wrong(
-            "the checkpoint's leader epoch is behind the batches'",
+            "the checkpoint's leader epoch is lower than that of the batches",
             f">= {log.leader_epoch}",
             checkpoint.leader_epoch,
         )
@@ -326,7 +337,7 @@ def _check_checkpoint(reader: Reader, report: EnvironmentReport, log: LogReport)
 def check_bodies(
     environment: Environment, report: EnvironmentReport, log_id: int, on_bytes: OnBytes | None = None
 ) -> None:
-    """Every batch of a log that was there when its structure was checked."""
+    """Check the body of every batch that was in a log when its structure was checked."""
     log = report.logs.get(log_id)
     if log is None or log.batches == 0:
         return
@@ -340,7 +351,7 @@ def check_bodies(
             slice_bytes += len(data)
             log.hidden_batches += last_offset < hidden_below
             if last_offset not in headless:
-                for what, expected, actual in _wrong_in(data):
+                for what, expected, actual in _body_problems(data):
                     report.add(log_id, last_offset, what, expected, actual)
         report.batches_checked += len(slice_)
         report.bytes_checked += slice_bytes
@@ -348,7 +359,7 @@ def check_bodies(
             on_bytes(report.name, slice_bytes)
 
 
-def _wrong_in(data: bytes) -> Iterator[tuple[str, object, object]]:
+def _body_problems(data: bytes) -> Iterator[tuple[str, object, object]]:
     try:
         batch = parse_batch(data)
     except StreamlogError as error:
@@ -361,18 +372,18 @@ def _wrong_in(data: bytes) -> Iterator[tuple[str, object, object]]:
         return
     offsets, timestamps = list(columns.offsets), list(columns.timestamps)
     if len(offsets) != batch.record_count:
-        yield "the number of records is not the header's", batch.record_count, len(offsets)
+        yield "the record count does not match the batch header", batch.record_count, len(offsets)
     if any(after <= before for before, after in pairwise(offsets)):
-        yield "the records' offsets do not rise", "rising offsets", offsets[:100]
+        yield "the record offsets are not increasing", "increasing offsets", offsets[:100]
     if offsets and not 0 <= offsets[0] <= offsets[-1] <= batch.last_offset_delta:
         yield (
-            "records lie outside the batch",
+            "record offsets are outside the batch's range",
             f"0 to {batch.last_offset_delta}",
             f"{offsets[0]} to {offsets[-1]}",
         )
     if timestamps and max(timestamps) > batch.max_timestamp:
         yield (
-            "a record is younger than the batch's maximum timestamp",
+            "a record's timestamp exceeds the batch's maximum timestamp",
             f"<= {batch.max_timestamp}",
             max(timestamps),
         )
@@ -381,8 +392,9 @@ def _wrong_in(data: bytes) -> Iterator[tuple[str, object, object]]:
 def _slices(
     environment: Environment, log_id: int, start_offset: int, end_offset: int
 ) -> Iterator[list[tuple[int, int, bytes]]]:
-    """(last offset, running maximum, batch) of the batches with a key in [start, end), a few MB and one
-    snapshot a time.
+    """Yield lists of (last offset, running maximum, batch) for the keys in [start_offset, end_offset).
+
+    Each list has a few MB and is read in its own snapshot.
     """
     while start_offset < end_offset:
         slice_: list[tuple[int, int, bytes]] = []
@@ -413,8 +425,9 @@ def _slices(
 def dump(
     environment: Environment, log_id: int, start_offset: int = 0, end_offset: int | None = None
 ) -> Iterator[Dumped]:
-    """The stored batches of a log that end in [start_offset, end_offset), damaged ones too. Take your time
-    with each: no snapshot is held.
+    """Yield the stored batches that end in [start_offset, end_offset), including corrupt ones.
+
+    No snapshot is held while the caller processes a batch.
     """
     for slice_ in dump_slices(environment, log_id, start_offset, end_offset):
         yield from slice_
@@ -423,7 +436,7 @@ def dump(
 def dump_slices(
     environment: Environment, log_id: int, start_offset: int, end_offset: int | None
 ) -> Iterator[list[Dumped]]:
-    """`dump`, a few MB and one snapshot at a time."""
+    """Yield the batches of `dump` in lists of a few MB, each read in its own snapshot."""
     for slice_ in _slices(
         environment, log_id, start_offset, CHECKPOINT_BASE if end_offset is None else end_offset
     ):
@@ -443,8 +456,9 @@ def _dumped(last_offset: int, running_max: int, data: bytes) -> Dumped:
 
 
 def rebuild_checkpoint(reader: Reader, log_id: int) -> LogCheckpoint | None:
-    """The checkpoint that the batches imply; None for a log without any. Everything stored counts as
-    replicated.
+    """Compute a log's checkpoint from its batches, or return None if it has none.
+
+    All stored batches are assumed to be replicated.
     """
     report = EnvironmentReport("")
     log = LogReport(log_id)

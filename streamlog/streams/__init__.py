@@ -1,10 +1,10 @@
-"""Streams: topics transformed, counted, windowed and joined while they are written, exactly once.
+"""Stream processing: transform, aggregate, window and join topics, exactly once.
 
-    Streams (app) --words of the program--> topology of nodes --tasks--> columns in, one transaction a step, columns out
+    Streams --defines--> topology of nodes --is split into--> tasks --process--> one transaction per batch
 
-`app.py` has what a program holds; `stream.py`, `table.py` and `grouped.py` have its words; `topology.py` makes tasks
-of them, and `engine.py` runs these. Rules about windows, aggregates and joins are in modules of their own, without
-I/O. All of it stands on the client's public calls, so the same program runs on a directory and on Apache Kafka.
+`app.py`, `stream.py`, `table.py` and `grouped.py` are the public API. `rows/` has the data types and the
+topology, `steps/` the operators, `tasks/` the per-partition state, and `running/` the engine. The package
+uses only the client API, so the same application runs on an embedded cluster and on Apache Kafka.
 """
 
 from streamlog.streams.app import Streams

@@ -1,26 +1,23 @@
-"""`Streams`: an application. Its words make a topology, `run` runs it.
-
-app = Streams("data/", "shop")
-app.stream("lines", value="str").flat_map(str.split).group_by(lambda word: word).count("words").to("word-counts")
-app.run()
-"""
+"""`Streams`, the public class that defines and runs a stream processing application."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from os import PathLike, fspath
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
+from streamlog.backends.connecting import connect
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.connecting import connect
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.suggestions import unknown_argument
-from streamlog.errors import ConfigError
+from streamlog.config.durations import duration_ms
+from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.runtime import is_main_thread
 from streamlog.streams.program import Program
+from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.expressions import Column, Selector
 from streamlog.streams.rows.faults import check_on_error
-from streamlog.streams.rows.habits import SuggestsNames
 from streamlog.streams.rows.topology import StoreSpec
-from streamlog.streams.steps.keeping import kept
 from streamlog.streams.steps.source import source
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
@@ -29,14 +26,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Protocol
 
+    from streamlog.client.report import Report
     from streamlog.client.serde import Serde
-    from streamlog.runtime import Task as ThreadTask
+    from streamlog.streams.running.background import Block
     from streamlog.streams.running.describing import Description
     from streamlog.streams.running.views import StoreView
     from streamlog.streams.steps.global_table import GlobalTable
 
-    class OfLoop(Protocol):
-        """A cluster of `streamlog.aio`."""
+    class AsyncCluster(Protocol):
+        """A `streamlog.aio` cluster."""
 
         _blocking: Cluster
 
@@ -45,11 +43,27 @@ V = TypeVar("V")
 
 
 class Streams(SuggestsNames):
-    """A program over topics: sources, steps, tables and outputs, under a name that its state and its progress go by."""
+    """A stream processing application, which reads topics, processes their records and writes the results.
+
+    Define the steps with `stream` and `table`. Then call `run`, or use `with app:` or `async with app:` to
+    run the application in the background for the duration of a block. Entering the block restores the stores.
+    Leaving it commits the current batch and raises the application's error, if there was one.
+
+    If a background application fails, the error is logged immediately to the `streamlog.streams` logger, and
+    its stores raise `IllegalStateError` until it is started again.
+
+    Example:
+        ```python
+        app = Streams("data/", "shop")
+        app.stream("lines", value="str").flat_map(str.split).group_by(str.lower).count("words")
+        with app:
+            print(app.store("words").get("log", 0))
+        ```
+    """
 
     def __init__(
         self,
-        cluster: Cluster | OfLoop | str | PathLike[str],
+        cluster: Cluster | AsyncCluster | str | PathLike[str],
         name: str,
         *,
         exactly_once: bool = True,
@@ -60,30 +74,51 @@ class Streams(SuggestsNames):
         store: str = "memory",
         state_dir: str | None = None,
         session_timeout_ms: int = 10_000,
+        idle_timeout: object = None,
+        input_delay: object = None,
     ) -> None:
-        """cluster:      one that is open, or what `streamlog.connect` takes: a directory, ":memory:", "kafka://host:9092".
-                      Such a one is `app.cluster`, and stays open until that is closed or the process ends.
-        exactly_once: outputs, state and progress are one transaction. False: at least once, without transactions.
+        """Create an application that has no steps yet.
 
-        on_error:     "raise", "skip" or a callable (record, exception), for records that do not decode and functions that
-                      raise.   dead_letters: a topic for the records that were skipped.
-        commit_...:   a step ends when there is nothing more to read, after so many ms, or with so many records.
-        store:        "memory", or "disk" for state that is larger: only a part of it stays in memory then. Records that
-                      wait in joins of two streams always do.
-        state_dir:    where checkpoints lie, without which a start reads whole changelogs. None = with the cluster; on
-                      Apache Kafka there are none then.
-        session_timeout_ms: after so long others go on with the partitions of a process that was killed or hangs, and its
-                      transaction is given up.
+        Args:
+            cluster: An open cluster, or a URL for `streamlog.connect`: a directory, `":memory:"` or
+                `"kafka://host:9092"`. A cluster that is opened from a URL is available as `app.cluster`, and
+                stays open until you close it or the process exits.
+            name: The name of the application. It identifies the application's state and committed offsets.
+                Processes that use the same name share the work.
+            exactly_once: Whether to commit output, state and offsets in one transaction. If false,
+                processing is at-least-once.
+            on_error: What to do if a record cannot be decoded or a function raises: `"raise"`, `"skip"`, or
+                a function that is called with the record and the exception.
+            dead_letters: A topic for the records that are skipped.
+            commit_interval_ms: The time after which a batch is committed. It is committed earlier if there
+                is nothing more to read.
+            commit_records: The maximum number of records in a batch.
+            store: `"memory"`, or `"disk"` to keep only recently used state in memory. The records that wait
+                in a join of two streams always stay in memory.
+            state_dir: The directory for checkpoints, without which a restart reads whole changelogs. By
+                default they are stored with an embedded cluster, and disabled on Apache Kafka.
+            session_timeout_ms: The time after which the partitions of a process that was killed or hangs are
+                reassigned, and its transaction is aborted.
+            idle_timeout: How long results wait for an input partition that has no new records, as a
+                `timedelta` or a string such as `"30s"`. The default is five seconds. With the default,
+                `run(stop_at_end=True)` and `TopologyDriver` do not wait before they emit final results.
+            input_delay: How long to hold each new record back wherever several partitions are merged by time,
+                so that earlier records can still arrive. By default only existing records are ordered.
+
+        Raises:
+            ConfigError: An argument is invalid.
         """
         check_on_error(on_error)
         if not isinstance(name, str) or not name or not all(one.isalnum() or one in "._-" for one in name):
             raise ConfigError(
-                f"Streams(cluster, {name!r}): allowed: a name of letters, digits, '.', '_' and '-'; topics begin with it",
+                f"invalid application name {name!r}: expected letters, digits, '.', '_' and '-', because it "
+                "is used in topic names",
                 option="name",
                 value=repr(name),
                 allowed="letters, digits, '.', '_', '-'",
             )
         _check_store(store)
+        idle_timeout_ms = None if idle_timeout is None else duration_ms(idle_timeout, "idle_timeout")
         self.name = name
         self.program = Program(
             name,
@@ -96,37 +131,65 @@ class Streams(SuggestsNames):
             on_disk=store == "disk",
             state_dir=state_dir,
             session_timeout_ms=session_timeout_ms,
+            idle_timeout_ms=idle_timeout_ms,
+            input_delay_ms=0 if input_delay is None else duration_ms(input_delay, "input_delay"),
         )
-        """What is said here, for those who run it."""
-        self._sources: dict[tuple[str, object], Stream[Any, Any]] = {}
-        self._thread: ThreadTask | None = None
-        self._failure: BaseException | None = None
+        """The application's definition, for internal use."""
+        # After `create_task(cluster.run(app))`, a store can be read before that task has started.
+        self.program.is_started = hasattr(cluster, "_blocking")
+        self._sources: dict[tuple[str, str, str], Stream[Any, Any]] = {}
+        self._views: dict[str, StoreView] = {}
+        self._blocks: list[Block] = []
 
     def __repr__(self) -> str:
         return f"<Streams {self.name!r}, {len(self.program.topology.nodes)} steps>"
 
     @property
     def cluster(self) -> Cluster:
-        """Where its topics are."""
+        """The cluster that holds the application's topics."""
         return self.program.cluster
 
-    # -- sources -------------------------------------------------------------------------------------------------------
+    # -- sources ---------------------------------------------------------------------------------------------
 
     @overload
     def stream(
-        self, topic: str, *, value: type[V], key: object = None, timestamp: Selector | None = None
+        self,
+        topic: str,
+        *,
+        value: type[V],
+        key: object = None,
+        timestamp: Selector | None = None,
+        max_ahead: object = None,
     ) -> Stream[Any, V]: ...
     @overload
     def stream(
-        self, topic: str, *, value: Serde[V], key: object = None, timestamp: Selector | None = None
+        self,
+        topic: str,
+        *,
+        value: Serde[V],
+        key: object = None,
+        timestamp: Selector | None = None,
+        max_ahead: object = None,
     ) -> Stream[Any, V]: ...
     @overload
     def stream(
-        self, topic: str, *, value: Literal["str"], key: object = None, timestamp: Selector | None = None
+        self,
+        topic: str,
+        *,
+        value: Literal["str"],
+        key: object = None,
+        timestamp: Selector | None = None,
+        max_ahead: object = None,
     ) -> Stream[Any, str]: ...
     @overload
     def stream(
-        self, topic: str, *, value: object = None, key: object = None, timestamp: Selector | None = None
+        self,
+        topic: str,
+        *,
+        value: object = None,
+        key: object = None,
+        timestamp: Selector | None = None,
+        max_ahead: object = None,
     ) -> Stream[Any, Any]: ...
     def stream(
         self,
@@ -135,25 +198,43 @@ class Streams(SuggestsNames):
         key: object = None,
         value: object = None,
         timestamp: Selector | None = None,
+        max_ahead: object = None,
         **others: NoReturn,
     ) -> Stream[Any, Any]:
-        """The records of a topic.
+        """Read a topic as a stream of records.
 
-        key, value: how they are stored: "str", "json", a type (msgspec.Struct, dataclass, ...), a Serde; None = bytes.
-        timestamp:  a field, expression or function that gives each record's time: ms, an ISO text or a datetime.
+        Args:
+            topic: The name of the topic.
+            key: The format of the keys: `"str"`, `"json"`, `"int64"`, `"msgpack"`, a type such as a
+                `msgspec.Struct` or dataclass, or a `Serde`. Defaults to bytes.
+            value: The format of the values, with the same choices.
+            timestamp: An expression or function that extracts the event time from a value, as milliseconds
+                since the epoch, an ISO 8601 string or a `datetime`. Defaults to the record's timestamp.
+            max_ahead: How far an event time may be ahead of the wall clock, as a `timedelta` or a string such
+                as `"1h"`. A record beyond that is an error like any other, and is handled by `on_error` and
+                `dead_letters`.
+
+        Returns:
+            The stream.
+
+        Raises:
+            ConfigError: An argument is invalid, or the application is running.
         """
         if others:
             raise unknown_argument(Streams.stream, others)
         _check_topic(topic)
-        again = (topic, (repr(key), repr(value), repr(timestamp)))
-        if again in self._sources and timestamp is None:
-            return self._sources[again]
+        identity = (topic, repr(key), repr(value))
+        is_shared = timestamp is None and max_ahead is None
+        if is_shared and identity in self._sources:
+            return self._sources[identity]
         program = self.program
         format = program.format(value, "value")
         column = None if timestamp is None else Column(timestamp, "timestamp")
-        node = program.add(source(topic, format, column))
+        max_ahead_ms = None if max_ahead is None else duration_ms(max_ahead, "max_ahead")
+        node = program.add(source(topic, format, column, max_ahead_ms))
         stream = program.stream(node, program.format(key, "key"), format)
-        self._sources[again] = stream
+        if is_shared:
+            self._sources[identity] = stream
         return stream
 
     @overload
@@ -181,7 +262,24 @@ class Streams(SuggestsNames):
         store: str | None = None,
         **others: NoReturn,
     ) -> Table[Any, Any]:
-        """The latest value of each key of a topic; a record without a value deletes its key."""
+        """Read a topic as a table that holds the latest value of each key.
+
+        A record without a value deletes its key.
+
+        Args:
+            topic: The name of the topic.
+            key: The format of the keys, as for `stream`.
+            value: The format of the values, as for `stream`.
+            store: The name of the table's store. Defaults to the name of the topic.
+
+        Returns:
+            The table.
+
+        Raises:
+            ConfigError: An argument is invalid, or the application is running.
+        """
+        from streamlog.streams.steps.keeping import kept
+
         if others:
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
@@ -200,7 +298,22 @@ class Streams(SuggestsNames):
         store: str | None = None,
         **others: NoReturn,
     ) -> GlobalTable:
-        """A table that every process holds whole: any stream can be joined with it, by any field of its value."""
+        """Read a topic as a table of which every process has a complete copy.
+
+        Any stream can be joined with a global table, on any field of its values.
+
+        Args:
+            topic: The name of the topic.
+            key: The format of the keys, as for `stream`.
+            value: The format of the values, as for `stream`.
+            store: The name of the table's store. Defaults to the name of the topic.
+
+        Returns:
+            The global table.
+
+        Raises:
+            ConfigError: An argument is invalid, or the application is running.
+        """
         from streamlog.streams.steps.global_table import GlobalTable
 
         if others:
@@ -210,7 +323,7 @@ class Streams(SuggestsNames):
         spec = StoreSpec(
             store or topic, program.format(value, "value"), program.format(key, "key"), source_topic=topic
         )
-        program.check_may_say(f"global_table({topic!r})")
+        program.check_not_running(f"global_table({topic!r})")
         table = GlobalTable(program, spec)
         program.global_tables.append(table)
         return table
@@ -218,10 +331,17 @@ class Streams(SuggestsNames):
     def every(
         self, interval: object, store: str | None = None, time: str = "wall"
     ) -> Callable[[Callable[..., Any]], Stream[Any, Any]]:
-        """A timer, as a decorator: `function(now_ms)`, or with a store `function(now_ms, state)`, for each partition.
+        """Return a decorator that makes a function a timer, which is called periodically for each partition.
 
-        What it returns is sent on, so the decorated name is a stream: `silent.to("alarms")`.
-        store:  the name of what a `process` remembers.   time: "wall", or "stream": then only records let time pass.
+        The function is called as `function(now_ms)`, or as `function(now_ms, state)` if `store` is given.
+
+        Args:
+            interval: The time between calls, as a `timedelta` or a string such as `"10s"`.
+            store: The name of a store that `Stream.process` fills.
+            time: `"wall"` for the wall clock, or `"stream"` for stream time, which only records advance.
+
+        Returns:
+            A decorator that replaces the function with its output stream, as in `silent.to("alarms")`.
         """
 
         def decorate(function: Callable[..., Any]) -> Stream[Any, Any]:
@@ -231,76 +351,146 @@ class Streams(SuggestsNames):
 
         return decorate
 
-    # -- running -------------------------------------------------------------------------------------------------------
+    # -- running ---------------------------------------------------------------------------------------------
 
-    def run(self, stop_at_end: bool = False) -> None:
-        """Run until Ctrl-C, SIGTERM, `stop()` or an error; with `stop_at_end` until all that is there now is computed."""
+    def run(self, stop_at_end: bool = False) -> Report:
+        """Run the application in this thread until Ctrl-C, SIGTERM, `stop()` or an error.
+
+        Outside the main thread, this counts as running in the background: an error is also logged, and makes
+        the stores raise.
+
+        Args:
+            stop_at_end: Whether to return once all records that existed at the start are processed.
+
+        Returns:
+            The report of the run, as from `report()`.
+
+        Raises:
+            StreamProcessingError: A record failed, and `on_error` is `"raise"`.
+            TopologyChangedError: A store holds the results of different steps.
+            IllegalStateError: The application is already running, or the call would block an event loop
+                forever.
+        """
+        from streamlog.streams.running.background import reporting_failure
         from streamlog.streams.running.running import run
 
-        run(self.program, stop_at_end)
+        with nullcontext() if is_main_thread() else reporting_failure(self.program):
+            run(self.program, stop_at_end)
+        return self.report()
+
+    def report(self) -> Report:
+        """Report the performance of the current or most recent run in this process.
+
+        Any thread may call this. While the application runs, the report is as of its last commit.
+
+        Returns:
+            The throughput, the latency, the work of each step and the size of each store.
+
+        Raises:
+            IllegalStateError: The application has not been started.
+        """
+        if self.program.profile is None:
+            raise IllegalStateError(
+                f"application {self.name!r} has no report because it has not been started; call app.run(), "
+                "or use `with app:`"
+            )
+        return self.program.profile.report()
 
     def stop(self) -> None:
-        """End `run`, from any thread: what is under way is committed first."""
+        """Make the application stop after it has committed its current batch. Any thread may call this."""
         self.program.stop()
 
     def reset(self, store: str | None = None) -> None:
-        """Begin anew: the next run reads the inputs from their start, and writes its outputs again.
+        """Delete the application's state and offsets, or rebuild one store.
 
-        store:  compute only this one anew, now, from all that was read so far; no outputs are written again.
-        Raises  IllegalStateError while the application runs, here or elsewhere.
+        After a full reset, the next run reads the inputs from the beginning and writes all output again.
+
+        Args:
+            store: The name of a store to rebuild immediately from all input that has been processed so far.
+                No output is written again.
+
+        Raises:
+            IllegalStateError: The application is running, in this process or another.
+            ConfigError: The application computes no store with this name.
         """
         from streamlog.streams.running.resetting import reset
 
         reset(self.program, store)
 
     def describe(self) -> Description:
-        """The program as a graph: its steps, what they keep, and where records move. `.svg` is a picture of it."""
+        """Describe the application's steps, stores and repartition topics.
+
+        Returns:
+            The description, a string. Its `svg` attribute is a diagram.
+        """
         from streamlog.streams.running.describing import describe
 
         return describe(self.program)
 
     def store(self, name: str) -> StoreView:
-        """What a store holds, from any thread, while the application runs and after it."""
+        """Return a read-only mapping of a store's committed contents.
+
+        The store can be read from any thread, during and after a run. Partitions that this process does not
+        own are read from their changelog, which requires requests to the brokers.
+
+        Args:
+            name: The name of the store.
+
+        Returns:
+            A live view of the store.
+
+        Raises:
+            ConfigError: The application has no store with this name.
+        """
+        if name in self._views:  # a view is shared because it holds the replicas
+            return self._views[name]
         from streamlog.streams.running.views import StoreView
 
-        specs = {name: spec for name, (spec, _) in self.program.topology.stores.items()}
-        specs |= {table.spec.name: table.spec for table in self.program.global_tables}
-        found = specs.get(name)
-        if found is None:
-            known = ", ".join(sorted(specs)) or "none"
+        program = self.program
+        specs = {name: spec for name, (spec, _) in program.topology.stores.items()}
+        global_specs = {table.spec.name: table.spec for table in program.global_tables}
+        spec = global_specs.get(name) or specs.get(name)
+        if spec is None:
+            known = ", ".join(sorted(specs | global_specs)) or "none"
             raise ConfigError(
-                f"store({name!r}): this application has no such store; it has {known}",
+                f"application {self.name!r} has no store {name!r}; it has {known}",
                 option="store",
                 value=name,
                 allowed=known,
             )
-        return StoreView(self.program, found)
+        return self._views.setdefault(name, StoreView(program, spec, name in global_specs))
 
     def __enter__(self) -> Streams:
-        """Run beside the block, in a thread of its own."""
-        self.program.open_engine()
-        self._thread = runtime_of(self.cluster).spawn(f"streamlog-{self.name}", self._run_beside)
+        """Start the application in a background thread."""
+        from streamlog.streams.running.background import Block
+
+        block = Block(self.program)
+        block.enter()
+        self._blocks.append(block)
         return self
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
-        self.stop()
-        assert self._thread is not None
-        while not self._thread.join(1000):
-            pass
-        if self._failure is not None and exception is None:
-            raise self._failure
+        self._blocks.pop().exit(exception)
 
-    def _run_beside(self) -> None:
-        try:
-            self.run()
-        except BaseException as error:
-            self._failure = error
+    async def __aenter__(self) -> Streams:
+        """Start the application in a background thread. Its `async def` steps run on the current loop."""
+        import asyncio
+
+        from streamlog.streams.running.background import Block
+
+        block = Block(self.program, asyncio.get_running_loop())
+        await block.enter_async()
+        self._blocks.append(block)
+        return self
+
+    async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
+        await self._blocks.pop().exit_async(exception)
 
 
 def _check_store(store: object) -> None:
     if store not in ("memory", "disk"):
         raise ConfigError(
-            f"store={store!r}: allowed: 'memory', 'disk'",
+            f"invalid store={store!r}: expected 'memory' or 'disk'",
             option="store",
             value=repr(store),
             allowed="'memory', 'disk'",
@@ -310,24 +500,26 @@ def _check_store(store: object) -> None:
 def _check_topic(topic: object) -> None:
     if not isinstance(topic, str):
         raise ConfigError(
-            f"{topic!r:.80}: allowed: the name of one topic; several are one stream as "
-            "app.stream(one).merge(app.stream(other))",
+            f"invalid topic {topic!r:.80}: expected the name of one topic; to read several as one stream, "
+            "use app.stream(one).merge(app.stream(other))",
             option="topic",
             value=repr(topic)[:80],
             allowed="the name of a topic",
         )
 
 
-def _opened(cluster: object) -> Cluster:
-    """The cluster that a program names."""
-    cluster = getattr(cluster, "_blocking", cluster)  # of one of `streamlog.aio`
+def _opened(cluster: object) -> Cluster | None:
+    """Return the cluster that the argument selects, or None for a private one, which is opened lazily."""
+    cluster = getattr(cluster, "_blocking", cluster)  # unwrap a `streamlog.aio` cluster
     if isinstance(cluster, Cluster):
         return cluster
     if not isinstance(cluster, (str, PathLike)):
         raise ConfigError(
-            f"Streams({cluster!r:.80}, name): allowed: an open cluster, a directory, ':memory:' or kafka://host:port",
+            f"invalid cluster {cluster!r:.80}: expected an open cluster, a directory, ':memory:' or "
+            "kafka://host:port",
             option="cluster",
             value=repr(cluster)[:80],
             allowed="an open cluster, a directory, ':memory:', kafka://host:port",
         )
-    return connect(fspath(cluster))
+    url = fspath(cluster)
+    return None if url == MEMORY else connect(url)

@@ -1,6 +1,6 @@
-"""Groups as a program holds them: what comes between `group_by` and a table.
+"""Grouped streams and tables, which are aggregated into tables.
 
-stream.group_by(key) [.window(...)] .count("store") | .reduce(...) | .aggregate("store", n=count(), ms=sum_(col.ms))
+stream.group_by(key) [.window(...)] .count("store") | .reduce(...) | .aggregate("store", n=count())
 """
 
 from __future__ import annotations
@@ -9,25 +9,20 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.awaiting import blocking
 from streamlog.streams.rows.expressions import Column, Selector, col
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.habits import SuggestsNames
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, StoreSpec, looks_at, plain_name
-from streamlog.streams.rows.windows import Windows
+from streamlog.streams.rows.windows import TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregate as AnyAggregate
 from streamlog.streams.steps.aggregates import Aggregates, aggregate_with, count, reduce
-from streamlog.streams.steps.aggregating import (
-    Aggregate,
-    Spec,
-    receive_partials,
-    send_partials,
-)
-from streamlog.streams.steps.combining import Combine, CombineChanges
-from streamlog.streams.steps.sessions import AggregateByKey, KeyWindows
+from streamlog.streams.steps.sessions import KeyWindows
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streamlog.streams.steps.aggregating import Spec
     from streamlog.streams.stream import Stream
     from streamlog.streams.table import Table
 
@@ -36,7 +31,7 @@ V = TypeVar("V")
 
 
 class Grouped(SuggestsNames, Generic[K, V]):
-    """Records with equal keys belong together."""
+    """A stream or table whose records are grouped by a key. `group_by` and `group_by_key` return one."""
 
     def __init__(self, of: Stream[Any, V] | Table[Any, V], key: Column | None, key_format: Format) -> None:
         self._of = of
@@ -46,32 +41,41 @@ class Grouped(SuggestsNames, Generic[K, V]):
         self._late: str | None = None
 
     def window(self, windows: Windows, late: str | None = None) -> Grouped[K, V]:
-        """Aggregate for each window of time: `tumbling("1m")`, `hopping("1m", advance="10s")`, `session("30m")`,
-        `sliding("1m")`.
+        """Aggregate each window of event time separately.
 
-        late: a topic for records that come too late for their windows; without one they are dropped, and counted.
+        Args:
+            windows: `tumbling("1m")`, `hopping("1m", advance="10s")`, `session("30m")` or `sliding("1m")`.
+            late: A topic for records that arrive after their windows have closed. By default they are dropped
+                and counted, with one warning.
+
+        Raises:
+            ConfigError: `windows` is invalid, or a table is grouped.
         """
         if not isinstance(windows, Windows):
             raise ConfigError(
-                f"window({windows!r}): allowed: tumbling('1m'), hopping('1m', advance='10s'), session('30m'), "
-                "sliding('1m')",
+                f"invalid window({windows!r}): expected tumbling('1m'), hopping('1m', advance='10s'), "
+                "session('30m') or sliding('1m')",
                 option="window",
                 value=repr(windows),
                 allowed="tumbling, hopping, session, sliding",
             )
         if self._is_table:
             raise ConfigError(
-                "a table has one value for each key, not records in time: group and window the stream it comes from",
+                "a table cannot be windowed because it has one value per key; group and window its stream instead",
                 option="window",
                 value=repr(windows),
-                allowed="no window behind table.group_by",
+                allowed="no window after table.group_by",
             )
         windowed: Grouped[K, V] = Grouped(self._of, self._key, self._key_format)
         windowed._windows, windowed._late = windows, late
         return windowed
 
     def count(self, store: str | None = None) -> Table[K, int]:
-        """How many records each key has."""
+        """Count the records of each key.
+
+        Args:
+            store: The name of the state store. By default it is derived from what is computed.
+        """
         return self.aggregate(store, count())
 
     def reduce(
@@ -81,21 +85,44 @@ class Grouped(SuggestsNames, Generic[K, V]):
         subtract: Callable[[Any, Any], Any] | None = None,
         of: Selector = col,
     ) -> Table[K, Any]:
-        """`add(so_far, value)` over the values of each key.   subtract: of a table, takes back a row that changed."""
+        """Combine the values of each key into one, starting with the first value.
+
+        Args:
+            add: A function `(result, value)` that returns the next result.
+            store: The name of the state store. By default it is derived from what is computed.
+            subtract: For a table, a function `(result, old_value)` that retracts a row that was updated.
+            of: An expression or function that selects what to combine. Defaults to the whole value.
+        """
         return self.aggregate(store, reduce(add, subtract, of))
 
     def aggregate(
         self, store: str | AnyAggregate | None = None, one: AnyAggregate | None = None, **named: AnyAggregate
     ) -> Table[K, Any]:
-        """A table of one aggregate, `aggregate("spent", sum_(col.price))`, or of several, which gives dicts:
-        `aggregate("pages", n=count(), ms=sum_(col.ms))`.
+        """Compute one aggregate per key, or a dict of several.
+
+        Args:
+            store: The name of the state store. By default it is derived from what is computed.
+            one: A single aggregate.
+            **named: Several aggregates, by their names in the result.
+
+        Raises:
+            ConfigError: An argument is not an aggregate, or cannot retract the updated rows of a table.
+
+        Example:
+            ```python
+            orders.group_by(col.user).aggregate("spent", sum_(col.price))
+            clicks.group_by(col.page).aggregate("pages", n=count(), ms=sum_(col.ms))
+            ```
         """
+        from streamlog.streams.steps.aggregating import Aggregate, Spec, receive_partials, send_partials
+        from streamlog.streams.steps.key_window_operators import aggregate_by_key
+
         if isinstance(store, AnyAggregate):
             store, one = one, store
         if store is not None and not isinstance(store, str):
             raise ConfigError(
-                f"aggregate({store!r:.80}): allowed: a name for the store, and aggregates such as count(); your own is "
-                "aggregate_with(initial, add)",
+                f"invalid aggregate({store!r:.80}): expected a store name and aggregates such as count(); for a "
+                "custom aggregate, use aggregate_with(initial, add)",
                 option="store",
                 value=repr(store)[:80],
                 allowed="a name, or an aggregate",
@@ -112,7 +139,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
             self._late,
             StoreSpec(
                 name,
-                aggregates.state_format or program.format("json", "value"),
+                aggregates.store_format(program.format("json", "value")),
                 self._key_format,
                 windows,
             ),
@@ -120,7 +147,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
         program.aggregates[name], program.results[name] = aggregates, aggregates.results
         if self._late is not None:
             program.outputs.setdefault(self._late, None)
-        kind: Any = AggregateByKey if isinstance(windows, KeyWindows) else Aggregate
+        kind: Any = aggregate_by_key if isinstance(windows, KeyWindows) else Aggregate
         node = self._combined(spec)
         if self._key is not None or self._of.is_moved:
             node = program.add(
@@ -129,6 +156,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
                     name,
                     send=partial(send_partials, aggregates),
                     receive=partial(receive_partials, aggregates),
+                    is_commutative=not aggregates.is_ordered and not isinstance(windows, KeyWindows),
                 )
             )
         node = program.add(
@@ -153,15 +181,25 @@ class Grouped(SuggestsNames, Generic[K, V]):
         windows: Windows | None = None,
         merge: Callable[[Any, Any], Any] | None = None,
     ) -> Table[K, Any]:
-        """One state for each key, of several streams: `add(state, value)` for our values, and another one for those of
-        each other group. `initial()` makes the first state; windows, merge: as in `window` and `aggregate_with`.
+        """Aggregate several streams into one state per key.
+
+        Args:
+            add: A function `(state, value)` that returns the next state for a value of this stream.
+            *others: The other grouped streams, each paired with its own `add` function.
+            initial: A function that returns the first state.
+            store: The name of the state store. By default it is derived from what is computed.
+            windows: The windows, as in `window`.
+            merge: For session windows, a function that combines two states.
+
+        Raises:
+            ConfigError: One of the groups is a table.
         """
-        adds = [add, *(other for _, other in others)]
+        adds = [blocking(add), *(blocking(other) for _, other in others)]
         tagged: list[Any] = []
         for number, group in enumerate((self, *(group for group, _ in others))):
             if group._is_table:
                 raise ConfigError(
-                    f"cogroup({group._of!r:.80}): allowed: groups of streams",
+                    f"invalid cogroup({group._of!r:.80}): expected a grouped stream, not a table",
                     option="cogroup",
                     value=repr(group._of)[:80],
                     allowed="stream.group_by(...)",
@@ -176,7 +214,9 @@ class Grouped(SuggestsNames, Generic[K, V]):
         )
 
     def _combined(self, spec: Spec) -> Node:
-        """The first half of the aggregation: what can be done before records move."""
+        """Add the first half of the aggregation, which runs before any repartitioning."""
+        from streamlog.streams.steps.combining import Combine, CombineChanges
+
         program = self._of.program
         detail = ", ".join(str(part) for part in (self._key, self._windows) if part is not None)
         if self._is_table:
@@ -210,6 +250,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
             passes=[EACH],
             takes_values=spec.key is not None or bool(spec.aggregates.columns) or spec.late is not None,
         )
+        node.has_stream_time = isinstance(spec.windows, TimeWindows)
         return program.add(node)
 
     @property
@@ -217,7 +258,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
         return self._of.kind == "table"
 
     def _default_name(self, aggregates: Aggregates) -> str:
-        """From what the store holds: the same program gives the same name, wherever the line stands."""
+        """Derive a store name from the store's contents, so that other changes to the program keep it."""
         by = "key" if self._key is None else str(self._key)
         words = f"{aggregates}-by-{by}" + (f"-{self._windows}" if self._windows else "")
         return plain_name(words)

@@ -1,16 +1,19 @@
-"""`Program`: what an application says, and its engine while it runs.
+"""`Program`: the definition of an application, and its engine while it runs.
 
-    Streams, Stream, Table --say--> Program --> Engine: reads it, and keeps stores that can be read behind it
+    Streams, Stream, Table --add steps--> Program --is run by--> Engine
 
-`Streams` is what its author holds; everything else here works with the program.
+`Streams` is the public interface. The rest of the package works with the program.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.backends.connecting import connect
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.registry import MEMORY
 from streamlog.errors import ConfigError
+from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import Column, Expression
 from streamlog.streams.rows.formats import Format, format_of
@@ -19,26 +22,30 @@ from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
     from collections.abc import Callable
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
+    from streamlog.streams.running.profiling import Profile
     from streamlog.streams.running.running import ThreadedRun
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.steps.global_table import GlobalTable
     from streamlog.streams.tasks.disk import Disks
-    from streamlog.streams.tasks.store import Store
-    from streamlog.streams.tasks.task import Task
 
 
 class Program:
-    """The steps of an application, and how they are to be run. The options are those of `Streams`."""
+    """The steps and options of an application. See `Streams` for the options.
+
+    If `cluster` is None, a private in-memory cluster is opened on first use. A process can have only a
+    limited number of clusters open, and an application that `TopologyDriver` runs never needs its own.
+    """
 
     def __init__(
         self,
         name: str,
-        cluster: Cluster,
+        cluster: Cluster | None,
         *,
         exactly_once: bool,
         on_error: Any,
@@ -48,53 +55,81 @@ class Program:
         on_disk: bool,
         state_dir: str | None,
         session_timeout_ms: int,
+        idle_timeout_ms: int | None,
+        input_delay_ms: int,
     ) -> None:
-        self.name, self.cluster = name, cluster
+        self.name, self._cluster = name, cluster
+        self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
+        self._opening = self.runtime.lock()
         self.exactly_once = exactly_once
         self.on_error, self.dead_letters = on_error, dead_letters
         self.commit_interval_ms, self.commit_records = commit_interval_ms, commit_records
         self.on_disk, self.state_dir = on_disk, state_dir
         self.session_timeout_ms = session_timeout_ms
+        self.idle_timeout_ms = idle_timeout_ms
+        """None selects the default."""
+        self.input_delay_ms = input_delay_ms
         self.topology = Topology()
         self.outputs: dict[str, int | None] = {}
-        """Topics that are made if they are missing, and how many partitions they get (None: as many as the widest
-        input).
-        """
+        """The topics to create if missing, and their partition counts (None: as the widest input)."""
         if dead_letters is not None:
             self.outputs[dead_letters] = None
         self.global_tables: list[GlobalTable] = []
         self.aggregates: dict[str, Aggregates] = {}
-        """Of stores that hold aggregates."""
+        """The aggregates of each store that holds any."""
         self.results: dict[str, Callable[[list[Any]], list[Any]]] = {}
-        """What the states of stores stand for, where that is something else."""
+        """The function that converts a store's states to results, if the two differ."""
         self.engine: Engine | None = None
+        self.last_engine: Engine | None = None
+        """The engine of the current or most recent run. Its stores remain readable after the run."""
+        self.log_ids: dict[str, str] = {}
+        """The ID of each topic from which `last_engine` restores a store."""
+        self.profile: Profile | None = None
+        """The measurements of the current or most recent run."""
         self.disks: Disks | None = None
-        """Of the last run: what is in them can be read behind it."""
-        self._last_tasks: list[Task] | None = None
-        """Of the last run: their stores can still be read."""
-        self._nonce = f"{runtime_of(cluster).random.getrandbits(128):032x}"
+        """The files of `last_engine`'s stores."""
+        self.is_started = False
+        """Whether a run has begun or may be about to. A store that has no changelog yet is empty then."""
+        self.failure: BaseException | None = None
+        """The exception that ended the most recent run, if that ran in the background."""
+        self._nonce = f"{self.runtime.random.getrandbits(128):032x}"
 
-    # -- what is said --------------------------------------------------------------------------------------------------
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster that holds the application's topics."""
+        if self._cluster is None:
+            with self._opening:
+                if self._cluster is None:
+                    self._cluster = connect(MEMORY)
+        return self._cluster
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether `cluster` has been opened."""
+        return self._cluster is not None
+
+    # -- definition ------------------------------------------------------------------------------------------
 
     def add(self, node: Node) -> Node:
-        """Take in a step. Raises ConfigError while the application runs."""
-        self.check_may_say(repr(node))
+        """Add a step. Raise ConfigError if the application is running."""
+        self.check_not_running(repr(node))
         return self.topology.add(node)
 
-    def check_may_say(self, words: str) -> None:
-        """Raises ConfigError while the application runs."""
+    def check_not_running(self, step: str) -> None:
+        """Raise ConfigError if it is too late to add a step."""
         if self.engine is not None:
             raise ConfigError(
-                f"{words}: the application {self.name!r} runs already; say all of it before run()",
+                f"cannot add {step}: application {self.name!r} is already running; define all steps "
+                "before run()",
                 option="topology",
-                value=words,
+                value=step,
                 allowed="before run()",
             )
 
     def stream(
         self, node: Node, key_format: Format, value_format: Format | None, is_moved: bool = False
     ) -> Stream[Any, Any]:
-        """What a node gives, for the next words."""
+        """Wrap a node's output in a `Stream`."""
         return Stream(self, node, key_format, value_format, is_moved)
 
     def table(
@@ -105,87 +140,99 @@ class Program:
         windows: Windows | None = None,
         results: Callable[[list[Any]], list[Any]] | None = None,
     ) -> Table[Any, Any]:
-        """The same of a node that gives changes of a table."""
+        """Wrap the output of a node that emits table updates in a `Table`."""
         return Table(self, node, key_format, value_format, windows, results)
 
     def grouped(self, of: Any, key: Column | None, key_format: Format) -> Grouped[Any, Any]:
-        """A stream or table whose records are put together by a key; None = their own."""
+        """Group a stream or table by `key`, or by the record key if that is None."""
         return Grouped(of, key, key_format)
 
     def format(self, given: object, option: str) -> Format:
-        """The format that a word names. Raises ConfigError."""
+        """Return the format that an argument selects, or raise ConfigError."""
         return format_of(given, option, self._nonce)
 
     def key_format(self, given: object) -> Format:
-        """How a word stores the keys that it makes: as text, unless the program says otherwise."""
+        """Return the format of the keys that a step computes. The default is "str"."""
         if isinstance(given, Expression):
             raise ConfigError(
-                f"{given!r}: allowed: one function or expression; a key of several fields is "
-                "lambda value: [value.one, value.other]",
+                f"unexpected second expression {given!r}: expected one function or expression; for a key of "
+                "several fields, use lambda value: [value.one, value.other]",
                 option="key",
                 value=repr(given),
                 allowed="one function or expression",
             )
         return self.format("str" if given is None else given, "key")
 
-    # -- its stores ----------------------------------------------------------------------------------------------------
+    # -- stores ----------------------------------------------------------------------------------------------
 
     def changelog(self, store: str) -> str | None:
-        """The topic that keeps a store; None where its source does."""
+        """Return a store's changelog topic, or None if the store is restored from its source topic."""
         spec = self.topology.stores[store][0]
         return None if spec.source_topic is not None else changelog_topic(self.name, store)
 
+    def log_topic(self, spec: StoreSpec) -> str:
+        """Return the topic from which a store is restored."""
+        return spec.source_topic or changelog_topic(self.name, spec.name)
+
     def results_of(self, spec: StoreSpec) -> Callable[[list[Any]], list[Any]]:
-        """From what a store keeps to what it stands for."""
-        return self.results.get(spec.name, _same)
+        """Return the function that converts a store's states to results."""
+        return self.results.get(spec.name, _unchanged)
 
-    def stores_named(self, name: str) -> list[Store] | None:
-        """The stores of all tasks here; None before the first run."""
-        tasks = self._last_tasks if self.engine is None else self.engine.readable
-        if tasks is None:
-            return None
-        shared = [store for task in tasks[:1] for store in task.globals.values() if store.name == name]
-        return shared or [task.stores[name] for task in tasks if name in task.stores]
-
-    # -- its engine ----------------------------------------------------------------------------------------------------
+    # -- running ---------------------------------------------------------------------------------------------
 
     def open_engine(self) -> Engine:
-        """The engine, for this cluster."""
-        if self.engine is None:
-            from streamlog.streams.running.engine import Engine
-            from streamlog.streams.running.running import claim, give_back
+        """Return the engine, first creating it on the application's own cluster if there is none."""
+        return self.engine or self.create_engine(self.cluster)
 
-            claim(self, self.cluster)
-            try:
-                self.engine = Engine(self, self.cluster)
-            finally:
-                if self.engine is None:
-                    give_back(self, self.cluster)
-        return self.engine
+    def create_engine(self, cluster: Cluster) -> Engine:
+        """Create an engine on the given cluster, and make it the application's engine."""
+        from streamlog.streams.running.engine import Engine
+        from streamlog.streams.running.running import claim, give_back
+
+        claim(self, cluster)
+        self.last_engine = None  # a new engine deletes the files of the previous one's stores
+        try:
+            engine = self.engine = Engine(self, cluster)
+        except BaseException:
+            give_back(self, cluster)
+            raise
+        try:
+            topics = {self.log_topic(spec) for spec, _ in self.topology.stores.values()}
+            self.log_ids = {topic: cluster.topic(topic).topic_id for topic in topics}
+        except BaseException:
+            self.close_engine()
+            raise
+        self.last_engine, self.is_started, self.failure = engine, True, None
+        return engine
 
     def close_engine(self) -> None:
-        """End it, if there is one; its stores stay readable."""
+        """Close the engine, if there is one. Its stores remain readable."""
         engine, self.engine = self.engine, None
         if engine is not None:
             from streamlog.streams.running.running import give_back
 
-            self._last_tasks = engine.readable
             try:
                 engine.close()
             finally:
-                give_back(self, self.cluster)
+                give_back(self, engine.cluster)
 
     def threaded_run(self, stop_at_end: bool) -> ThreadedRun:
-        """A run of it, for a thread of somebody else's."""
+        """Prepare a run for a thread that the caller provides. The caller must report any failure."""
         from streamlog.streams.running.running import ThreadedRun
 
         return ThreadedRun(self, stop_at_end)
 
+    def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
+        """Like `threaded_run`, for a run that reports its own failure and runs async steps on `loop`."""
+        from streamlog.streams.running.background import BackgroundRun
+
+        return BackgroundRun(self, stop_at_end, loop)
+
     def stop(self) -> None:
-        """End its run, from any thread: what is under way is committed first."""
-        if self.engine is not None:
-            self.engine.stop()
+        """Stop the run after it has committed its current batch. Any thread may call this."""
+        if (engine := self.engine) is not None:
+            engine.stop()
 
 
-def _same(states: list[Any]) -> list[Any]:
+def _unchanged(states: list[Any]) -> list[Any]:
     return states

@@ -1,24 +1,25 @@
-"""Streams as a program holds them: each word returns the next stream, and adds a node to the topology.
+"""The `Stream` class. Each of its methods adds a node to the topology and returns the resulting stream.
 
-Functions and expressions get a record's value. Only `group_by` and `rekey` change the key, so records move between
-partitions only where these words stand.
+Functions and expressions receive a record's value. Only `group_by`, `rekey` and `process` can change the key,
+so only they make it necessary to repartition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import chain, compress, repeat
 from operator import not_
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.expressions import Column, Selector
 from streamlog.streams.rows.formats import Format, written_keys
-from streamlog.streams.rows.habits import SuggestsNames
 from streamlog.streams.rows.rows import Rows, merged
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.computing import computed
+from streamlog.streams.steps.overlapping import Overlapping, check_concurrency
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
@@ -34,7 +35,11 @@ R = TypeVar("R")
 
 
 class Stream(SuggestsNames, Generic[K, V]):
-    """Records on their way. Made by `app.stream(topic)` and by the words of another stream."""
+    """An unbounded sequence of records, created by `Streams.stream` or by a method of another stream.
+
+    Functions may be declared with `async def`. A function of the value may also be an expression such as
+    `col.price`. Records keep their timestamps and headers.
+    """
 
     def __init__(
         self, program: Program, node: Node, key_format: Format, value_format: Format | None, is_moved: bool
@@ -44,34 +49,100 @@ class Stream(SuggestsNames, Generic[K, V]):
         self.node = node
         self.key_format = key_format
         self.value_format = value_format
-        """None: nobody has said how values are stored; what is written is written as people expect."""
+        """The format of the values. If it is None, sinks choose one from the type of each value."""
         self.is_moved = is_moved
-        """Whether keys were changed, so that equal ones may be in several partitions."""
+        """Whether the keys have changed, so that equal keys may be in different partitions."""
 
     def __repr__(self) -> str:
         return f"<Stream {self.node.meaning}>"
 
-    # -- one record at a time ------------------------------------------------------------------------------------------
+    # -- stateless steps -------------------------------------------------------------------------------------
 
-    def map(self, function: Callable[[V], R], value: object = None) -> Stream[K, R]:
-        """Another value for each record.   value: how results are stored, as in `app.stream`."""
-        return self._column_step("map", function, lambda rows, results: rows.with_values(results), value)
+    @overload
+    def map(
+        self, function: Callable[[V], Awaitable[R]], value: object = None, *, concurrency: int = 1
+    ) -> Stream[K, R]: ...
+    @overload
+    def map(
+        self, function: Callable[[V], R], value: object = None, *, concurrency: int = 1
+    ) -> Stream[K, R]: ...
+    def map(
+        self, function: Callable[[V], Any], value: object = None, *, concurrency: int = 1
+    ) -> Stream[K, Any]:
+        """Replace the value of each record.
 
-    def filter(self, condition: Callable[[V], object]) -> Stream[K, V]:
-        """Only the records for which the condition holds."""
-        return self._column_step("filter", condition, lambda rows, results: rows.where(results))
+        Args:
+            function: A function or expression that computes the new value from the old one.
+            value: The format of the results, as in `Streams.stream`.
+            concurrency: The maximum number of simultaneous calls. Above 1, a blocking function runs in a
+                thread pool and must be thread-safe. Calls for the same key never overlap, and the output
+                keeps the order of the input.
 
-    def flat_map(self, function: Callable[[V], Iterable[R]], value: object = None) -> Stream[K, R]:
-        """Any number of values for each record: a list, or any other iterable."""
-        return self._column_step("flat_map", function, _flattened, value)
+        Returns:
+            A stream of the new values, with the same keys.
+        """
+        return self._column_step(
+            "map", function, lambda rows, results: rows.with_values(results), value, concurrency
+        )
 
-    def peek(self, function: Callable[[V], object]) -> Stream[K, V]:
-        """Call a function for each record, and go on with the record."""
-        return self._column_step("peek", function, lambda rows, results: rows)
+    def filter(self, condition: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]:
+        """Keep only the records that satisfy a condition.
+
+        Args:
+            condition: A function or expression of the value.
+            concurrency: The maximum number of simultaneous calls. See `map`.
+
+        Returns:
+            A stream of the records for which the condition is true.
+        """
+        return self._column_step(
+            "filter", condition, lambda rows, results: rows.where(results), None, concurrency
+        )
+
+    def flat_map(
+        self,
+        function: Callable[[V], Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]],
+        value: object = None,
+        *,
+        concurrency: int = 1,
+    ) -> Stream[K, R]:
+        """Replace each record with zero or more records.
+
+        Args:
+            function: A function of the value that returns an iterable. It may be a generator or an async
+                generator.
+            value: The format of the results, as in `Streams.stream`.
+            concurrency: The maximum number of simultaneous calls. See `map`.
+
+        Returns:
+            A stream with one record per element, each with the key of the original record.
+        """
+        return self._column_step("flat_map", function, _flattened, value, concurrency)
+
+    def peek(self, function: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]:
+        """Call a function for each record, for its side effects.
+
+        Args:
+            function: A function of the value. Its result is ignored.
+            concurrency: The maximum number of simultaneous calls. See `map`.
+
+        Returns:
+            A stream of the unchanged records.
+        """
+        return self._column_step("peek", function, lambda rows, results: rows, None, concurrency)
 
     def rekey(self, key: Callable[[V], R], format: object = None) -> Stream[R, V]:
-        """Another key for each record. Records move to the partition of their new key where that matters: at joins,
-        groups and tables.   format: how keys are stored; without one texts are UTF-8, and anything else JSON.
+        """Replace the key of each record.
+
+        Records are repartitioned by the new key only if a later join, aggregation or store requires it.
+
+        Args:
+            key: A function or expression that computes the key from the value. Strings are written as UTF-8,
+                bytes unchanged, and other keys as JSON.
+            format: The format in which later steps and store queries read the keys. Defaults to `"str"`.
+
+        Returns:
+            A stream of the same values with the new keys.
         """
         stream = self._column_step("rekey", key, lambda rows, results: rows.with_keys(written_keys(results)))
         stream.key_format = self.program.key_format(format)
@@ -79,13 +150,25 @@ class Stream(SuggestsNames, Generic[K, V]):
         return stream
 
     def _column_step(
-        self, kind: str, given: object, change: Callable[[Rows, list[Any]], Rows], value: object = None
+        self,
+        kind: str,
+        given: object,
+        change: Callable[[Rows, list[Any]], Rows],
+        value: object = None,
+        concurrency: int = 1,
     ) -> Stream[Any, Any]:
         column = Column(given, kind)
+        check_concurrency(concurrency, kind)
+        overlapping = None
+        if concurrency > 1 and not column.is_pure:
+            overlapping = Overlapping(column.given, concurrency, returns_iterable=kind == "flat_map")
 
         def open(task: Task) -> Operate:
             def operate(rows: Rows) -> Rows:
-                results, rows = computed(task, column, rows, node)
+                if overlapping is None:
+                    results, rows = computed(task, column, rows, node)
+                else:
+                    results, rows = overlapping.computed(task, rows, node)
                 return change(rows, results)
 
             return operate
@@ -107,35 +190,60 @@ class Stream(SuggestsNames, Generic[K, V]):
         )
         return self.program.stream(node, self.key_format, format, self.is_moved)
 
-    # -- several streams -----------------------------------------------------------------------------------------------
+    # -- custom steps, branches and joins --------------------------------------------------------------------
 
     def process(
         self, function: Callable[..., Any], store: str | None = None, value: object = None
     ) -> Stream[K, Any]:
-        """Your own step: `function(record)`, or with a store `function(record, state)`, once a record, in order.
+        """Call a function with each complete record, in order, optionally with a state store.
 
-        What it returns is sent on: None nothing, a value, a (key, value), a Record, or a list or generator of these.
-        store:  the name of what `state` remembers: `state.get(key)`, `state.put(key, value, ttl="1h")`.
+        Args:
+            function: Called as `function(record)`, or as `function(record, state)` if there is a store. It
+                may return None to emit nothing, a value, a `(key, value)` tuple, a `Record`, or a list or
+                generator of these.
+            store: The name of the store that backs `state`. Use it with `state.get(key)` and
+                `state.put(key, value, ttl="1h")`.
+            value: The format of the results, as in `Streams.stream`.
+
+        Returns:
+            A stream of the records that the function emits.
         """
         from streamlog.streams.steps.processing import process
 
         return process(self, function, store, value)
 
     def batches(self, function: Callable[[Batch], Any], value: object = None) -> Stream[K, Any]:
-        """For models and data frames: `function(columns)` gets the fields of many records at once, `columns["ms"]`,
-        and returns a result for each of them, or a dict of such columns.
+        """Transform many records in one call, for example with a model or a data frame library.
+
+        Args:
+            function: Called as `function(columns)`, where `columns["ms"]` is a list of that field of each
+                record. It must return one result per record, or a dict of such columns.
+            value: The format of the results, as in `Streams.stream`.
+
+        Returns:
+            A stream of the results, with the same keys.
         """
         from streamlog.streams.steps.processing import batches
 
         return batches(self, function, value)
 
     def merge(self, *others: Stream[K, V]) -> Stream[K, V]:
-        """The records of several streams as one."""
+        """Combine this stream with other streams.
+
+        Args:
+            *others: The other streams.
+
+        Returns:
+            A stream of the records of all inputs.
+
+        Raises:
+            ConfigError: An argument is not a stream.
+        """
         for other in others:
             if not isinstance(other, Stream):
                 raise ConfigError(
-                    f"merge({other!r:.80}): allowed: streams, as in one.merge(two, three); a table is joined, or "
-                    "made one by to_stream()",
+                    f"merge({other!r:.80}): expected streams, as in one.merge(two, three). Join a table, "
+                    "or convert it with to_stream()",
                     option="merge",
                     value=repr(other)[:80],
                     allowed="streams",
@@ -153,13 +261,21 @@ class Stream(SuggestsNames, Generic[K, V]):
     def split(
         self, branches: Mapping[str, Callable[[V], object]], otherwise: str | None = None
     ) -> Mapping[str, Stream[K, V]]:
-        """Send each record to the first topic whose condition holds, and those that are left to `otherwise`.
+        """Write each record to the first topic whose condition it satisfies.
 
-        Returns a stream for each topic, by its name, for programs that go on with them.
+        Args:
+            branches: A condition for each topic, in the order in which they are tested.
+            otherwise: The topic for the remaining records. By default they are dropped.
+
+        Returns:
+            The stream of each topic by name, for further processing.
+
+        Raises:
+            ConfigError: `branches` is not a mapping of topics to conditions.
         """
         if not isinstance(branches, Mapping):
             raise ConfigError(
-                f"split({branches!r:.80}): allowed: a dict of topics and conditions, such as "
+                f"split({branches!r:.80}): expected a dict of topics and conditions, such as "
                 '{"errors": col.status >= 500}',
                 option="split",
                 value=repr(branches)[:80],
@@ -213,13 +329,29 @@ class Stream(SuggestsNames, Generic[K, V]):
         value: object = None,
         store: str | None = None,
     ) -> Stream[K, Any]:
-        """With a table: each record with what the table has for its key. With a stream: each pair of records with
-        equal keys whose times are close. As `function(ours, theirs)`; records without a partner give nothing.
+        """Join with a table, a global table or another stream, dropping records that have no match.
 
-        function, on: either name; a pair of both values without one.
-        within:       how far apart two records may be; or `before` and `after`: how far theirs may be.
-        grace:        how much later than that a partner is still waited for.
-        key:          with a global table: what in our value names its row, such as `col.country`.
+        With a table, each record is joined with the row for its key. With a stream, each pair of records
+        that have equal keys and are close enough in time produces a result.
+
+        Args:
+            other: The right side of the join.
+            function: Called as `function(left, right)` with both values. Defaults to returning the pair.
+            within: For streams, the maximum time between the two records, such as `"15m"`.
+            before: Instead of `within`, how much earlier the right record may be.
+            after: Instead of `within`, how much later the right record may be.
+            grace: For streams, how much longer to wait for out-of-order records.
+            on: An alias of `function`.
+            key: For a global table, a function or expression that computes the lookup key from the left
+                value, such as `col.country`. Defaults to the record's key.
+            value: The format of the results, as in `Streams.stream`.
+            store: For streams, the name of the store that buffers the records.
+
+        Returns:
+            A stream of the results.
+
+        Raises:
+            ConfigError: An argument does not apply to this kind of join.
         """
         return self._joined(
             "join", other, function if on is None else on, value, key, within, before, after, grace, store
@@ -239,8 +371,10 @@ class Stream(SuggestsNames, Generic[K, V]):
         value: object = None,
         store: str | None = None,
     ) -> Stream[K, Any]:
-        """As `join`, and each record without a partner with None: from a table at once, from a stream once its time is
-        over.
+        """Join like `join`, but also emit unmatched records of this stream, with None as the right value.
+
+        With a table they are emitted immediately. With a stream they are emitted when their join window
+        closes.
         """
         return self._joined(
             "left_join",
@@ -268,7 +402,10 @@ class Stream(SuggestsNames, Generic[K, V]):
         value: object = None,
         store: str | None = None,
     ) -> Stream[K, Any]:
-        """As `join` of two streams, and each record of either without a partner, once its time is over."""
+        """Join two streams like `join`, but also emit the unmatched records of both.
+
+        They are emitted when their join window closes, with None for the missing side.
+        """
         return self._joined(
             "outer_join",
             other,
@@ -292,7 +429,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             return join_global(self, word, other, function, value, key)
         if key is not None:
             raise ConfigError(
-                f"{word}(..., key={key!r:.80}): allowed: with a global table; else write rekey(...) before the join",
+                f"{word}(..., key={key!r:.80}): key= requires a global table. For other joins, call "
+                "rekey(...) first",
                 option="key",
                 value=repr(key)[:80],
                 allowed="with app.global_table(topic)",
@@ -304,16 +442,17 @@ class Stream(SuggestsNames, Generic[K, V]):
             return join_streams(self, word, other, function, value, *rest)
         if kind != "table" or word == "outer_join" or any(one is not None for one in rest):
             raise ConfigError(
-                f"{word}({other!r:.80}): allowed: a table (join, left_join), or a stream with within='15m'",
+                f"{word}({other!r:.80}): expected a stream and a time limit such as within='15m', or, "
+                "for join and left_join, a table without within, before, after, grace or store",
                 option=word,
                 value=repr(other)[:80],
-                allowed="a table, or a stream and how close its records are",
+                allowed="a table, or a stream and a time limit",
             )
         from streamlog.streams.steps.joining_tables import join_table
 
         return join_table(self, word, other, function, value)
 
-    # -- out of the stream ---------------------------------------------------------------------------------------------
+    # -- outputs ---------------------------------------------------------------------------------------------
 
     def to(
         self,
@@ -324,11 +463,17 @@ class Stream(SuggestsNames, Generic[K, V]):
         partitions: int | None = None,
         **others: NoReturn,
     ) -> None:
-        """Write the records to a topic, or to the one that a function or expression names for each of them.
+        """Write the records to a topic, creating it if necessary.
 
-        key, value:  how they are stored, as in `app.stream`; without one as they were read, texts in UTF-8, and anything
-                     else as JSON.
-        partitions:  of the topic, if it has to be made; None = as many as here.
+        Args:
+            topic: The name of the topic, or a function or expression that computes it from each value. A
+                record for which it returns None is not written.
+            key: Has no effect. Keys are written as they were read, or as `rekey` encoded them.
+            value: The format of the values, as in `Streams.stream`. By default they keep the format in which
+                they were read. Computed strings are written as UTF-8, bytes unchanged, and other values as
+                JSON.
+            partitions: The number of partitions if the topic is created. Defaults to the highest number
+                among the input topics.
         """
         from streamlog.streams.steps.sink import sink
 
@@ -340,25 +485,53 @@ class Stream(SuggestsNames, Generic[K, V]):
             self.program.outputs.setdefault(topic, partitions)
 
     def to_table(self, store: str | None = None, value: object = None) -> Table[K, V]:
-        """The latest value of each key; a record without a value deletes its key."""
+        """Keep the latest value of each key. A record whose value is None deletes its key.
+
+        Args:
+            store: The name of the table's store. By default it is derived from the preceding steps.
+            value: The format of the stored values, as in `Streams.stream`.
+
+        Returns:
+            The table.
+        """
         from streamlog.streams.steps.keeping import table_of
 
         return table_of(self, store, value)
 
     def repartition(self, partitions: int | None = None, name: str | None = None) -> Stream[K, V]:
-        """Move each record to the partition of its key, through a topic of the application."""
+        """Send each record to the partition of its key, through an internal topic.
+
+        Args:
+            partitions: The number of partitions of the topic. By default the application chooses it.
+            name: The name used in the topic's name. By default it is derived from the preceding steps.
+
+        Returns:
+            The repartitioned stream.
+        """
         from streamlog.streams.steps.moving import moved
 
         return moved(self, partitions, name)
 
-    # -- groups --------------------------------------------------------------------------------------------------------
+    # -- grouping --------------------------------------------------------------------------------------------
 
     def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
-        """Group records by what a function or expression makes of their value.   format: see `rekey`."""
+        """Group the records by a key computed from their values.
+
+        Args:
+            key: A function or expression of the value.
+            format: The format of the keys, as in `rekey`.
+
+        Returns:
+            The groups, to be windowed or aggregated.
+        """
         return self.program.grouped(self, Column(key, "group_by"), self.program.key_format(format))
 
     def group_by_key(self) -> Grouped[K, V]:
-        """Group records by their key. Those without one belong to no group."""
+        """Group the records by their existing key. Records without a key are dropped.
+
+        Returns:
+            The groups, to be windowed or aggregated.
+        """
         return self.program.grouped(self, None, self.key_format)
 
 
@@ -381,4 +554,5 @@ def _flattened(rows: Rows, results: list[Any]) -> Rows:
         lambda: repeated(rows.timestamps),
         lambda: repeated(rows.order),
         newest_ms=lambda: max(compress(rows.timestamps, counts)),
+        headers=None if rows.headers is None else repeated(rows.headers),
     )

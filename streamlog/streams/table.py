@@ -1,17 +1,18 @@
-"""Tables as a program holds them: the latest value of each key, and the changes of it.
+"""The `Table` class, which represents the latest value of each key.
 
-Where a stream says what happened, a table says what is so. A change knows what was there before, so that what was counted
-with the old row can be taken back.
+A table is processed as a sequence of changes. Each change also carries the previous value, so that
+aggregates can retract it.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 
+from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.expressions import Column, Selector
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.habits import SuggestsNames
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.computing import all_computed
@@ -31,7 +32,7 @@ R = TypeVar("R")
 
 
 class Table(SuggestsNames, Generic[K, V]):
-    """The latest value of each key. Made by `app.table(topic)`, by aggregates and joins."""
+    """The latest value of each key, created by `Streams.table`, an aggregation or a join of tables."""
 
     def __init__(
         self,
@@ -49,13 +50,20 @@ class Table(SuggestsNames, Generic[K, V]):
         self.value_format = value_format
         self.windows = windows
         self.results = results
-        """Of an aggregate: the values that its states stand for."""
+        """For an aggregation, the function that converts stored states to results."""
 
     def __repr__(self) -> str:
         return f"<Table {self.node.meaning}>"
 
     def filter(self, condition: Callable[[V], object]) -> Table[K, V]:
-        """Only the rows for which the condition holds; a row that no longer does is deleted."""
+        """Keep only the rows that satisfy a condition. A row that stops satisfying it is deleted.
+
+        Args:
+            condition: A function or expression of the value.
+
+        Returns:
+            The filtered table.
+        """
         return self._changed(
             "filter",
             condition,
@@ -66,7 +74,16 @@ class Table(SuggestsNames, Generic[K, V]):
         )
 
     def map(self, function: Callable[[V], R], value: object = None) -> Table[K, R]:
-        """Another value for each row."""
+        """Replace the value of each row.
+
+        Args:
+            function: A function or expression of the value. When a row changes, it is applied to both the
+                old and the new value.
+            value: The format of the results, as in `Streams.stream`.
+
+        Returns:
+            A table of the new values.
+        """
         format = None if value is None else self.program.format(value, "value")
         return self._changed("map", function, lambda values, results: results, format)
 
@@ -75,7 +92,7 @@ class Table(SuggestsNames, Generic[K, V]):
 
         def open(task: Task) -> Operate:
             def side(rows: Rows, values: list[Any]) -> list[Any]:
-                """The new values, or the old ones, through the function; rows without a value stay without."""
+                """Apply the function to the old or the new values. None stays None."""
                 there = [index for index, value in enumerate(values) if value is not None]
                 some = Rows(rows.keys, values, None, rows.timestamps, rows.order).at(there)
                 (results,), good = all_computed(task, [column], some, node)
@@ -90,9 +107,13 @@ class Table(SuggestsNames, Generic[K, V]):
 
             def operate(rows: Rows) -> Rows:
                 olds = side(rows, rows.olds or [None] * len(rows))
-                news = side(rows, rows.shown)
-                changed = [old is not None or new is not None for old, new in zip(olds, news, strict=True)]
-                return Rows(rows.keys, news, None, rows.timestamps, rows.order, olds).where(changed)
+                new_values = side(rows, rows.shown)
+                changed = [
+                    old is not None or new is not None for old, new in zip(olds, new_values, strict=True)
+                ]
+                return Rows(
+                    rows.keys, new_values, None, rows.timestamps, rows.order, olds, headers=rows.headers
+                ).where(changed)
 
             return operate
 
@@ -110,8 +131,9 @@ class Table(SuggestsNames, Generic[K, V]):
         partitions: int | None = None,
         **others: NoReturn,
     ) -> None:
-        """Write each change to a topic; a deleted key as a tombstone. Keys of windows end in `@` and the window's
-        start.
+        """Write each change to a topic. The arguments are those of `Stream.to`.
+
+        A deletion is written as a tombstone. The keys of a windowed table end in `@` and the window's start.
         """
         self.to_stream().to(topic, key=key, value=value, partitions=partitions, **others)
 
@@ -122,9 +144,17 @@ class Table(SuggestsNames, Generic[K, V]):
     def to_stream(self, windows: bool) -> Stream[K, Any]: ...
 
     def to_stream(self, windows: bool = False) -> Stream[K, Any]:
-        """The changes as records.
+        """Convert the table to a stream of its changes.
 
-        windows: of a windowed table: `start_ms`, `end_ms` and `value` of each window, under the key without them.
+        Args:
+            windows: For a windowed table, whether to emit the plain key and a value with the attributes
+                `start_ms`, `end_ms` and `value`.
+
+        Returns:
+            A stream with one record per change.
+
+        Raises:
+            ConfigError: `windows` is true, but the table is not windowed.
         """
         if windows:
             from streamlog.streams.steps.window_values import window_values
@@ -132,22 +162,45 @@ class Table(SuggestsNames, Generic[K, V]):
             return window_values(self)
         return self.program.stream(self.node, self.key_format, self.value_format)
 
-    def emit(self, when: str) -> Table[K, V]:
-        """Which changes of a windowed table are sent on: "updates" (one for each key and step) or "final" (one for
-        each key, once its window takes nothing more).
+    def emit(self, when: str, *, idle: object = None, idle_ms: int | None = None) -> Table[K, V]:
+        """Choose when a windowed aggregation emits its results.
+
+        Args:
+            when: `"updates"` emits the latest result of each changed key and window once per batch.
+                `"final"` emits one result per key when the window closes.
+            idle: With `"final"`, a duration such as `"30s"`. When a task has received no record for that long
+                by the wall clock, its open windows close and are emitted. Records that arrive for them
+                afterwards are late.
+            idle_ms: The duration in milliseconds, as an alternative to `idle`.
+
+        Returns:
+            The table with this behavior.
+
+        Raises:
+            ConfigError: An argument is invalid, `"final"` does not directly follow a windowed aggregation, or
+                `idle` is given without `"final"`.
         """
         if when not in ("updates", "final") or (when == "final" and not (self.windows and self.results)):
             raise ConfigError(
-                f"emit({when!r}): allowed: 'updates', and right behind the aggregate of a window 'final'",
+                f"emit({when!r}): expected 'updates', or 'final' directly after a windowed aggregation",
                 option="emit",
                 value=when,
                 allowed="'updates', 'final'",
             )
+        if idle is not None or idle_ms is not None:
+            idle_ms = duration_ms(idle, "idle", idle_ms, least_ms=1)
+            if when != "final":
+                raise ConfigError(
+                    f"emit({when!r}, idle=...): idle applies only to emit('final'), because updates are not delayed",
+                    option="idle",
+                    value=idle_ms,
+                    allowed="only with emit('final')",
+                )
         if when == "updates" or self.windows is None or self.results is None:
             return self
         from streamlog.streams.steps.final import final
 
-        node = final(self.program, self.node, self.windows)
+        node = final(self.program, self.node, self.windows, idle_ms)
         return self.program.table(node, self.key_format, self.value_format, self.windows)
 
     def join(
@@ -158,9 +211,20 @@ class Table(SuggestsNames, Generic[K, V]):
         on: Selector | None = None,
         value: object = None,
     ) -> Table[K, Any]:
-        """The rows that both tables have, as `function(ours, theirs)`.
+        """Join with another table, keeping the rows that have a match. A change to either updates the result.
 
-        on:  a foreign key: what in our value names the row of theirs, such as `col.owner`; None = equal keys.
+        Args:
+            other: The right table.
+            function: Called as `function(left, right)` with both values. Defaults to returning the pair.
+            on: For a foreign-key join, a function or expression that computes the right table's key from the
+                left value, such as `col.owner`. By default rows with equal keys are joined.
+            value: The format of the results, as in `Streams.stream`.
+
+        Returns:
+            A table of the results, with the keys of this table.
+
+        Raises:
+            ConfigError: `other` is not a table.
         """
         return self._joined("join", other, function, on, value)
 
@@ -172,13 +236,13 @@ class Table(SuggestsNames, Generic[K, V]):
         on: Selector | None = None,
         value: object = None,
     ) -> Table[K, Any]:
-        """All our rows; `theirs` is None where the other table has none."""
+        """Join like `join`, but keep all rows of this table. A missing right value is None."""
         return self._joined("left_join", other, function, on, value)
 
     def outer_join(
         self, other: Table[Any, Any], function: object = None, *, value: object = None
     ) -> Table[K, Any]:
-        """The rows that either table has; the side that has none is None."""
+        """Join by key like `join`, but keep the rows of both tables. A missing side is None."""
         return self._joined("outer_join", other, function, None, value)
 
     def _joined(
@@ -189,7 +253,8 @@ class Table(SuggestsNames, Generic[K, V]):
 
         if getattr(other, "kind", None) != "table":
             raise ConfigError(
-                f"a table joins a table, not {other!r:.80}; for a stream write stream.{word}(table, function)",
+                f"a table can only be joined with a table, not {other!r:.80}. To join a stream with it, write "
+                f"stream.{word}(table, function)",
                 option=word,
                 value=repr(other)[:80],
                 allowed="a table",
@@ -199,12 +264,21 @@ class Table(SuggestsNames, Generic[K, V]):
         return join_tables(self, word, other, function, value)
 
     def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
-        """Group rows by what a function or expression makes of their value. When a row changes, its old value is taken
-        back.
+        """Group the rows by a key computed from their values. A changed row's old value is retracted.
+
+        Args:
+            key: A function or expression of the value.
+            format: The format of the keys, as in `Stream.rekey`.
+
+        Returns:
+            The groups, to be aggregated.
+
+        Raises:
+            ConfigError: The table is windowed.
         """
         if self.windows is not None:
             raise ConfigError(
-                "a table of windows cannot be grouped again: use to_stream() first",
+                "a windowed table cannot be grouped again; call to_stream() first",
                 option="group_by",
                 value=repr(self),
                 allowed="table.to_stream().group_by(...)",

@@ -1,14 +1,17 @@
-"""For tests, yours and ours.
+"""Test helpers: waiting, assertions, fault injection and deterministic simulation.
 
-    settle(cluster)                                    until every group has read and committed everything
-    wait_for_records(cluster, "orders", 3)             until they are there
-    assert_records(cluster, "orders", [b"1", b"2"])    what is missing, extra, or out of order
-    Faults(cluster).fail_next("Produce", error)        what clients meet
-    Simulation(seed=7)                                 a cluster, its clients and its faults under virtual time
-    TopologyDriver(app).send("lines", "a b a")         a streams program, a record at a time
+- `settle` waits until every consumer group has read and committed all records.
+- `wait_for_records` waits for records to arrive in a topic, and `read_records` returns its current records.
+- `assert_records` checks a topic's contents and reports missing, extra and out-of-order records.
+- `Faults` makes client requests fail, delays them or drops their connections.
+- `MovingClock` lets a test skip ahead in time.
+- `Simulation` runs a cluster and its clients deterministically, in virtual time.
+- `TopologyDriver` runs a streams application one record at a time.
 
-Below `aio` the first three are there to be awaited. With pytest there are fixtures, see `fixtures`.
-Nothing in the library imports this package, and each name is imported when it is first used.
+`streamlog.testing.aio` has asyncio versions of the four functions. The `pytest_streamlog` plugin provides
+pytest fixtures.
+
+The rest of the library never imports this package, and each name in it is imported on first use.
 """
 
 from __future__ import annotations

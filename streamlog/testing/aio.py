@@ -1,6 +1,6 @@
-"""`settle`, `wait_for_records` and `assert_records` for asyncio: the same, to be awaited.
+"""Asyncio versions of `settle`, `wait_for_records`, `read_records` and `assert_records`.
 
-They wait in a thread, so that what they wait for can go on in the loop.
+They wait in a worker thread, so the event loop keeps running the code under test.
 """
 
 from __future__ import annotations
@@ -20,14 +20,40 @@ __all__ = ["assert_records", "read_records", "settle", "wait_for_records"]
 
 
 async def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None) -> None:
-    """Return when every group has read and committed everything; as `streamlog.testing.settle`."""
+    """Wait until every consumer group has read and committed all records.
+
+    See `streamlog.testing.settle` for details.
+
+    Args:
+        cluster: The cluster to wait for.
+        timeout: Maximum time to wait, in seconds.
+        groups: The group or groups to wait for. Defaults to all groups.
+
+    Raises:
+        NotSettledError: The timeout expired.
+    """
     await with_blocking(cluster, lambda core: settling.settle(core, timeout, groups))
 
 
 async def wait_for_records(
     cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: float = 10.0
 ) -> list[Record]:
-    """The records of a topic as soon as they are there; as `streamlog.testing.wait_for_records`."""
+    """Wait until a topic has the wanted committed records, and return them.
+
+    See `streamlog.testing.wait_for_records` for details.
+
+    Args:
+        cluster: The cluster that has the topic.
+        topic: The name of the topic. It does not have to exist yet.
+        wanted: The minimum number of records, or a predicate that at least one record must satisfy.
+        timeout: Maximum time to wait, in seconds.
+
+    Returns:
+        The records read so far, sorted by partition and offset. With a predicate, only those that match.
+
+    Raises:
+        RecordsMissingError: The records did not arrive in time.
+    """
     found: list[Record] = await with_blocking(
         cluster, lambda core: records.wait_for_records(core, topic, wanted, timeout)
     )
@@ -35,7 +61,18 @@ async def wait_for_records(
 
 
 async def read_records(cluster: Cluster, topic: str) -> list[Record]:
-    """Every committed record of a topic; as `streamlog.testing.read_records`."""
+    """Return all committed records that a topic currently has.
+
+    Args:
+        cluster: The cluster that has the topic.
+        topic: The name of the topic.
+
+    Returns:
+        The records, sorted by partition and offset.
+
+    Raises:
+        UnknownTopicOrPartitionError: The topic does not exist.
+    """
     found: list[Record] = await with_blocking(cluster, lambda core: records.read_records(core, topic))
     return found
 
@@ -43,24 +80,37 @@ async def read_records(cluster: Cluster, topic: str) -> list[Record]:
 async def assert_records(
     cluster: Cluster, topic: str, expected: Iterable[Any], *, ordered: bool = True
 ) -> None:
-    """Fail unless a topic holds exactly these; as `streamlog.testing.assert_records`."""
+    """Assert that a topic's committed records are exactly the expected ones.
+
+    See `streamlog.testing.assert_records` for details.
+
+    Args:
+        cluster: The cluster that has the topic.
+        topic: The name of the topic.
+        expected: One item per record: a value, a `(key, value)` tuple, a `Record` or a predicate.
+        ordered: Whether the records of each partition must be in the given order.
+
+    Raises:
+        AssertionError: The records differ.
+        UnknownTopicOrPartitionError: The topic does not exist.
+    """
     __tracebackhide__ = True
     await with_blocking(
         cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered)
     )
 
 
-class FirstLoop(Workers):
-    """Workers that belong to the loop that uses them first: a cluster can be made before there is a loop."""
+class LazyWorkers(Workers):
+    """Workers that bind to the first event loop that uses them, so they can be created outside a loop."""
 
     def __init__(self, *, is_remote: bool = False) -> None:
-        """Nothing is made yet."""
-        self._is_elsewhere = is_remote
+        """Defer initialization until first use."""
+        self._is_remote = is_remote
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("__") or "_closed" in self.__dict__:  # which is set last
+        if name.startswith("__") or "_closed" in self.__dict__:  # `_closed` is set last in `__init__`
             raise AttributeError(name)
-        super().__init__(is_remote=self._is_elsewhere)  # raises RuntimeError outside of a loop
+        super().__init__(is_remote=self._is_remote)  # raises RuntimeError outside of a loop
         return getattr(self, name)
 
     def close(self) -> None:

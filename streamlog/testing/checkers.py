@@ -1,13 +1,16 @@
-"""What must hold in a replicated cluster after every step, whatever fails: named invariants for a simulation.
+"""Invariants of a replicated cluster that a simulation checks after every step, under any faults.
 
-Each is a class that looks at what changed; `checks.Checks` finds that out and asks them all.
+A step is one round of request processing in a broker, or the code that a simulated thread (an actor) runs
+between two waits.
 
-The measure of all is the *committed log* of a partition: what was below the high watermark of any leader, ever, with the
-bytes it had then. Topics that allow unclean elections may lose committed records: there only what holds nevertheless
-is checked.
+Each invariant is a class that inspects changes. `checks.Checks` detects the changes and calls the checkers.
+
+The reference for all checks is a partition's *committed log*: every batch that was ever below a leader's high
+watermark, with the bytes that it had at the time. Topics that allow unclean leader election may lose
+committed records, so they are checked only for the invariants that hold regardless.
 
 Sources: the Raft and Kafka TLA+ models (StrongIsr, LeaderInIsr, WeakIsr).
-Not implemented: the bytes of compacted topics.
+Not implemented: comparing the bytes of compacted topics.
 """
 
 from __future__ import annotations
@@ -26,13 +29,13 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 LogKey = tuple[str, int]
-"""(topic id, partition number): a topic made anew is another."""
+"""(topic id, partition number). A recreated topic has a different id."""
 
 UNCLEAN: Final = "unclean.leader.election.enable"
 
 
 class InvariantViolatedError(AssertionError):
-    """An invariant does not hold. `checker` is the name of the class that found it."""
+    """A violation of an invariant. `checker` is the name of the class that detected it."""
 
     def __init__(self, checker: str, message: str) -> None:
         super().__init__(f"{checker}: {message}")
@@ -50,8 +53,7 @@ class CommittedBatch(msgspec.Struct, frozen=True):
     is_transactional: bool = False
     is_control: bool = False
     decided: tuple[tuple[int, int, bool | None], ...] = ()
-    """(producer id, epoch, whether it is a commit) of the marker it is, or of the decisions that its records say; None:
-    another producer begins."""
+    """The transaction decisions in this marker or coordinator batch, as returned by `decisions`."""
 
     def __repr__(self) -> str:
         return (
@@ -60,21 +62,24 @@ class CommittedBatch(msgspec.Struct, frozen=True):
 
 
 class CommittedLog:
-    """What one partition has promised to keep."""
+    """The data that one partition has committed and must not lose."""
 
     def __init__(
         self, topic: str, topic_id: str, number: int, *, is_exempt: bool, is_compacted: bool
     ) -> None:
         self.topic, self.topic_id, self.number = topic, topic_id, number
-        self.is_exempt = is_exempt
+        self.is_exempt = is_exempt  # unclean leader election is enabled, so committed records may be lost
         self.is_compacted = is_compacted
         self.end_offset = 0
         """The highest high watermark of any leader."""
         self.known_end_offset = 0
-        """Up to where the bytes are known; a leader that died at once may not have been read."""
+        """The offset up to which `batches` is complete.
+
+        It can be below `end_offset`, because a leader may crash before the checks have read its log.
+        """
         self.batches: dict[int, CommittedBatch] = {}
         self.deleted_below = 0
-        """How far somebody has asked for records to be deleted."""
+        """The highest offset below which deletion of records was requested."""
         self.replicas: dict[int, Partition] = {}
 
     @property
@@ -98,7 +103,7 @@ class ReplicaChange:
 
     @property
     def is_readable(self) -> bool:
-        """Whether the log can be looked at: its store is open, and it is not about to be deleted."""
+        """Whether the log can be read: its store is open, and it is not about to be deleted."""
         partition = self.partition
         return (
             not self.broker.stopped
@@ -115,7 +120,7 @@ class ReplicaChange:
 
 
 class Checker:
-    """One invariant. The subclasses say what they look at; each raises through `fail`."""
+    """The base class of invariants. Subclasses override the hooks that they need and call `fail`."""
 
     def fail(self, message: str) -> None:
         raise InvariantViolatedError(type(self).__name__, message)
@@ -123,35 +128,38 @@ class Checker:
     def on_image(
         self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
     ) -> None:
-        """The controller changed a partition."""
+        """Check a change that the controller made to a partition."""
 
     def on_replica(self, change: ReplicaChange) -> None:
-        """A replica changed."""
+        """Check a change of a replica's state."""
 
     def on_committed(self, committed: CommittedLog, image: PartitionImage | None) -> None:
-        """A high watermark rose, an in-sync set changed, or a replica was cut."""
+        """Check a partition after its high watermark rose, its ISR changed or a replica was truncated."""
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
-        """Batches of a replica below its high watermark were read, for the first time or (a new leader's) again."""
+        """Check batches below a replica's high watermark. A new leader's batches are passed again."""
 
     def on_acked(self, committed: CommittedLog, offset: int, value: bytes | None) -> None:
-        """A producer with acks=all was told that this record is written there."""
+        """Check a record that was acknowledged at this offset to a producer with acks=all."""
 
     def on_read(self, committed: CommittedLog, records: Iterable[Record]) -> None:
-        """A consumer was given these records."""
+        """Check records that were returned to a consumer."""
 
-    def on_told(self, committed: CommittedLog, end_offset: int) -> None:
-        """A consumer was told where the readable log ends."""
+    def on_end_offset(self, committed: CommittedLog, end_offset: int) -> None:
+        """Check an end offset that was reported to a consumer."""
 
     def on_step(self) -> None:
-        """An actor took a step."""
+        """Check the state after a step of an actor."""
 
 
 class HighWatermarkMonotonic(Checker):
-    """Within one leader's term the high watermark never goes back, nor ever does what consumers are told."""
+    """A leader's high watermark never decreases within a leader epoch.
+
+    The end offset reported to consumers never decreases, even across epochs.
+    """
 
     def __init__(self) -> None:
-        self._told: dict[CommittedLog, int] = {}
+        self._reported: dict[CommittedLog, int] = {}
 
     def on_replica(self, change: ReplicaChange) -> None:
         before, after = change.before, change.after
@@ -162,17 +170,19 @@ class HighWatermarkMonotonic(Checker):
             and before.leader_epoch == after.leader_epoch
             and after.high_watermark < before.high_watermark
         ):
-            self.fail(f"{change} went back")
+            self.fail(f"{change}: the high watermark decreased")
 
-    def on_told(self, committed: CommittedLog, end_offset: int) -> None:
-        told = self._told.get(committed, 0)
-        if end_offset < told and not committed.is_exempt:
-            self.fail(f"{committed.name}: a consumer was told the end {end_offset}, after {told}")
-        self._told[committed] = max(told, end_offset)
+    def on_end_offset(self, committed: CommittedLog, end_offset: int) -> None:
+        reported = self._reported.get(committed, 0)
+        if end_offset < reported and not committed.is_exempt:
+            self.fail(
+                f"{committed.name}: the end offset reported to consumers fell from {reported} to {end_offset}"
+            )
+        self._reported[committed] = max(reported, end_offset)
 
 
 class CommittedNeverLost(Checker):
-    """A record below any leader's high watermark stays, with the same bytes, on every later leader."""
+    """Every later leader has each record that was ever below a high watermark, with the same bytes."""
 
     def on_replica(self, change: ReplicaChange) -> None:
         committed, state = change.log, change.after
@@ -181,9 +191,11 @@ class CommittedNeverLost(Checker):
         is_new = not change.was_leader or change.before is None
         is_shorter = change.before is not None and state.log_end_offset < change.before.log_end_offset
         if (is_new or is_shorter) and state.log_end_offset < committed.end_offset:
-            self.fail(f"{change} ends below {committed.end_offset}, which was committed")
+            self.fail(f"{change}: the log ends below the committed end offset {committed.end_offset}")
         if state.log_start_offset > committed.deleted_below and not committed.is_compacted:
-            self.fail(f"{change} begins above {committed.deleted_below}; nobody asked for that")
+            self.fail(
+                f"{change}: the log starts above the requested deletion offset {committed.deleted_below}"
+            )
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
         if change.is_leader:
@@ -203,7 +215,7 @@ class LogsIdentical(Checker):
 
 
 class IsrHoldsCommitted(Checker):
-    """Every member of the in-sync set, as the controller has it, holds everything that is committed."""
+    """Every replica that the controller lists in the ISR has all committed records."""
 
     def on_committed(self, committed: CommittedLog, image: PartitionImage | None) -> None:
         if committed.is_exempt or image is None:
@@ -212,13 +224,13 @@ class IsrHoldsCommitted(Checker):
             replica = committed.replicas.get(broker_id)
             if replica is not None and replica.state.log_end_offset < committed.end_offset:
                 self.fail(
-                    f"{committed.name}: broker {broker_id} is in the ISR {list(image.isr)} and ends at "
-                    f"{replica.state.log_end_offset}; committed is everything below {committed.end_offset}"
+                    f"{committed.name}: broker {broker_id} is in the ISR {list(image.isr)}, but its log ends at "
+                    f"{replica.state.log_end_offset}, below the committed end offset {committed.end_offset}"
                 )
 
 
 class OneLeaderPerEpoch(Checker):
-    """An epoch of a partition has one leader, the one that the controller elected."""
+    """Each leader epoch of a partition has exactly one leader, the one that the controller elected."""
 
     def __init__(self) -> None:
         self._elected: dict[tuple[str, int, int], int] = {}
@@ -228,7 +240,9 @@ class OneLeaderPerEpoch(Checker):
     ) -> None:
         known = self._elected.setdefault((topic.topic_id, number, after.leader_epoch), after.leader)
         if known != after.leader:
-            self.fail(f"{topic.name}-{number}: {known} and {after.leader} lead in epoch {after.leader_epoch}")
+            self.fail(
+                f"{topic.name}-{number}: epoch {after.leader_epoch} has two leaders, {known} and {after.leader}"
+            )
 
     def on_replica(self, change: ReplicaChange) -> None:
         if not change.is_leader:
@@ -237,11 +251,11 @@ class OneLeaderPerEpoch(Checker):
         epoch = change.after.leader_epoch
         known = self._elected.get((partition.topic_id, partition.number, epoch))
         if known is not None and known != change.broker.id:
-            self.fail(f"{change}: epoch {epoch} is led by {known}")
+            self.fail(f"{change}: the elected leader of epoch {epoch} is broker {known}")
 
 
 class LeaderInIsr(Checker):
-    """The leader is in the in-sync set, at the controller and as it knows it itself."""
+    """The leader is in the ISR, both in the controller's metadata and in its own state."""
 
     def on_image(
         self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
@@ -256,7 +270,10 @@ class LeaderInIsr(Checker):
 
 
 class ImageInvariants(Checker):
-    """Epochs rise: the partition's with every change, the leader's with every other leader; the ISR is of replicas."""
+    """The partition epoch increases with every change, and the leader epoch with every new leader.
+
+    The ISR is a non-empty subset of the replicas.
+    """
 
     def __init__(self) -> None:
         self.elections = self.isr_shrinks = self.isr_expands = 0
@@ -279,7 +296,7 @@ class ImageInvariants(Checker):
 
 
 class OffsetsDense(Checker):
-    """Without compaction each batch begins where the one before it ended."""
+    """In a log that is not compacted, each batch starts where the previous one ended."""
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
         if change.log.is_compacted:
@@ -287,9 +304,9 @@ class OffsetsDense(Checker):
         expected = None
         for batch in batches:
             wanted = from_offset if expected is None else expected
-            # The first may begin below: the log start can lie inside a batch.
+            # The first batch may start earlier, because the log start offset can be inside a batch.
             if batch.base_offset > wanted or (expected is not None and batch.base_offset != wanted):
-                self.fail(f"{change}: offset {wanted} is missing, {batch} follows")
+                self.fail(f"{change}: offset {wanted} is missing; the next batch is {batch}")
             expected = batch.last_offset + 1
         end = from_offset if expected is None else expected
         if end < change.after.high_watermark:
@@ -297,7 +314,7 @@ class OffsetsDense(Checker):
 
 
 class EpochsMatchLog(Checker):
-    """A replica's list of leader epochs says of each batch what the batch says itself."""
+    """A replica's list of leader epochs agrees with the epoch stored in each batch."""
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
         epochs = change.partition.epochs
@@ -306,22 +323,25 @@ class EpochsMatchLog(Checker):
         for batch in batches:
             offset = max(batch.base_offset, change.after.log_start_offset)
             if epochs.epoch_of(offset) != batch.leader_epoch:
-                self.fail(f"{change}: {epochs} is wrong about {batch}")
+                self.fail(f"{change}: {epochs} disagrees with the epoch of batch {batch}")
 
 
 class AckedSurvives(Checker):
-    """What acks=all was told is committed when it is told, and so stays; a hunt reads all of it again at its end."""
+    """A record acknowledged with acks=all is already committed, and stays in the log.
+
+    All such records are read again at the end of a run.
+    """
 
     def on_acked(self, committed: CommittedLog, offset: int, value: bytes | None) -> None:
         if offset >= committed.end_offset and not committed.is_exempt:
             self.fail(
-                f"{committed.name}: offset {offset} was acknowledged to acks=all; committed is everything below "
-                f"{committed.end_offset}"
+                f"{committed.name}: offset {offset} was acknowledged with acks=all before it was committed; "
+                f"the committed end offset is {committed.end_offset}"
             )
 
 
 class NoUncommittedRead(Checker):
-    """Consumers see only what is committed, and at one offset always the same."""
+    """Consumers see only committed records, and always see the same record at a given offset."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[CommittedLog, int], bytes | None] = {}
@@ -332,46 +352,48 @@ class NoUncommittedRead(Checker):
         for record in records:
             where = f"{committed.name}: offset {record.offset}"
             if record.offset >= committed.end_offset:
-                self.fail(f"{where} was read; committed is everything below {committed.end_offset}")
+                self.fail(f"{where} was read, but the committed end offset is {committed.end_offset}")
             seen = self._seen.setdefault((committed, record.offset), record.value)
             if seen != record.value:
-                self.fail(f"{where} was {seen!r} and is {record.value!r}")
+                self.fail(f"{where} changed from {seen!r} to {record.value!r}")
 
 
 class EachOnceInOrder(Checker):
-    """What an idempotent producer sent is in its partition's log at most once, in the order it was sent in, and where it
-    was told to be. Looks at values `<producer>-<number>`, numbers rising; others are of producers that promise less.
+    """An idempotent producer's records are stored at most once, in order, at the acknowledged offsets.
+
+    The check covers values of the form `<producer>-<number>` with increasing numbers. Other values come from
+    producers with weaker guarantees.
     """
 
     def __init__(self) -> None:
         self._found: dict[tuple[CommittedLog, bytes], list[tuple[int, int]]] = {}
 
     def on_acked(self, committed: CommittedLog, offset: int, value: bytes | None) -> None:
-        self._note(committed, offset, value)
+        self._check(committed, offset, value)
 
     def on_read(self, committed: CommittedLog, records: Iterable[Record]) -> None:
         for record in records:
-            self._note(committed, record.offset, record.value)
+            self._check(committed, record.offset, record.value)
 
-    def _note(self, committed: CommittedLog, offset: int, value: bytes | None) -> None:
+    def _check(self, committed: CommittedLog, offset: int, value: bytes | None) -> None:
         producer, is_numbered, number = (value or b"").partition(b"-")
         if committed.is_exempt or not is_numbered or not number.isdigit():
             return
         found = self._found.setdefault((committed, producer), [])
-        place = (int(number), offset)
-        at = bisect_left(found, place)
-        if at < len(found) and found[at] == place:
+        entry = (int(number), offset)
+        at = bisect_left(found, entry)
+        if at < len(found) and found[at] == entry:
             return
-        around = found[max(0, at - 1) : at + 1]
-        for other_number, other_offset in around:
-            if other_number == place[0]:
-                self.fail(f"{committed.name}: {value!r} is at offset {offset}, and at {other_offset}")
-            if (other_number < place[0]) != (other_offset < offset):
+        neighbors = found[max(0, at - 1) : at + 1]
+        for other_number, other_offset in neighbors:
+            if other_number == entry[0]:
+                self.fail(f"{committed.name}: {value!r} is duplicated at offsets {offset} and {other_offset}")
+            if (other_number < entry[0]) != (other_offset < offset):
                 self.fail(
-                    f"{committed.name}: {value!r} is at offset {offset}, number {other_number} of the same producer at "
-                    f"{other_offset}"
+                    f"{committed.name}: {value!r} at offset {offset} is out of order: "
+                    f"record {other_number} of the same producer is at offset {other_offset}"
                 )
-        found.insert(at, place)
+        found.insert(at, entry)
 
 
 def _compare(checker: Checker, change: ReplicaChange, batches: list[CommittedBatch]) -> None:
@@ -381,6 +403,6 @@ def _compare(checker: Checker, change: ReplicaChange, batches: list[CommittedBat
     for batch in batches:
         known = committed.batches.get(batch.base_offset)
         if known is None and batch.last_offset < committed.known_end_offset:
-            checker.fail(f"{change} has {batch}, committed was something else")
+            checker.fail(f"{change}: batch {batch} does not start where any committed batch does")
         if known is not None and known != batch:
-            checker.fail(f"{change} has {batch}, committed was {known}")
+            checker.fail(f"{change}: batch {batch} differs from the committed batch {known}")

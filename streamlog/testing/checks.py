@@ -1,13 +1,14 @@
-"""The checkers of `checkers` over one cluster: what changed since the last step, and what is committed by now.
+"""Run the checkers on a cluster, tracking what changed in each step and what has been committed.
 
-    checks = Checks(simulation, cluster)          # every checker, after every turn and every step of an actor
-    checks.acked("t", 0, 17)                      # a client tells what it was promised ...
-    checks.read(records)                          # ... and what it has seen
+    checks = Checks(simulation, cluster)   # runs every checker after each broker turn and each actor step
+    checks.acked("t", 0, 17)               # a client reports an acknowledgment
+    checks.read(records)                   # a client reports the records that it read
 
-    broker.turns_total rose --> its replicas whose state changed --> the committed log of each partition grows
-                                                                 --> every checker looks at what changed, no more
+    broker.turns_total rose --> find the replicas whose state changed --> extend the committed logs
+                                                                      --> pass the changes to the checkers
 
-No state between two turns goes unseen: `simulation` calls `look` at the end of each.
+A turn is one round of request processing, and an actor is a simulated thread. The simulation calls `run` at
+the end of every turn, so every state between turns is checked.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.format.batch_header import parse_header
@@ -82,82 +83,82 @@ CHECKERS: Final = (
 
 
 class Checks:
-    """All checkers over one cluster, as a check of its simulation."""
+    """The set of checkers for one cluster, registered as a check of its simulation."""
 
     def __init__(
         self, simulation: Simulation, cluster: Any, checkers: Iterable[type[Checker]] = CHECKERS
     ) -> None:
-        """cluster: as `streamlog.open` gave it."""
+        """Start checking `cluster`, as returned by `streamlog.open`."""
         self.checkers: list[Checker] = [kind() for kind in checkers]
-        self._at_each_step = [
+        self._step_checkers = [
             checker for checker in self.checkers if type(checker).on_step is not Checker.on_step
         ]
         self.logs: dict[LogKey, CommittedLog] = {}
         self._backend = brokers_of(cluster)
         self._known_brokers: list[Broker] = []
         self._brokers: dict[Broker, dict[Partition, tuple[ReplicaState, bool]]] = {}
-        """Those whose turns are not over yet, and the states and roles that were seen of what they hold."""
+        """The brokers that may still run turns, with the last seen state and role of each replica."""
         self.brokers: dict[Broker, None] = {}
-        """All that ever ran: each life is another object."""
+        """Every broker that has ever run. A restart creates a new object."""
         self._turns: dict[Any, int] = {}
         self._verified: dict[Partition, int] = {}
         self._topics: dict[str, TopicImage] = {}
         self.batches_compared = 0
         self.simulation = simulation
-        simulation.checks.append(self.look)
+        simulation.checks.append(self.run)
 
     def __repr__(self) -> str:
         return f"<Checks {len(self.logs)} logs, {self.batches_compared} batches compared>"
 
     def __getitem__(self, kind: type[Any]) -> Any:
-        """The checker of this class."""
+        """Return the checker of this class."""
         return next(checker for checker in self.checkers if type(checker) is kind)
 
-    # -- what clients tell -------------------------------------------------------------------------------------------
+    # -- reports from clients --------------------------------------------------------------------------------
 
     def acked(self, topic: str, number: int, offset: int, value: bytes | None = None) -> None:
-        """acks=all was told that this record is written."""
-        self.look()
+        """Report that a record was acknowledged to a producer with acks=all."""
+        self.run()
         committed = self._log(topic, number)
         for checker in self.checkers:
             checker.on_acked(committed, offset, value)
 
     def read(self, records: Iterable[Record]) -> None:
-        """A consumer was given these."""
-        self.look()
+        """Report that a consumer received these records."""
+        self.run()
         by_partition: dict[tuple[str, int], list[Record]] = {}
         for record in records:
             by_partition.setdefault((record.topic, record.partition), []).append(record)
-        for (topic, number), some in by_partition.items():
+        for (topic, number), partition_records in by_partition.items():
             committed = self._log(topic, number)
             for checker in self.checkers:
-                checker.on_read(committed, some)
+                checker.on_read(committed, partition_records)
 
-    def told(self, topic: str, number: int, end_offset: int) -> None:
-        """A consumer was told where the readable log ends."""
+    def end_offset_reported(self, topic: str, number: int, end_offset: int) -> None:
+        """Report that a consumer received this end offset."""
         committed = self._log(topic, number)
         for checker in self.checkers:
-            checker.on_told(committed, end_offset)
+            checker.on_end_offset(committed, end_offset)
 
     def deleting(self, topic: str, number: int, before_offset: int) -> None:
-        """Somebody is about to delete the records below an offset."""
+        """Report that the records below an offset are about to be deleted."""
         committed = self._log(topic, number)
         committed.deleted_below = max(committed.deleted_below, before_offset)
 
     def joined(self, consumer: Any) -> None:
-        """A member of a group lives from now on."""
+        """Report a new group member."""
         self[OneOwner].members[consumer] = None
 
     def left(self, consumer: Any) -> None:
-        """It was closed, or died."""
+        """Report that a group member was closed or has died."""
         self[OneOwner].members.pop(consumer, None)
 
     def committed(self, group_id: str, offsets: dict[Any, int]) -> None:
-        """Somebody was told what a group has committed."""
+        """Report that a client received these committed offsets for a group."""
         self[CommitsMonotonic].on_offsets(group_id, offsets)
 
     def deleted_below(self, topic: str, number: int) -> int:
-        """Below this somebody has asked for records to be deleted."""
+        """Return the highest offset below which deletion of records was requested."""
         return self._log(topic, number).deleted_below
 
     def _log(self, topic: str, number: int) -> CommittedLog:
@@ -177,16 +178,16 @@ class Checks:
             )
         return committed
 
-    # -- after every step --------------------------------------------------------------------------------------------
+    # -- after every step ------------------------------------------------------------------------------------
 
-    def look(self) -> None:
-        """Look at what changed since the last time. Raises InvariantViolatedError."""
+    def run(self) -> None:
+        """Check everything that changed since the last call. Raises InvariantViolatedError."""
         backend = self._backend
         metadata = backend.metadata
-        concerned: dict[CommittedLog, None] = {}
+        affected: dict[CommittedLog, None] = {}
         if self._turns.get(metadata) != metadata.turns_total:
             self._turns[metadata] = metadata.turns_total
-            self._look_at_image(concerned)
+            self._check_image(affected)
         changes: list[ReplicaChange] = []
         if self._known_brokers is not backend.brokers:
             self._known_brokers = backend.brokers
@@ -194,23 +195,23 @@ class Checks:
                 self._brokers.setdefault(broker, {})
                 self.brokers[broker] = None
         for broker, states in list(self._brokers.items()):
-            is_over = broker.stopped
-            if is_over or self._turns.get(broker) != broker.turns_total:
+            is_stopped = broker.stopped
+            if is_stopped or self._turns.get(broker) != broker.turns_total:
                 self._turns[broker] = broker.turns_total
-                self._look_at_broker(broker, states, changes)
-            if is_over:
+                self._collect_changes(broker, states, changes)
+            if is_stopped:
                 del self._brokers[broker]
         if changes:
-            # Leaders first: what followers hold is measured by what leaders have committed.
+            # Process leaders first, because followers are checked against what the leaders have committed.
             changes.sort(key=lambda change: not (change.is_leader or change.was_leader))
             for change in changes:
-                self._take_up(change, concerned)
-        if concerned:
-            self._look_at_committed(concerned)
-        for checker in self._at_each_step:
+                self._check_change(change, affected)
+        if affected:
+            self._check_committed(affected)
+        for checker in self._step_checkers:
             checker.on_step()
 
-    def _look_at_image(self, concerned: dict[CommittedLog, None]) -> None:
+    def _check_image(self, affected: dict[CommittedLog, None]) -> None:
         topics = self._backend.metadata.image.topics
         for name, topic in list(topics.items()):
             before = self._topics.get(name)
@@ -221,20 +222,20 @@ class Checks:
                 old = known[number] if number < len(known) else None
                 if old is partition or old == partition:
                     continue
-                concerned[self._committed_log(topic, number)] = None
+                affected[self._committed_log(topic, number)] = None
                 for checker in self.checkers:
                     checker.on_image(topic, number, old, partition)
             self._topics[name] = topic
 
-    def _look_at_broker(
+    def _collect_changes(
         self,
         broker: Broker,
         states: dict[Partition, tuple[ReplicaState, bool]],
         changes: list[ReplicaChange],
     ) -> None:
         held = dict.fromkeys(broker.partitions.values())
-        gone = [partition for partition in states if partition not in held]
-        for partition in [*held, *gone]:  # of what it gave away, too: how it left that
+        removed = [partition for partition in states if partition not in held]
+        for partition in [*held, *removed]:  # include removed replicas, to see their final state
             state, is_leader = partition.state, partition.serves
             before = states.get(partition)
             if before is not None and before[0] is state and before[1] == is_leader:
@@ -249,25 +250,25 @@ class Checks:
             committed = self._committed_log(topic, partition.number)
             changes.append(ReplicaChange(broker, partition, committed, before))
             states[partition] = (state, is_leader)
-        for partition in gone:
+        for partition in removed:
             del states[partition]
 
-    def _take_up(self, change: ReplicaChange, concerned: dict[CommittedLog, None]) -> None:
+    def _check_change(self, change: ReplicaChange, affected: dict[CommittedLog, None]) -> None:
         committed, state, partition = change.log, change.after, change.partition
         committed.replicas[change.broker.id] = partition
-        # Also what it raised as the leader in the very turn in which it ceased to be.
+        # A broker may raise the high watermark and lose leadership in the same turn.
         if (change.is_leader or change.was_leader) and state.high_watermark > committed.end_offset:
             committed.end_offset = state.high_watermark
-            concerned[committed] = None
+            affected[committed] = None
         if change.is_truncated or change.before is None:
-            concerned[committed] = None
+            affected[committed] = None
         for checker in self.checkers:
             checker.on_replica(change)
         verified = self._verified.get(partition, 0)
         if change.is_truncated:
             verified = min(verified, state.log_end_offset)
         if change.is_leader and not change.was_leader:
-            verified = 0  # a new leader is looked at from its beginning
+            verified = 0  # verify a new leader's log from the beginning
         start = max(verified, state.log_start_offset)
         if state.high_watermark > start and change.is_readable:
             self._verify(change, start)
@@ -293,7 +294,7 @@ class Checks:
                     return
                 header = parse_header(value, BATCH_START)
                 checksum = crc32(value[BATCH_START:])
-                is_telling = header.is_control or partition.topic == TRANSACTION_STATE_TOPIC
+                has_decisions = header.is_control or partition.topic == TRANSACTION_STATE_TOPIC
                 yield CommittedBatch(
                     header.base_offset,
                     last_offset,
@@ -302,29 +303,29 @@ class Checks:
                     header.producer_id,
                     header.is_transactional,
                     header.is_control,
-                    decisions(partition.topic, bytes(value[BATCH_START:])) if is_telling else (),
+                    decisions(partition.topic, bytes(value[BATCH_START:])) if has_decisions else (),
                 )
 
-    def _look_at_committed(self, concerned: dict[CommittedLog, None]) -> None:
+    def _check_committed(self, affected: dict[CommittedLog, None]) -> None:
         image = self._backend.metadata.image
         running = {broker.id: broker for broker in self._backend.brokers}
-        for committed in concerned:
+        for committed in affected:
             for broker_id, replica in list(committed.replicas.items()):
                 if running.get(broker_id) is not replica.home:
-                    del committed.replicas[broker_id]  # it is down; its next life loads another
+                    del committed.replicas[broker_id]  # it is down; a restart loads a new replica object
             try:
                 partition = image.partition(committed.topic, committed.number)
             except UnknownTopicOrPartitionError:
                 continue
             if image.topics[committed.topic].topic_id != committed.topic_id:
-                continue  # made anew
+                continue  # the topic was recreated
             for checker in self.checkers:
                 checker.on_committed(committed, partition)
 
-    # -- at the end --------------------------------------------------------------------------------------------------
+    # -- at the end ------------------------------------------------------------------------------------------
 
     def unconverged(self) -> list[str]:
-        """What is not yet as it must be once all faults are over and all brokers run; empty: converged."""
+        """List the partitions that have not converged. Call this when all faults have ended."""
         found: list[str] = []
         running = {broker.id: broker for broker in self._backend.brokers}
         for topic, number, image in self._backend.metadata.image.partitions():
@@ -340,6 +341,6 @@ class Checks:
                     found.append(f"{where} at broker {broker_id}: {error!r}")
                 else:
                     ends[broker_id] = (state.high_watermark, state.log_end_offset)
-            if len({place for pair in ends.values() for place in pair}) > 1:
+            if len({offset for pair in ends.values() for offset in pair}) > 1:
                 found.append(f"{where}: (high watermark, log end) {ends}")
         return found

@@ -1,10 +1,11 @@
-"""Where real clients began to read: noted for `settle`, which cannot tell otherwise who began at the end of a partition.
+"""Track the offsets at which Kafka clients start to read, so that `settle` knows which started at the end.
 
-A group with `auto.offset.reset=latest` commits nothing before the first record comes. Whoever sends that record must know
-that the consumer has found its place: before it has, the end it looks for moves, and the record is never read.
+A group with `auto.offset.reset=latest` commits nothing until the first record arrives. A test must not send
+that record before the consumer has resolved its position, or the consumer starts after the record and never
+reads it.
 
-What is noted costs a look at each Fetch, so it is done for clusters of fixtures only. A Fetch names its client, and no
-group: several consumers of one partition are told apart where their `client.id`s differ.
+Tracking inspects every Fetch, so only the fixtures' clusters enable it. A Fetch identifies its client but not
+its group, so consumers of the same partition can be distinguished only by their `client.id`.
 """
 
 from __future__ import annotations
@@ -13,48 +14,50 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
-    from streamlog.wire.connection import Connection
-    from streamlog.wire.exchange import Exchange
-    from streamlog.wire.listener import Listener
+    from streamlog.wire.handlers.exchange import Exchange
+    from streamlog.wire.server.connection import Connection
+    from streamlog.wire.server.listener import Listener
 
 FETCH: Final = 1
-PLACE: Final = "first_fetches"
-"""Where a listener keeps its notes, among its own attributes: they end with it."""
+TRACKER_ATTRIBUTE: Final = "first_fetches"
+"""The listener attribute that holds the tracker, so that both have the same lifetime."""
 
 
 class FirstFetches:
-    """The first offset that each connection of a listener has asked for in each partition."""
+    """The first offset that each connection of a listener fetched from each partition."""
 
     def __init__(self, listener: Listener) -> None:
-        """Put in front of the listener's requests from now on."""
+        """Start intercepting the listener's requests."""
         self._handle = listener.requests.handle
-        self._begun: WeakKeyDictionary[Connection, tuple[str, dict[tuple[str, int], int]]] = (
+        self._first_offsets: WeakKeyDictionary[Connection, tuple[str, dict[tuple[str, int], int]]] = (
             WeakKeyDictionary()
         )
         listener.requests.handle = self.handle  # type: ignore[method-assign]
-        vars(listener)[PLACE] = self
+        vars(listener)[TRACKER_ATTRIBUTE] = self
 
     def handle(self, exchange: Exchange) -> None:
-        """As `Requests.handle`."""
+        """Record the offsets of a Fetch, then pass the request on. Replaces `Requests.handle`."""
         if exchange.api_key == FETCH:
-            _, begun = self._begun.setdefault(exchange.connection, (exchange.client_id, {}))
+            _, offsets = self._first_offsets.setdefault(exchange.connection, (exchange.client_id, {}))
             for topic in exchange.listener.topic_ids.name(exchange.message["topics"], "topic"):
-                for wanted in topic["partitions"]:
-                    begun.setdefault((topic["topic"], wanted["partition"]), wanted["fetch_offset"])
+                for requested in topic["partitions"]:
+                    offsets.setdefault((topic["topic"], requested["partition"]), requested["fetch_offset"])
         self._handle(exchange)
 
     def of(self, client_id: str, partition: tuple[str, int]) -> list[int]:
-        """Where connections of a client have begun in a partition; those that are closed do not count."""
+        """Return the offsets at which a client's open connections started to read a partition."""
         return [
-            begun[partition]
-            for connection, (name, begun) in list(self._begun.items())
-            if name == client_id and partition in begun and not connection.closed
+            offsets[partition]
+            for connection, (name, offsets) in list(self._first_offsets.items())
+            if name == client_id and partition in offsets and not connection.closed
         ]
 
 
 def first_fetches(listeners: list[Listener], client_id: str, partition: tuple[str, int]) -> list[int] | None:
-    """Where a client has begun; None where nobody has taken notes."""
-    watched: list[FirstFetches] = [vars(one)[PLACE] for one in listeners if PLACE in vars(one)]
-    if not watched:
+    """Return the offsets at which a client started to read a partition, or None if tracking is off."""
+    trackers: list[FirstFetches] = [
+        vars(one)[TRACKER_ATTRIBUTE] for one in listeners if TRACKER_ATTRIBUTE in vars(one)
+    ]
+    if not trackers:
         return None
-    return [offset for one in watched for offset in one.of(client_id, partition)]
+    return [offset for one in trackers for offset in one.of(client_id, partition)]

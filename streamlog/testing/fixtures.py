@@ -1,8 +1,8 @@
-"""Behind the fixtures of `pytest_streamlog`: a fresh cluster for each test, and a look at what it leaves open.
+"""The implementation of the `pytest_streamlog` fixtures: a fresh cluster per test, and leak detection.
 
-    marker options --> open(":memory:") --> the test --> left open? fail by name --> close
+    marker options --> open(":memory:") --> the test --> fail if anything is left open --> close
 
-The plugin itself is a module beside this package, so that a run without these fixtures does not import streamlog.
+The plugin is a separate top-level module, so that a run without these fixtures does not import streamlog.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
+from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.client.cluster.opening import open_cluster
 from streamlog.client.cluster.registry import registry
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, StreamlogError
-from streamlog.options.option_rules import closest
+from streamlog.errors.wording import closest, plural
 from streamlog.runtime import current_frames
 from streamlog.testing.first_fetches import FirstFetches
 from streamlog.testing.observing import observing
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from streamlog.testing.moving_clock import MovingClock
     from streamlog.testing.request_faults import Faults
 
-ENDING_S: Final = 1.0
-"""Threads that are about to end have so long to do it."""
+THREAD_EXIT_S: Final = 1.0
+"""Time to wait for a thread to exit before reporting it as leaked."""
 NAME_CHARACTERS_MAX: Final = 100
 RECORDS_SHOWN: Final = 3
 PARTITIONS_SHOWN: Final = 16
@@ -42,7 +42,7 @@ PARTITIONS_SHOWN: Final = 16
 
 @contextmanager
 def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Iterator[Cluster]:
-    """A cluster in memory for one test. options: of the marker."""
+    """Open an in-memory cluster for one test, with the options of its marker."""
     given = {"sync": "off", **options}
     given.pop("leaks", None)
     cluster = open_cluster(":memory:", runtime=clock.runtime(seed), **given)
@@ -53,12 +53,13 @@ def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Ite
 
 
 def marked_options(node: Any) -> dict[str, Any]:
-    """The options of all `streamlog` markers of a test; the nearest decides. Raises ConfigError."""
+    """Merge the options of a test's `streamlog` markers; the closest marker wins. Raises ConfigError."""
     options: dict[str, Any] = {}
     for marker in node.iter_markers("streamlog"):
         if marker.args:
             raise ConfigError(
-                f"@pytest.mark.streamlog{marker.args!r}: options have names: @pytest.mark.streamlog(brokers=3)",
+                f"invalid marker @pytest.mark.streamlog{marker.args!r}: expected keyword arguments, "
+                "as in @pytest.mark.streamlog(brokers=3)",
                 option="streamlog",
                 value=marker.args,
                 allowed="keyword arguments",
@@ -68,57 +69,65 @@ def marked_options(node: Any) -> dict[str, Any]:
 
 
 def seed_of(base: int, node_id: str) -> int:
-    """The seed of one test: the same in whatever order and process it runs."""
+    """Return a test's seed, which does not depend on the test order or on the process that runs it."""
     return crc32(f"{base} {node_id}".encode())
 
 
 def topic_name(test: str) -> str:
-    """A topic's name that tells the test."""
+    """Derive a valid topic name from a test's name."""
     return re.sub(r"[^A-Za-z0-9._-]+", "-", test).strip("-.")[:NAME_CHARACTERS_MAX] or "topic"
 
 
-def idle_faults(faults: Faults, cluster: Cluster) -> Iterator[str]:
-    """A line for each fault that no request has met: the test was not about it, or it is misspelt.
+def unused_fault_warnings(faults: Faults, cluster: Cluster) -> Iterator[str]:
+    """Yield a warning for each fault that matched no request. It is probably unnecessary or misspelled.
 
-    Only the end can tell: a topic may be made after its fault.
+    This is known only at the end of the test, since a topic may be created after its fault.
     """
     topics = brokers_of(cluster).topics
     for fault in faults.rules:
         if fault.met:
             continue
-        told = f"{fault!r}: no request of this test was one of those"
+        message = f"{fault!r}: no request in this test matched this fault"
         if fault.topic is not None and fault.topic not in topics:
             near = closest(fault.topic, topics)
-            told += f", and there is no topic {fault.topic!r}" + (f"; did you mean {near!r}?" if near else "")
-        yield told
+            message += f", and topic {fault.topic!r} does not exist" + (
+                f"; did you mean {near!r}?" if near else ""
+            )
+        yield message
 
 
-# -- what a test leaves open -------------------------------------------------------------------------------------------
+# -- leak detection ------------------------------------------------------------------------------------------
 
 
 class Leaks:
-    """Notes what there is before a test, and says what is left of it afterwards."""
+    """A record of the threads and clusters that exist before a test, used to find leaks after it."""
 
     def __init__(self) -> None:
         self._threads = set(threading.enumerate())
         self._clusters = set(_open_handles())
 
     def found(self, cluster: Cluster) -> list[str]:
-        """A line for each consumer, cluster and thread that the test should have closed."""
-        lines = [f"a consumer: {consumer!r}; use `with`, or close()" for consumer in cluster._consumers]
+        """Return a line for each consumer, cluster and thread that the test should have closed."""
+        unclosed = [repr(one) for one in cluster._consumers if not engine_of(one).is_dropped]
+        unclosed += cluster._consumers.never_closed
+        lines = [
+            f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
+        ]
         own = {member.member_id for member in _members(cluster) if member.client_id.startswith("streamlog")}
         lines += [
-            f"a consumer of client {member.client_id!r} is still in its group as {member.member_id}; close() it"
+            f"consumer of client {member.client_id!r} is still in its group as {member.member_id}; close it"
             for member in _members(cluster)
             if member.member_id not in own
         ]
         others = [one for one in _open_handles() if one not in self._clusters and one is not cluster]
-        lines += [f"a cluster: {one!r}; use `with`, or close()" for one in others]
+        lines += [f"unclosed cluster: {one!r}; use a `with` block or call close()" for one in others]
         for thread in set(threading.enumerate()) - self._threads:
-            if thread is not threading.current_thread() and _is_of_the_test(thread):
-                thread.join(ENDING_S)
+            if thread is not threading.current_thread() and _runs_user_code(thread):
+                thread.join(THREAD_EXIT_S)
                 if thread.is_alive():
-                    lines.append(f"a thread: {thread.name!r} runs{_place(thread)}; end it, and join() it")
+                    lines.append(
+                        f"thread {thread.name!r} is still running{_location(thread)}; stop and join it"
+                    )
         return lines
 
 
@@ -126,18 +135,18 @@ def _open_handles() -> list[Cluster]:
     return [handle for opened in list(registry.clusters.values()) for handle in opened.handles]
 
 
-def _is_whole(cluster: Cluster) -> bool:
-    """Whether all brokers run: else a question may wait for one that does not."""
+def _all_brokers_running(cluster: Cluster) -> bool:
+    """Return whether all brokers are running. If not, a request could block on one that is down."""
     return all(broker.state == "running" for broker in cluster.brokers)
 
 
 def _members(cluster: Cluster) -> list[Any]:
     try:
-        if not _is_whole(cluster):
+        if not _all_brokers_running(cluster):
             return []
         return [member for name in cluster.groups for member in cluster.consumer_group(name).members()]
     except StreamlogError:
-        return []  # nobody can say
+        return []  # the members cannot be determined
 
 
 def _frames(thread: threading.Thread) -> Iterator[FrameType]:
@@ -147,7 +156,7 @@ def _frames(thread: threading.Thread) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _is_own_code(path: str) -> bool:
+def _is_user_code(path: str) -> bool:
     installed = (
         "site-packages",
         "dist-packages",
@@ -157,25 +166,25 @@ def _is_own_code(path: str) -> bool:
     return not any(part in path for part in installed)
 
 
-def _is_of_the_test(thread: threading.Thread) -> bool:
-    """Whether it runs the user's code: idle threads of pools and of other libraries may stay."""
+def _runs_user_code(thread: threading.Thread) -> bool:
+    """Return whether a thread runs user code. Idle threads of pools and other libraries are not leaks."""
     if thread.name.startswith("streamlog-"):
-        return False  # it ends with its cluster
-    return any(_is_own_code(frame.f_code.co_filename) for frame in _frames(thread))
+        return False  # it exits when its cluster is closed
+    return any(_is_user_code(frame.f_code.co_filename) for frame in _frames(thread))
 
 
-def _place(thread: threading.Thread) -> str:
+def _location(thread: threading.Thread) -> str:
     for frame in _frames(thread):
-        if _is_own_code(frame.f_code.co_filename) and "/streamlog/" not in frame.f_code.co_filename:
-            return f" {frame.f_code.co_name} at {frame.f_code.co_filename}:{frame.f_lineno}"
+        if _is_user_code(frame.f_code.co_filename) and "/streamlog/" not in frame.f_code.co_filename:
+            return f" in {frame.f_code.co_name} at {frame.f_code.co_filename}:{frame.f_lineno}"
     return ""
 
 
-# -- what a test that failed has seen ----------------------------------------------------------------------------------
+# -- failure reports -----------------------------------------------------------------------------------------
 
 
-def told_state(cluster: Cluster) -> str:
-    """Topics, their last records, and how far each group is: for the report of a test that failed."""
+def describe_state(cluster: Cluster) -> str:
+    """Describe the topics, their last records and each group's progress for a failed test's report."""
     lines = []
     try:
         with observing():
@@ -187,28 +196,28 @@ def told_state(cluster: Cluster) -> str:
                     start = max(partition.log_start_offset, partition.high_watermark - RECORDS_SHOWN)
                     records = partition.read(start, RECORDS_SHOWN) if start < partition.high_watermark else []
                     lines += [f"  {record}" for record in records]
-            if not _is_whole(cluster):
-                lines.append(f"groups are told only where all brokers work: {cluster.brokers}")
+            if not _all_brokers_running(cluster):
+                lines.append(f"groups are not shown because not all brokers are running: {cluster.brokers}")
                 return "\n".join(lines)
             for name in cluster.groups:
                 group = cluster.consumer_group(name)
                 members = plural(len(group.members()), "member")
-                lines.append(f"group {name}  {group.state}, {members}, {_told_progress(group)}")
+                lines.append(f"group {name}  {group.state}, {members}, {_describe_progress(group)}")
     except StreamlogError as error:
-        lines.append(f"the rest cannot be told: {error}")
+        lines.append(f"cannot read the rest of the cluster state: {error}")
     return "\n".join(lines)
 
 
-def _told_progress(group: ConsumerGroup) -> str:
-    lag = {str(tp): behind for tp, behind in group.lag().items()}
-    behind = {name: count for name, count in lag.items() if count}
-    if behind:
-        return f"behind by {behind}"
-    return f"has committed all of {', '.join(lag)}" if lag else "has committed nothing"
+def _describe_progress(group: ConsumerGroup) -> str:
+    lag = {str(tp): count for tp, count in group.lag().items()}
+    lagging = {name: count for name, count in lag.items() if count}
+    if lagging:
+        return f"lag {lagging}"
+    return f"no lag on {', '.join(lag)}" if lag else "no committed offsets"
 
 
-def compared(left: Any, right: Any) -> list[str] | None:
-    """What differs between two records, or two lists of them, field by field; None for anything else."""
+def compare_records(left: Any, right: Any) -> list[str] | None:
+    """Compare two records, or two lists of records, field by field. Return None for other values."""
     from streamlog.record import Record
 
     pairs = [("", left, right)]

@@ -1,59 +1,79 @@
-"""Time for tests with real threads: it goes on as the machine's, and further ahead when the test says so.
+"""A clock for tests with real threads, which runs in real time and can also jump ahead.
 
-A clock that stood still would keep every wait of a thread from ending; for that there is the simulation. After a leap
-whoever sleeps until a deadline looks again: retention, transactions' timeouts, offsets that expire.
+A frozen clock would keep timed waits from ever ending; use the simulation for fully virtual time. After a
+jump, threads that sleep until a deadline are woken, so retention, transaction timeouts and offset expiry take
+effect.
 
-Members of groups are not dropped by a leap: who comes too late to every deadline at once was stopped itself, as a laptop
-that slept, and the brokers blame nobody for that.
+A jump does not evict group members. Brokers treat it as a suspension of the whole process, as when a laptop
+sleeps, and do not expire the members whose deadlines passed during the jump.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from streamlog.clock import SystemClock
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import SystemClock
 
 
 class MovingClock:
-    """The machine's clocks, ahead by what `advance` has added."""
+    """A clock that follows the system clock and that a test can move ahead.
+
+    Use it to test retention, transaction timeouts and offset expiry without waiting. Advancing the clock does
+    not evict members from consumer groups.
+
+    Example:
+        ```python
+        clock = MovingClock()
+        with streamlog.open(":memory:", runtime=clock.runtime()) as cluster:
+            clock.advance(7 * 24 * 3600)  # one week later
+        ```
+    """
 
     def __init__(self) -> None:
-        self._machine = SystemClock()
+        self._system = SystemClock()
         self._ahead_ns = 0
         self._wall_ahead_ns = 0
         self.clusters: list[Any] = []
-        """Those that live by this clock."""
+        """The open clusters that use this clock."""
 
     def __repr__(self) -> str:
         return f"<MovingClock {self._ahead_ns / 1e9:g} s ahead>"
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since some fixed moment; never goes back."""
-        return self._machine.monotonic_ns() + self._ahead_ns
+        """Return the monotonic time in nanoseconds. It never decreases, and its origin is arbitrary."""
+        return self._system.monotonic_ns() + self._ahead_ns
 
     def monotonic_us(self) -> int:
-        """The same in microseconds."""
+        """Return the monotonic time in microseconds."""
         return self.monotonic_ns() // 1_000
 
     def monotonic_ms(self) -> int:
-        """The same in milliseconds."""
+        """Return the monotonic time in milliseconds."""
         return self.monotonic_ns() // 1_000_000
 
     def wall_ns(self) -> int:
-        """Nanoseconds since the epoch: what records are stamped with."""
-        return self._machine.wall_ns() + self._ahead_ns + self._wall_ahead_ns
+        """Return the wall-clock time, used for record timestamps, in nanoseconds since the epoch."""
+        return self._system.wall_ns() + self._ahead_ns + self._wall_ahead_ns
 
     def wall_ms(self) -> int:
-        """The same in milliseconds."""
+        """Return the wall-clock time in milliseconds since the epoch."""
         return self.wall_ns() // 1_000_000
 
     def advance(self, seconds: float) -> None:
-        """Let this much time have passed, at once."""
+        """Move the monotonic and wall-clock times ahead immediately, and wake the clusters' timers.
+
+        Args:
+            seconds: The amount of time to skip.
+
+        Raises:
+            ConfigError: `seconds` is negative or not a number.
+        """
         if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
             raise ConfigError(
-                f"advance({seconds!r}): allowed: seconds, a number >= 0; `set_wall_ms` also sets the calendar back",
+                f"invalid seconds={seconds!r} for advance(): expected a number >= 0; "
+                "use set_wall_ms() to set the wall clock back",
                 option="seconds",
                 value=seconds,
                 allowed="a number >= 0",
@@ -63,19 +83,28 @@ class MovingClock:
             _wake(cluster)
 
     def set_wall_ms(self, wall_ms: int) -> None:
-        """Set the calendar alone, in ms since the epoch, as an administrator would; deadlines do not move."""
+        """Set the wall-clock time, forward or back, without affecting monotonic time or deadlines.
+
+        Args:
+            wall_ms: The new time, in milliseconds since the epoch.
+        """
         self._wall_ahead_ns += (wall_ms - self.wall_ms()) * 1_000_000
 
     def runtime(self, seed: int | None = None) -> ThreadedRuntime:
-        """What a cluster is opened with to live by this clock: `streamlog.open(path, runtime=clock.runtime())`.
+        """Create a runtime that uses this clock.
 
-        seed: of the chance that the library draws (ids, partitions of records without a key); None: the system's.
+        Args:
+            seed: The seed for streamlog's random choices, such as ids and the partitions of records without a
+                key. By default the system's randomness is used.
+
+        Returns:
+            A runtime to pass to `streamlog.open(path, runtime=...)`.
         """
         return MovingRuntime(self, seed)
 
 
 class MovingRuntime(ThreadedRuntime):
-    """Real threads by a clock that knows their clusters."""
+    """A threaded runtime that registers its clusters with a `MovingClock`."""
 
     def __init__(self, clock: MovingClock, seed: int | None = None) -> None:
         super().__init__(clock, seed)
@@ -89,7 +118,7 @@ class MovingRuntime(ThreadedRuntime):
 
 
 def _wake(cluster: Any) -> None:
-    """Have everybody who sleeps until a deadline look at the clock."""
+    """Wake the cluster's threads that sleep until a deadline, so that they read the clock again."""
     cluster.housekeeping.wake()
     cluster.heartbeats.wake()
     for broker in cluster.brokers:

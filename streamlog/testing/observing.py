@@ -1,6 +1,7 @@
-"""Who only looks on: what the tools of this package read for a test is no client's request, and meets no fault.
+"""Code that the test helpers share: it exempts their reads from injected faults and checks their arguments.
 
-And who may wait: in an event loop nobody, since what is waited for would stand still.
+Reads that a helper makes on behalf of a test are not client requests, so faults do not apply to them. A
+helper must not block an event loop, because that would stop the code that it is waiting for.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _observers: dict[int, int] = {}
 
 @contextmanager
 def observing() -> Iterator[None]:
-    """What this thread asks of a cluster meanwhile is asked for the test itself."""
+    """Exempt the current thread's requests from injected faults for the duration of the block."""
     thread = get_ident()
     _observers[thread] = _observers.get(thread, 0) + 1
     try:
@@ -30,21 +31,21 @@ def observing() -> Iterator[None]:
 
 
 def is_observing() -> bool:
-    """Whether the running thread does."""
+    """Return whether the current thread is inside `observing()`."""
     return get_ident() in _observers
 
 
 def check_cluster(call: str, cluster: object) -> None:
-    """Raises ConfigError for what is no cluster of the blocking API."""
+    """Raise ConfigError unless the argument is a cluster of the blocking API."""
     if isinstance(cluster, Cluster):
         return
     hint = (
-        f"; of streamlog.aio: await streamlog.testing.aio.{call}(...)"
+        f"; for a streamlog.aio cluster, use `await streamlog.testing.aio.{call}(...)`"
         if hasattr(cluster, "_blocking")
         else ""
     )
     raise ConfigError(
-        f"{call}({cluster!r:.80}, ...): allowed: a cluster{hint}",
+        f"invalid argument {cluster!r:.80} for {call}(): expected a streamlog.Cluster{hint}",
         option="cluster",
         value=cluster,
         allowed="a cluster",
@@ -52,9 +53,10 @@ def check_cluster(call: str, cluster: object) -> None:
 
 
 def check_may_wait(call: str) -> None:
-    """Raises IllegalStateError in the thread of a running event loop."""
+    """Raise IllegalStateError if an event loop is running in this thread."""
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:
         raise IllegalStateError(
-            f"{call}() would stop the event loop, and with it who is waited for: await streamlog.testing.aio.{call}(...)"
+            f"{call}() would block the event loop, and with it the code that it is waiting for; "
+            f"use `await streamlog.testing.aio.{call}(...)`"
         )

@@ -1,10 +1,10 @@
-"""The same tests on a real Kafka cluster: `pytest --streamlog-real=host:9092`.
+"""Support for running tests on a real Kafka cluster too: `pytest --streamlog-real=host:9092`.
 
-    each test with `streamlog_cluster` --> once in memory, once on Kafka --> a table where they differ
+    each test with `streamlog_cluster` --> once in memory, once on Kafka --> a table of the differences
 
-A cluster outlives its tests, so all topics and groups are deleted behind each, and the next begins when that is done.
-Hence one that holds anything beforehand is refused: it is not there for tests. Faults and clocks belong to a cluster in
-this process: tests that use them, or that want more brokers than there are, are skipped on Kafka.
+The cluster outlives the tests, so all topics and groups are deleted after each test, before the next one
+starts. For that reason a cluster that is not empty to begin with is rejected. Tests that inject faults, move
+the clock or need more brokers than the cluster has are skipped on Kafka.
 """
 
 from __future__ import annotations
@@ -16,47 +16,48 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import pytest
 
-from streamlog.client.cluster.connecting import connect
+from streamlog.backends.connecting import connect
 from streamlog.client.cluster.internals import backend_of
 from streamlog.errors import IllegalStateError, StreamlogError, StreamlogTimeoutError
+from streamlog.errors.wording import plural
 from streamlog.testing.moving_clock import MovingClock
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-GONE_WAIT_MS: Final = 30_000
-LOOK_MS: Final = 50
+DELETE_TIMEOUT_MS: Final = 30_000
+POLL_MS: Final = 50
 
 
 class KafkaClock(MovingClock):
-    """Time of a real cluster: nobody moves it, so the test is skipped."""
+    """The clock of a real cluster. It cannot be moved, so a test that tries is skipped."""
 
     def advance(self, seconds: float) -> NoReturn:
-        """Skips the test."""
-        pytest.skip("time on a real Kafka passes by itself")
+        """Skip the test."""
+        pytest.skip("cannot advance the clock of a real Kafka cluster")
 
     def set_wall_ms(self, wall_ms: int) -> NoReturn:
-        """Skips the test."""
-        pytest.skip("a real Kafka has a calendar of its own")
+        """Skip the test."""
+        pytest.skip("cannot set the wall clock of a real Kafka cluster")
 
 
 @contextmanager
 def real_cluster(servers: str, options: dict[str, Any]) -> Iterator[Cluster]:
-    """A connection for one test; everything in the cluster is deleted at the end. options: of the marker.
+    """Connect to Kafka for one test, and delete all topics and groups afterwards.
 
-    Raises   IllegalStateError if there is something in it beforehand. Skips a test that wants more brokers than it has.
+    Raises IllegalStateError if the cluster is not empty. Skips the test if `options`, from its marker,
+    require more brokers than the cluster has.
     """
     with connect(f"kafka://{servers}") as cluster:
-        there = [*cluster.topics, *cluster.groups]
-        if there:
+        existing = [*cluster.topics, *cluster.groups]
+        if existing:
             raise IllegalStateError(
-                f"the Kafka at {servers} holds {', '.join(there[:5])}: tests would delete that. Give them a cluster of "
-                "their own, or delete what an earlier run has left"
+                f"the Kafka cluster at {servers} is not empty ({', '.join(existing[:5])}), and the tests would delete "
+                "its topics and groups; use a dedicated cluster, or delete what an earlier run left behind"
             )
         brokers = len(cluster.brokers)
         if options.get("brokers", 1) > brokers:
-            pytest.skip(f"it wants {options['brokers']} brokers; this Kafka has {brokers}")
+            pytest.skip(f"the test needs {options['brokers']} brokers, but the Kafka cluster has {brokers}")
         try:
             yield cluster
         finally:
@@ -66,29 +67,32 @@ def real_cluster(servers: str, options: dict[str, Any]) -> Iterator[Cluster]:
 
 
 def _delete_all(cluster: Cluster) -> None:
-    """Delete every topic and group, and wait until they are gone: the next test may use the same names."""
+    """Delete all topics and groups and wait for completion, since the next test may reuse their names."""
     runtime = backend_of(cluster).runtime
-    deadline_ms = runtime.clock.monotonic_ms() + GONE_WAIT_MS
+    deadline_ms = runtime.clock.monotonic_ms() + DELETE_TIMEOUT_MS
     while left := [*cluster.topics, *cluster.groups]:
         if runtime.clock.monotonic_ms() > deadline_ms:
-            raise StreamlogTimeoutError(f"Kafka has not deleted {left} within {GONE_WAIT_MS} ms")
-        for deletes, names in (
+            raise StreamlogTimeoutError(f"Kafka did not delete {left} within {DELETE_TIMEOUT_MS} ms")
+        for delete, names in (
             (cluster.delete_topic, cluster.topics),
             (lambda name: cluster.consumer_group(name).delete(), cluster.groups),
         ):
             for name in names:
                 try:
-                    deletes(name)
+                    delete(name)
                 except StreamlogError:
-                    continue  # it is going already, or a member is still leaving: looked for again
-        runtime.waiter().wait(LOOK_MS)
+                    continue  # already being deleted, or a member is still leaving; retried later
+        runtime.waiter().wait(POLL_MS)
 
 
-# -- the table ---------------------------------------------------------------------------------------------------------
+# -- the comparison table ------------------------------------------------------------------------------------
 
 
-def place_of(node_id: str) -> tuple[str, str] | None:
-    """A test's name without its world, and the world; None for a test that runs in one only."""
+def split_node_id(node_id: str) -> tuple[str, str] | None:
+    """Split a pytest node id into the test's name and its backend, "streamlog" or "kafka".
+
+    Return None if the test does not run on both.
+    """
     found = re.search(r"(?<=[\[-])on-(streamlog|kafka)(?=[\]-])", node_id)
     if found is None:
         return None
@@ -102,27 +106,27 @@ def place_of(node_id: str) -> tuple[str, str] | None:
 
 
 def parity(outcomes: Iterable[tuple[str, str]]) -> list[str]:
-    """The table at the end of a run. outcomes: (node id, what became of the test); the last of a test counts.
+    """Build the summary table, which counts tests with equal outcomes and lists the others.
 
-    Tests that went alike are counted, the others listed.
+    `outcomes` has (node id, outcome) pairs. If a test appears more than once, its last outcome counts.
     """
     table: dict[str, dict[str, str]] = {}
     for node_id, outcome in outcomes:
-        place = place_of(node_id)
-        if place is not None:
-            table.setdefault(place[0], {})[place[1]] = outcome
+        parts = split_node_id(node_id)
+        if parts is not None:
+            table.setdefault(parts[0], {})[parts[1]] = outcome
     if not table:
         return []
     rows = [(row.get("streamlog", "-"), row.get("kafka", "-"), name) for name, row in table.items()]
     skipped = [row for row in rows if row[1] == "skipped" != row[0]]
     differing = [row for row in rows if row[0] != row[1] and row not in skipped]
     lines = [
-        f"{plural(len(rows) - len(differing) - len(skipped), 'test')} went alike, {len(differing)} otherwise, "
-        f"{len(skipped)} cannot run on Kafka"
+        f"{plural(len(rows) - len(differing) - len(skipped), 'test')} with the same outcome, "
+        f"{len(differing)} with a different outcome, {len(skipped)} skipped on Kafka"
     ]
     if differing or skipped:
         lines += [
-            f"{here:<10} {there:<10} {name}"
-            for here, there, name in [("streamlog", "kafka", "test"), *differing, *skipped]
+            f"{on_streamlog:<10} {on_kafka:<10} {name}"
+            for on_streamlog, on_kafka, name in [("streamlog", "kafka", "test"), *differing, *skipped]
         ]
     return lines

@@ -1,6 +1,6 @@
-"""What a topic holds, for tests: read now, or waited for.
+"""Functions that read a topic's records in a test, immediately or after waiting for them.
 
-Read as a consumer of committed records does: what a transaction has not committed is not there yet.
+They read with `read_committed` isolation, so records of open and aborted transactions are not visible.
 """
 
 from __future__ import annotations
@@ -12,21 +12,25 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.timeouts import milliseconds
 from streamlog.errors import UnknownTopicOrPartitionError
+from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
 
-LOOK_MS: Final = 20
-"""Whether a topic was made, or has grown, is looked for so often."""
+POLL_MS: Final = 20
+"""Interval between checks for a new topic or new partitions."""
 SHOWN_MAX: Final = 5
 
 
 class RecordsMissingError(AssertionError):
-    """The time is over, and the records are not there. `found` are those that are."""
+    """The error raised by `wait_for_records` when the records do not arrive in time.
+
+    Attributes:
+        found: The matching records that arrived before the timeout.
+    """
 
     def __init__(self, message: str, found: list[Record]) -> None:
         super().__init__(message)
@@ -34,7 +38,18 @@ class RecordsMissingError(AssertionError):
 
 
 def read_records(cluster: Cluster, topic: str) -> list[Record]:
-    """Every committed record of a topic as it is now, by partition and offset. Raises UnknownTopicOrPartitionError."""
+    """Return all committed records that a topic currently has.
+
+    Args:
+        cluster: The cluster that has the topic.
+        topic: The name of the topic.
+
+    Returns:
+        The records, sorted by partition and offset.
+
+    Raises:
+        UnknownTopicOrPartitionError: The topic does not exist.
+    """
     check_cluster("read_records", cluster)
     with observing(), cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
         reader.assign(partitions_of(cluster, topic))
@@ -44,11 +59,30 @@ def read_records(cluster: Cluster, topic: str) -> list[Record]:
 def wait_for_records(
     cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: float = 10.0
 ) -> list[Record]:
-    """Return the records of a topic as soon as there are `wanted`, by partition and offset.
+    """Wait until a topic has the wanted committed records, and return them.
 
-    wanted:  how many, at least; or a function: as soon as it is true of one record, and then only those it is true of.
-    timeout: seconds. The topic need not be there yet.
-    Raises   RecordsMissingError (an AssertionError), which says what there is instead.
+    The topic is read from its beginning. It does not have to exist yet.
+
+    Args:
+        cluster: The cluster that has the topic.
+        topic: The name of the topic.
+        wanted: The minimum number of records, or a predicate that takes a record. With a predicate, the call
+            returns as soon as a record matches, and returns only matching records.
+        timeout: Maximum time to wait, in seconds.
+
+    Returns:
+        The records read so far, sorted by partition and offset. There may be more than `wanted`.
+
+    Raises:
+        RecordsMissingError: The records did not arrive in time. This is an `AssertionError` whose message
+            describes what was found instead.
+        IllegalStateError: The call would block a running event loop. Use `streamlog.testing.aio` there.
+
+    Example:
+        ```python
+        records = wait_for_records(cluster, "orders", 3)
+        paid = wait_for_records(cluster, "orders", lambda record: record.value == b"paid")
+        ```
     """
     __tracebackhide__ = True
     check_cluster("wait_for_records", cluster)
@@ -58,48 +92,56 @@ def wait_for_records(
     runtime = backend_of(cluster).runtime
     timeout_ms = milliseconds("wait_for_records", timeout, 0)
     deadline_ms = runtime.clock.monotonic_ms() + timeout_ms
-    found: list[Record] = []
-    read = 0
-    with observing(), cluster.consumer(isolation_level="read_committed") as reader:
+
+    def read_until_found(reader: Consumer) -> list[Record]:
+        found: list[Record] = []
+        read = 0
         while True:
             try:
-                there = partitions_of(cluster, topic)
+                partitions = partitions_of(cluster, topic)
             except UnknownTopicOrPartitionError:
-                there = []
+                partitions = []
             left_ms = deadline_ms - runtime.clock.monotonic_ms()
-            if there:
-                if len(there) != len(reader.assignment):
-                    reader.assign(there)
-                came = reader.poll(max(0, min(left_ms, LOOK_MS)) / 1000)
-                read += len(came)
-                found += came if is_wanted is None else filter(is_wanted, came)
+            if partitions:
+                if len(partitions) != len(reader.assignment):
+                    reader.assign(partitions)
+                polled = reader.poll(max(0, min(left_ms, POLL_MS)) / 1000)
+                read += len(polled)
+                found += polled if is_wanted is None else filter(is_wanted, polled)
             elif left_ms > 0:
-                runtime.waiter().wait(min(left_ms, LOOK_MS))
+                runtime.waiter().wait(min(left_ms, POLL_MS))
             if len(found) >= count:
-                return sorted(found, key=_place)
+                return sorted(found, key=_position)
             if left_ms <= 0:
-                asked = plural(count, "record") if is_wanted is None else "a record for which it is true"
-                raise RecordsMissingError(_missing(topic, asked, timeout_ms, bool(there), read, found), found)
+                expected = plural(count, "record") if is_wanted is None else "a record matching the predicate"
+                raise RecordsMissingError(
+                    _missing_message(topic, expected, timeout_ms, bool(partitions), read, found), found
+                )
+
+    with observing(), cluster.consumer(isolation_level="read_committed") as reader:
+        return read_until_found(reader)
 
 
 def partitions_of(cluster: Cluster, topic: str) -> list[TopicPartition]:
-    """All partitions of a topic. Raises UnknownTopicOrPartitionError."""
+    """Return all partitions of a topic. Raises UnknownTopicOrPartitionError."""
     return [TopicPartition(topic, number) for number in range(len(cluster.topic(topic)))]
 
 
 def in_order(reader: Consumer) -> list[Record]:
-    """What a reader finds up to its end, by partition and offset."""
+    """Read a consumer to its end and return the records, sorted by partition and offset."""
     records: Iterator[Record] = iter(reader)
-    return sorted(records, key=_place)
+    return sorted(records, key=_position)
 
 
-def _place(record: Record) -> tuple[int, int]:
+def _position(record: Record) -> tuple[int, int]:
     return record.partition, record.offset
 
 
-def _missing(topic: str, asked: str, timeout_ms: int, is_there: bool, read: int, found: list[Record]) -> str:
-    message = f"{asked} wanted in topic {topic!r} within {timeout_ms / 1000:g} s; "
-    if not is_there:
-        return message + "there is no such topic"
-    message += f"there {'is' if read == 1 else 'are'} {plural(read, 'record') if read else 'none'}"
+def _missing_message(
+    topic: str, expected: str, timeout_ms: int, topic_exists: bool, read: int, found: list[Record]
+) -> str:
+    message = f"expected {expected} in topic {topic!r} within {timeout_ms / 1000:g} s; "
+    if not topic_exists:
+        return message + "the topic does not exist"
+    message += f"the topic has {plural(read, 'record') if read else 'no records'}"
     return message + "".join(f"\n  {record}" for record in found[-SHOWN_MAX:])

@@ -1,19 +1,21 @@
-r"""Faults that clients meet: refused requests, lost answers, slow brokers, broken connections.
+"""Fault injection for client requests: errors, lost responses, delays and broken connections.
 
-    client of this process --broker/requests/api.py values-- put --+
-                                                          +--> Faults: refuse, delay, drop, or let through --> broker
-    real client ------- Exchange of wire/requests -- handle --+
+    in-process client --- put(request) --+
+                                         +--> Faults: fail, delay, drop or pass --> broker
+    Kafka client --- handle(exchange) ---+
 
-One set of rules for both. Making a `Faults` puts them in front of the cluster's brokers, by taking the place of methods
-of those very objects: a cluster without faults runs the same code as if this module did not exist.
+The same rules apply to both kinds of client. Creating a `Faults` installs them by replacing methods on the
+cluster's own objects, so a cluster without faults runs no extra code.
 
 Invariants:
- 1. A request meets the rules once: what a listener hands on to a broker was judged before.
- 2. What is refused or dropped has changed nothing. Only a lost answer (`after=True`) is one to something that was done.
- 3. Clients see what they would see of Kafka: a retriable error is retried by them, another one is the user's.
+ 1. A request is matched against the rules once, and not again when a listener forwards it to a broker.
+ 2. A failed or dropped request has no effect. The exception is `drop_next(after=True)`, which executes the
+    request and drops only the response.
+ 3. Clients behave as they would with Kafka: they retry retriable errors and raise the others to the user.
 
-Requests between brokers are not concerned: their faults are `cluster.network` and `cluster.brokers[i]`.
-Sources: the names of librdkafka's rd_kafka_mock.h (push_request_errors, broker_set_rtt); Kafka's protocol for the APIs.
+Requests between brokers are not affected. Use `cluster.network` and `cluster.brokers[i]` for those.
+
+Sources: librdkafka's mock cluster (push_request_errors, broker_set_rtt); the Kafka protocol for API names.
 """
 
 from __future__ import annotations
@@ -25,10 +27,10 @@ from weakref import WeakSet
 
 import msgspec
 
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import (
     ConfigError,
     LeaderNotAvailableError,
@@ -36,17 +38,17 @@ from streamlog.errors import (
     NotLeaderOrFollowerError,
     StreamlogError,
 )
-from streamlog.options.option_rules import closest
-from streamlog.protocol_errors import error_class
+from streamlog.errors.protocol import error_class
+from streamlog.errors.wording import closest
 from streamlog.testing.observing import is_observing
-from streamlog.wire.codec import APIS
+from streamlog.wire.protocol.codec import APIS
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.runtime import Runtime
-    from streamlog.wire.listener import Listener
+    from streamlog.wire.server.listener import Listener
 
 API_NAMES: Final = {known.name.lower(): known.name for known in APIS.values()}
 GROUP_APIS: Final = ("JoinGroup", "SyncGroup", "Heartbeat", "LeaveGroup", "OffsetCommit", "TxnOffsetCommit")
@@ -61,12 +63,16 @@ IN_PROCESS: Final[dict[type, str]] = {
     api.AddPartitions: "AddPartitionsToTxn",
     api.EndTxn: "EndTxn",
 }
-"""What clients of this process ask for, by the name of Kafka's API; with Fetch and `GROUP_APIS` that is all."""
+"""Kafka's API name for each request of an in-process client, apart from Fetch and `GROUP_APIS`."""
 ALWAYS: Final = -1
 
 
 class Fault:
-    """One rule. `met` counts the requests it struck."""
+    """A fault injection rule, as returned by the methods of `Faults`.
+
+    Attributes:
+        met: The number of requests that the rule has affected.
+    """
 
     def __init__(self, kind: str, api: str, topic: str | None, left: int = ALWAYS, ms: int = 0) -> None:
         self.kind = kind  # "fail", "drop", "lose answer", "delay"
@@ -84,12 +90,30 @@ class Fault:
         return f"<Fault: {self.kind} {self.api}{where}{how}, met {self.met}{left}>"
 
     def strikes(self, api: str, topics: frozenset[str]) -> bool:
-        """Whether a request is one of those."""
+        """Return whether the rule is still active and matches a request for this API and these topics."""
         return self.left != 0 and self.api == api and (self.topic is None or self.topic in topics)
 
 
 class Faults:
-    """The faults that clients of one cluster meet, those of this process and real ones."""
+    """Fault injection for the clients of a cluster: request errors, dropped connections and delays.
+
+    Faults affect both in-process clients and Kafka clients that are connected to a listener. As with Kafka,
+    clients retry retriable errors and raise the others.
+
+    Requests between brokers are not affected; use `cluster.network` and `cluster.brokers` for those. Neither
+    are the reads made by `settle`, `read_records` and the other helpers in this package.
+
+    Args:
+        cluster: A cluster whose brokers run in this process.
+
+    Example:
+        ```python
+        faults = Faults(cluster)
+        fault = faults.fail_next("Produce", NotLeaderOrFollowerError, times=2)
+        producer.send("orders", b"order-1").result()  # succeeds after two retries
+        assert fault.met == 2
+        ```
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._backend = backend = brokers_of(cluster)
@@ -97,26 +121,29 @@ class Faults:
         self._lock = Lock()
         self._rules: list[Fault] = []
         self.judged_threads: set[int] = set()
-        """Threads inside of a real client's request, which has met the rules."""
-        self._judged: list[RequestHandler] = []
-        # With these, producers of this process look for leaders and try again as real ones do, also with one broker.
+        """The threads that are handling a Kafka client's request, to which the rules were already applied.
+
+        For internal use.
+        """
+        self._wrapped: list[RequestHandler] = []
+        # This makes in-process producers look up leaders and retry like Kafka clients, even with one broker.
         backend.peers.open()
-        self._in_front_of_brokers()
-        know_brokers, leader_of = backend.know_brokers, backend.leader_of
+        self._wrap_brokers()
+        set_running_brokers, leader_of = backend.set_running_brokers, backend.leader_of
 
-        def know(brokers: list[Any]) -> None:
-            know_brokers(brokers)
-            self._in_front_of_brokers()
+        def know_and_wrap(brokers: list[Any]) -> None:
+            set_running_brokers(brokers)
+            self._wrap_brokers()
 
-        backend.know_brokers = know  # type: ignore[method-assign]
-        backend.leader_of = lambda partition: JudgedLeader(leader_of(partition), self)  # type: ignore
+        backend.set_running_brokers = know_and_wrap  # type: ignore[method-assign]
+        backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)  # type: ignore
         for listener in backend.listeners:
-            self._in_front_of_listener(listener)
+            self._wrap_listener(listener)
         on_listen = backend.on_listen
 
         def listen(listener: Listener) -> None:
             on_listen(listener)
-            self._in_front_of_listener(listener)
+            self._wrap_listener(listener)
 
         backend.on_listen = listen
 
@@ -125,10 +152,10 @@ class Faults:
 
     @property
     def rules(self) -> list[Fault]:
-        """Those that may still strike."""
+        """The rules that are still active."""
         return [rule for rule in self._rules if rule.left != 0]
 
-    # -- for tests -----------------------------------------------------------------------------------------------------
+    # -- public methods --------------------------------------------------------------------------------------
 
     def fail_next(
         self,
@@ -137,30 +164,70 @@ class Faults:
         times: int = 1,
         topic: str | None = None,
     ) -> Fault:
-        """Have the next requests refused; nothing of them is done.
+        """Make the next matching requests fail with an error, without executing them.
 
-        api:     Kafka's name: "Produce", "Fetch", "JoinGroup", "OffsetCommit", "Metadata", ...
-        error:   a class of `streamlog.errors`, an error, or Kafka's number.
-        topic:   only requests about this one; of a request about several, only its part.
-        Returns  the rule; `.met` says how often it has struck.   Raises   ConfigError.
+        Args:
+            api: The name of a Kafka API, such as `"Produce"`, `"Fetch"`, `"JoinGroup"`, `"OffsetCommit"` or
+                `"Metadata"`.
+            error: An error class from `streamlog.errors`, an instance of one, or a Kafka error code.
+            times: The number of requests to fail.
+            topic: If given, only requests for this topic match. In a request for several topics, only the
+                part for this topic fails.
+
+        Returns:
+            The new rule. Its `met` attribute counts the requests that it has affected.
+
+        Raises:
+            ConfigError: `api`, `error` or `times` is invalid.
         """
         fault = self._rule("fail", api, topic, _count("times", times))
         fault.error = _error(error, fault.api)
         return self._add(fault)
 
     def drop_next(self, api: str, times: int = 1, topic: str | None = None, *, after: bool = False) -> Fault:
-        """Break the connection at the next requests instead of answering.
+        """Drop the connection instead of responding to the next matching requests.
 
-        after:  do what was asked for first: only the answer is lost. It will be tried again.
+        In-process clients have no connection, and get a `NetworkError` instead.
+
+        Args:
+            api: The name of a Kafka API, such as `"Produce"`.
+            times: The number of requests to drop.
+            topic: If given, only requests for this topic match.
+            after: If true, execute the request first, so that only the response is lost and the client
+                retries a request that has already taken effect.
+
+        Returns:
+            The new rule. Its `met` attribute counts the requests that it has affected.
+
+        Raises:
+            ConfigError: `api` or `times` is invalid.
         """
         return self._add(self._rule("lose answer" if after else "drop", api, topic, _count("times", times)))
 
     def delay(self, api: str, ms: int, topic: str | None = None) -> Fault:
-        """Let these requests take `ms` milliseconds more, until `clear`. Of a real client, all behind it waits, too."""
+        """Delay all matching requests until `clear` is called.
+
+        For a Kafka client, later requests on the same connection have to wait too.
+
+        Args:
+            api: The name of a Kafka API, such as `"Fetch"`.
+            ms: The delay, in milliseconds.
+            topic: If given, only requests for this topic match.
+
+        Returns:
+            The new rule. Its `met` attribute counts the requests that it has affected.
+
+        Raises:
+            ConfigError: `api` or `ms` is invalid.
+        """
         return self._add(self._rule("delay", api, topic, ms=_count("ms", ms)))
 
     def drop_connections(self) -> int:
-        """Break off every connection of real clients now. Returns how many there were."""
+        """Close all connections of Kafka clients.
+
+        Returns:
+            The number of connections that were open.
+        """
         connections = [
             connection
             for listener in list(self._backend.listeners)
@@ -168,14 +235,14 @@ class Faults:
             for connection in list(endpoint.connections)
         ]
         for connection in connections:
-            connection.listener.reactor.soon(lambda broken=connection: broken.close("a fault of a test"))
+            connection.listener.reactor.soon(lambda connection=connection: connection.close("injected fault"))
         return len(connections)
 
     def clear(self) -> None:
-        """No faults from now on. What is delayed comes when it would have come."""
+        """Remove all rules. Requests that are already delayed still wait for their full delay."""
         self._rules = []
 
-    # -- rules ---------------------------------------------------------------------------------------------------------
+    # -- rules -----------------------------------------------------------------------------------------------
 
     def _rule(self, kind: str, api: str, topic: str | None, left: int = ALWAYS, ms: int = 0) -> Fault:
         name = API_NAMES.get(api.lower()) if isinstance(api, str) else None
@@ -183,7 +250,7 @@ class Faults:
             near = closest(str(api).lower(), API_NAMES)
             hint = f"; did you mean {API_NAMES[near]!r}?" if near else ""
             raise ConfigError(
-                f"{api!r} is no API of Kafka's{hint}", option="api", value=api, allowed="the name of an API"
+                f"unknown Kafka API {api!r}{hint}", option="api", value=api, allowed="the name of an API"
             )
         return Fault(kind, name, topic, left, ms)
 
@@ -193,7 +260,15 @@ class Faults:
         return fault
 
     def judge(self, api: str, topics: frozenset[str]) -> tuple[Fault | None, int]:
-        """What a request meets: the first fault that is not a delay, and by how many ms it is delayed."""
+        """Match a request against the rules and count the matches. For internal use.
+
+        Args:
+            api: The name of the request's Kafka API.
+            topics: The topics that the request refers to.
+
+        Returns:
+            The first matching rule that is not a delay, or `None`, and the total delay in milliseconds.
+        """
         rules = self._rules
         if not rules:
             return None, 0
@@ -210,132 +285,146 @@ class Faults:
                 return rule, ms
         return None, ms
 
-    # -- clients of this process ---------------------------------------------------------------------------------------
+    # -- in-process clients ----------------------------------------------------------------------------------
 
-    def _in_front_of_brokers(self) -> None:
+    def _wrap_brokers(self) -> None:
         handlers: list[RequestHandler] = [self._backend.metadata, *self._backend.brokers]
-        judged, self._judged = self._judged, handlers
+        wrapped, self._wrapped = self._wrapped, handlers
         for handler in handlers:
-            if handler not in judged:
-                handler.put = JudgedInbox(handler, self).put  # type: ignore[method-assign]
+            if handler not in wrapped:
+                handler.put = FaultyInbox(handler, self).put  # type: ignore[method-assign]
 
     def judge_fetch(self, partition: Partition) -> None:
-        """A consumer of this process reads. Raises what it meets."""
+        """Apply the rules to a fetch by an in-process consumer. For internal use.
+
+        Args:
+            partition: The partition being read.
+
+        Raises:
+            StreamlogError: The injected error, if a rule matches.
+        """
         if not self._rules or is_observing():
             return
         fault, ms = self.judge("Fetch", frozenset([partition.topic]))
         if ms:
             self._backend.runtime.waiter().wait(ms)  # in the consumer's own thread
         if fault is not None and isinstance(fault.error, NotLeaderOrFollowerError):
-            # Of a leader that leads on there would be no news, and the consumer waits for news. This it asks again.
+            # After NotLeaderOrFollowerError the consumer would wait for a leader change that never happens.
+            # Raise LeaderNotAvailableError instead, which it retries.
             raise LeaderNotAvailableError(str(fault.error)) from fault.error
         if fault is not None:
-            raise fault.error or broken(fault)
+            raise fault.error or connection_lost(fault)
 
-    def _in_front_of_listener(self, listener: Listener) -> None:
-        from streamlog.testing.wire_faults import JudgedRequests
+    def _wrap_listener(self, listener: Listener) -> None:
+        from streamlog.testing.wire_faults import FaultyRequests
 
-        JudgedRequests(listener, self)
+        FaultyRequests(listener, self)
 
 
-class JudgedInbox:
-    """In front of one broker's inbox: what clients of this process ask of it."""
+class FaultyInbox:
+    """A wrapper around a broker's inbox that applies the rules to requests of in-process clients."""
 
     def __init__(self, handler: RequestHandler, faults: Faults) -> None:
         self._handler = handler
         self._put = handler.put
         self._faults = faults
-        self._judged: WeakSet[Pending] = WeakSet()
+        self._matched: WeakSet[Pending] = WeakSet()
 
     def put(self, pending: Pending) -> None:
-        """As `RequestHandler.put`."""
+        """Apply the rules to a request. Replaces `RequestHandler.put`."""
         faults = self._faults
-        if pending.posted_us or pending in self._judged:
-            return None  # again: it is there, or has met its fault
+        if pending.posted_us or pending in self._matched:
+            return None  # a repeated call: the request is already queued, or was already matched
         if not faults._rules or is_observing():
             return self._put(pending)
-        name, topics = described(pending.request)
+        name, topics = api_and_topics(pending.request)
         if not name or self._handler.runtime.caller() in faults.judged_threads:
             return self._put(pending)
-        self._judged.add(pending)
+        self._matched.add(pending)
         fault, ms = faults.judge(name, topics)
         if not ms:
-            return self._meet(pending, fault)
+            return self._apply(pending, fault)
 
-        def go_on() -> None:
-            self._meet(pending, fault)
+        def resume() -> None:
+            self._apply(pending, fault)
             self._handler.advance()
 
-        later(self._handler.runtime, ms, go_on)
+        run_later(self._handler.runtime, ms, resume)
 
-    def _meet(self, pending: Pending, fault: Fault | None) -> None:
+    def _apply(self, pending: Pending, fault: Fault | None) -> None:
         if fault is None:
             self._put(pending)
         elif fault.kind == "lose answer":
             self._put(
-                Pending(pending.request, pending.cost_bytes, lambda _: self._refuse(pending, broken(fault)))
+                Pending(
+                    pending.request,
+                    pending.cost_bytes,
+                    lambda _: self._reject(pending, connection_lost(fault)),
+                )
             )
         elif isinstance(pending.request, api.Produce):
-            self._refuse_entries(pending, pending.request, fault)
+            self._reject_entries(pending, pending.request, fault)
         else:
-            self._refuse(pending, fault.error or broken(fault))
+            self._reject(pending, fault.error or connection_lost(fault))
 
-    def _refuse(self, pending: Pending, error: StreamlogError) -> None:
+    def _reject(self, pending: Pending, error: StreamlogError) -> None:
         self._handler.answer(pending, None, error)
 
-    def _refuse_entries(self, pending: Pending, produce: api.Produce, fault: Fault) -> None:
-        """Each entry of a Produce has an answer of its own: only those of the fault's topic are refused."""
+    def _reject_entries(self, pending: Pending, produce: api.Produce, fault: Fault) -> None:
+        """Fail only the entries for the fault's topic, since each entry of a Produce has its own result."""
         if fault.error is None:
-            return self._refuse(pending, broken(fault))
-        refused = api.Produced(-1, -1, -1, fault.error)
-        strikes = [fault.topic in (None, topic) for topic, _, _ in produce.entries]
-        if all(strikes):
-            return self._handler.answer(pending, [refused] * len(strikes), None)
-        entries = [entry for entry, struck in zip(produce.entries, strikes, strict=True) if not struck]
+            return self._reject(pending, connection_lost(fault))
+        rejected = api.Produced(-1, -1, -1, fault.error)
+        matches = [fault.topic in (None, topic) for topic, _, _ in produce.entries]
+        if all(matches):
+            return self._handler.answer(pending, [rejected] * len(matches), None)
+        entries = [entry for entry, is_match in zip(produce.entries, matches, strict=True) if not is_match]
         rest = msgspec.structs.replace(produce, entries=entries)
 
-        def answered(done: Pending) -> None:
+        def on_response(done: Pending) -> None:
             if done.error is not None:
                 return self._handler.answer(pending, None, done.error)
             others = iter(done.reply)
-            self._handler.answer(pending, [refused if struck else next(others) for struck in strikes], None)
+            self._handler.answer(
+                pending, [rejected if is_match else next(others) for is_match in matches], None
+            )
 
-        self._put(Pending(rest, pending.cost_bytes, answered))
+        self._put(Pending(rest, pending.cost_bytes, on_response))
 
 
-class JudgedLeader:
-    """A leader as consumers of this process see it: with a reader that meets the faults of fetches."""
+class FaultyLeader:
+    """A leader as in-process consumers see it, with a reader that applies the Fetch rules."""
 
     def __init__(self, leader: Any, faults: Faults) -> None:
-        self.reader = JudgedReader(leader.reader, faults)
+        self.reader = FaultyReader(leader.reader, faults)
 
 
-class JudgedReader(LogReader):
-    """Meets faults where a consumer fetches; what reads single partitions or looks for times goes past them."""
+class FaultyReader(LogReader):
+    """A reader that applies the rules to consumer fetches. Direct reads and timestamp lookups bypass them."""
 
-    __slots__ = ("_faults", "_plain")
+    __slots__ = ("_faults", "_reader")
 
-    def __init__(self, plain: LogReader, faults: Faults) -> None:
-        self._plain = plain
+    def __init__(self, reader: LogReader, faults: Faults) -> None:
+        self._reader = reader
         self._faults = faults
 
     def open(self, partition: Partition) -> Any:
         self._faults.judge_fetch(partition)
-        return self._plain.open(partition)
+        return self._reader.open(partition)
 
     def open_follower(self, partition: Partition) -> Any:
         self._faults.judge_fetch(partition)
-        return self._plain.open_follower(partition)
+        return self._reader.open_follower(partition)
 
     def read(self, *arguments: Any, **options: Any) -> Any:
-        return self._plain.read(*arguments, **options)
+        return self._reader.read(*arguments, **options)
 
     def offset_for_timestamp(self, *arguments: Any) -> Any:
-        return self._plain.offset_for_timestamp(*arguments)
+        return self._reader.offset_for_timestamp(*arguments)
 
 
-def later(runtime: Runtime, ms: int, action: Callable[[], None]) -> None:
-    """Have something done in a while, by a thread that ends with it."""
+def run_later(runtime: Runtime, ms: int, action: Callable[[], None]) -> None:
+    """Run an action after a delay, in a new thread."""
 
     def wait() -> None:
         runtime.waiter().wait(ms)
@@ -344,8 +433,8 @@ def later(runtime: Runtime, ms: int, action: Callable[[], None]) -> None:
     runtime.spawn("streamlog-delay", wait)
 
 
-def described(request: object) -> tuple[str, frozenset[str]]:
-    """Kafka's name of what is asked for, and the topics it is about; "" for what no client asks for."""
+def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
+    """Return a request's Kafka API name and topics. The name is "" for requests that clients never send."""
     if isinstance(request, api.GroupRequest):
         name = type(request.event).__name__
         offsets = getattr(request.event, "offsets", ())
@@ -360,15 +449,18 @@ def described(request: object) -> tuple[str, frozenset[str]]:
     return name, frozenset([topic] if isinstance(topic, str) else ())
 
 
-def broken(fault: Fault) -> NetworkError:
-    """What a client of this process is told where a real one's connection breaks."""
-    return NetworkError(f"{fault.api}: the connection broke (a fault that a test asked for)")
+def connection_lost(fault: Fault) -> NetworkError:
+    """Return the error that an in-process client gets in place of a broken connection."""
+    return NetworkError(f"{fault.api}: connection lost (injected fault)")
 
 
 def _count(name: str, value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or value < 1:
         raise ConfigError(
-            f"{name}={value!r}: allowed: an int >= 1", option=name, value=value, allowed="an int >= 1"
+            f"invalid {name}={value!r}: expected an integer >= 1",
+            option=name,
+            value=value,
+            allowed="an int >= 1",
         )
     return value
 
@@ -379,9 +471,9 @@ def _error(error: object, api: str) -> StreamlogError:
     if isinstance(error, int) and not isinstance(error, bool) and error != 0:
         error = error_class(error)
     if isinstance(error, type) and issubclass(error, StreamlogError):
-        return error(f"{api} is refused (a fault that a test asked for)")
+        return error(f"{api} request failed (injected fault)")
     raise ConfigError(
-        f"error={error!r}: allowed: a class of streamlog.errors, an error, or Kafka's number of one",
+        f"invalid error={error!r}: expected a class from streamlog.errors, an instance of one, or a Kafka error code",
         option="error",
         value=error,
         allowed="a class of streamlog.errors",

@@ -1,16 +1,18 @@
-"""Waiting until the consumers of a test are done, without a sleep: `settle`.
+"""`settle`, which waits until a test's consumers have finished, so that the test needs no sleep.
 
-    look at every group: assigned? caught up? committed? --yes--> was anything written meanwhile? --no--> return
-              ^                        | no                                    | yes
-              +--- news of a partition, a group, an offset, or LOOK_MS --------+
+    check each group: assigned, caught up, committed? --yes--> any new writes? --no--> return
+              ^                        | no                          | yes
+              +---- wait for a notification, or for POLL_MS ---------+
 
-A commit is a record in `__consumer_offsets`, so news of its partitions is news of commits; real clients and those of this
-process look alike. What tells nobody (a new topic, an error) is looked for every LOOK_MS.
+A commit is a record in `__consumer_offsets`, so watching that topic's partitions detects the commits of both
+in-process and Kafka clients. Changes that send no notification (a new topic, an error) are detected by
+polling every POLL_MS.
 
-"Caught up" is told by commits, not by fetches: who has fetched a record has not processed it. Consumers of this process
-that commit by themselves are asked to do so with their next poll. Real clients do it every `auto.commit.interval.ms`.
+Progress is measured by commits and not by fetches, because a fetched record may not have been processed yet.
+In-process consumers with auto-commit are asked to commit in their next poll. Kafka clients commit every
+`auto.commit.interval.ms`.
 
-A Kafka cluster (`streamlog.connect`) tells no news: it is asked every AFAR_LOOK_MS.
+A Kafka cluster (`streamlog.connect`) sends no notifications, so it is polled every REMOTE_POLL_MS.
 """
 
 from __future__ import annotations
@@ -20,22 +22,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from streamlog.broker.cluster.cluster import BrokerCluster
-from streamlog.broker.partitions.reading import reach_of
+from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.local.membership import Membership
+from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
-from streamlog.client.cluster.internals import backend_of, brokers_of, consumers_of, producers_of
+from streamlog.client.cluster.internals import backend_of, consumers_of, producers_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.consuming.membership import Membership
 from streamlog.client.timeouts import milliseconds
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
 from streamlog.core.group.consumer_protocol import decode_subscription
 from streamlog.core.group.group_state import State
 from streamlog.errors import ConfigError, StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.testing.first_fetches import first_fetches
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.broker.coordinators.hosted_group import HostedGroup
@@ -44,20 +47,20 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.group.group_state import GroupView, MemberView
 
-LOOK_MS: Final = 20
-AFAR_LOOK_MS: Final = 50
-NOBODY: Final = "no group has come: nobody reads here, or only without a group"
+POLL_MS: Final = 20
+REMOTE_POLL_MS: Final = 50
+NO_GROUPS: Final = "no consumer group exists; consumers without a group are not tracked"
 
 
 class Stuck(msgspec.Struct, frozen=True):
-    """Who is not done, and where. Fields that say nothing are None."""
+    """One reason why the cluster has not settled. Fields that do not apply are None or empty."""
 
     group: str | None
     why: str
     partition: TopicPartition | None = None
     committed: int | None = None
     position: int | None = None
-    """What a consumer of this process reads next; of a real client, what it fetches next."""
+    """The next offset that an in-process consumer will read, or that a Kafka client will fetch."""
     end: int | None = None
     member: str = ""
     error: str = ""
@@ -75,28 +78,51 @@ class Stuck(msgspec.Struct, frozen=True):
         if self.member:
             facts.append(f"member {self.member}")
         if self.error:
-            facts.append(f"its last error: {self.error}")
+            facts.append(f"last error: {self.error}")
         return " ".join(words) + (f" ({', '.join(facts)})" if facts else "")
 
 
 class NotSettledError(AssertionError):
-    """The time is over, and somebody is not done. `stuck` says who, and where."""
+    """The error raised by `settle` when the cluster does not settle in time.
+
+    Attributes:
+        stuck: One entry for each cause. Its `why` field describes the cause. The fields `group`, `partition`,
+            `committed`, `position`, `end`, `member` and `error` give details where they apply.
+    """
 
     def __init__(self, timeout_ms: int, stuck: list[Stuck]) -> None:
-        told = "\n".join(f"  {one}" for one in stuck)
-        super().__init__(f"not settled within {timeout_ms / 1000:g} s:\n{told}")
+        details = "\n".join(f"  {one}" for one in stuck)
+        super().__init__(f"the cluster did not settle within {timeout_ms / 1000:g} s:\n{details}")
         self.stuck = stuck
 
 
 def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None) -> None:
-    """Return when every group is assigned, has read everything there is, and has committed that.
+    """Wait until every consumer group has its assignment and has read and committed all records.
 
-    timeout: seconds.
-    groups:  only these, which need not have come yet. None: all there are; while there is none, one is waited for.
-    Raises   NotSettledError (an AssertionError), whose text says which group is stuck at which partition, and why.
+    The call also waits for the pending records of producers in this process. Unless it is named in `groups`,
+    a group without members counts as finished if it has nothing left to read.
 
-    A group without members counts as done when nothing is left for it to read. What its transactions wrote can be read
-    then; on a Kafka cluster that may take a moment more.
+    When the call returns, the records that the groups' transactions wrote are readable. On an Apache Kafka
+    cluster they may become readable slightly later.
+
+    Args:
+        cluster: The cluster to wait for.
+        timeout: Maximum time to wait, in seconds.
+        groups: The group or groups to wait for. They do not have to exist yet. By default the call waits for
+            all groups, and if there are none, for the first one to appear.
+
+    Raises:
+        NotSettledError: The timeout expired. This is an `AssertionError` whose message explains which group
+            is stuck on which partition, and why.
+        ConfigError: An argument is invalid.
+        IllegalStateError: The call would block a running event loop. Use `streamlog.testing.aio` there.
+
+    Example:
+        ```python
+        producer.send("orders", b"order-1")
+        settle(cluster, groups="billing")
+        assert_records(cluster, "invoices", [b"invoice-1"])
+        ```
     """
     __tracebackhide__ = True
     check_cluster("settle", cluster)
@@ -107,7 +133,7 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
         groups = [groups] if isinstance(groups, str) else list(groups)
         if not groups or not all(isinstance(name, str) and name for name in groups):
             raise ConfigError(
-                f"settle(groups={groups!r}): allowed: names of groups, or None for all",
+                f"invalid groups={groups!r} for settle(): expected one or more group names, or None for all groups",
                 option="groups",
                 value=groups,
                 allowed="names of groups",
@@ -115,94 +141,94 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
     clock = backend.runtime.clock
     deadline_ms = clock.monotonic_ms() + timeout_ms
     brokers = backend if isinstance(backend, BrokerCluster) else None
-    news = NoNews(backend) if brokers is None else News(brokers)
-    look = _stuck_afar if brokers is None else _stuck
+    changes = Poller(backend) if brokers is None else ChangeWatcher(brokers)
+    find_stuck = _stuck_remote if brokers is None else _stuck
     try:
         while True:
-            news.follow(groups)
+            changes.follow(groups)
             try:
                 written = _written(cluster)
-                stuck = [*look(cluster, groups), *_sending(cluster)]
-                if (
-                    brokers is not None and not stuck
-                ):  # in this order: what a group has committed was decided before
-                    stuck = list(_ending(brokers))
+                stuck = [*find_stuck(cluster, groups), *_pending_sends(cluster)]
+                # Check markers last: if a transaction's offsets were seen as committed above, it is already
+                # decided, so any markers that it still has to write are found here.
+                if brokers is not None and not stuck:
+                    stuck = list(_pending_markers(brokers))
                 if not stuck and _written(cluster) != written:
-                    # One group's output is another's input, and that one may have been looked at before.
-                    stuck = [Stuck(None, "records keep coming")]
+                    # One group's output may be the input of a group that was already checked.
+                    stuck = [Stuck(None, "records are still being written")]
             except StreamlogError as error:  # a coordinator or a leader is being replaced
                 backend.check_usable()
-                stuck = [Stuck(None, f"groups cannot be looked at: {error}")]
+                stuck = [Stuck(None, f"cannot inspect the consumer groups: {error}")]
             if not stuck:
                 return
             left_ms = deadline_ms - clock.monotonic_ms()
             if left_ms <= 0:
                 raise NotSettledError(timeout_ms, stuck)
-            news.wait(left_ms)
+            changes.wait(left_ms)
     finally:
-        news.close()
+        changes.close()
 
 
 def _written(cluster: Cluster) -> int:
-    """Counts up with each record of any topic."""
+    """Return a number that increases with every record written to any topic."""
     return sum([partition.high_watermark for name in cluster.topics for partition in cluster.topic(name)])
 
 
-def _sending(cluster: Cluster) -> Iterator[Stuck]:
-    """Producers of this process whose records are not written yet."""
+def _pending_sends(cluster: Cluster) -> Iterator[Stuck]:
+    """Yield an entry for each in-process producer that has pending records."""
     for producer in producers_of(cluster):
         if producer.pending_records:
-            yield Stuck(None, f"{producer!r} has {plural(producer.pending_records, 'record')} on the way")
+            yield Stuck(None, f"{producer!r} has {plural(producer.pending_records, 'pending record')}")
 
 
-def _ending(backend: BrokerCluster) -> Iterator[Stuck]:
-    """Partitions whose readers do not know yet that a transaction has ended."""
+def _pending_markers(backend: BrokerCluster) -> Iterator[Stuck]:
+    """Yield an entry for each partition that is still waiting for a transaction marker."""
     if not backend.is_replicated:
-        return  # one broker writes the end of a transaction everywhere in one turn
+        return  # a single broker writes all markers of a transaction atomically
     topic = backend.metadata.image.topics.get(TRANSACTION_STATE_TOPIC)
     leaders = set() if topic is None else {partition.leader for partition in topic.partitions}
     for number in sorted(leaders):
         broker = backend.peers.running(number)
         if broker is None:
-            yield Stuck(None, "transactions wait for a coordinator")
+            yield Stuck(None, "a transaction coordinator is not available")
             continue
         transactions = broker.coordinators.transactions
         transactions.load_all()
         for partition in transactions.marker_sender.pending_markers():
-            yield Stuck(None, "a transaction is being ended", TopicPartition(*partition))
+            yield Stuck(None, "waiting for a transaction marker", TopicPartition(*partition))
 
 
-class News:
-    """Wakes who waits for a change of partitions, groups or committed offsets."""
+class ChangeWatcher:
+    """A subscription to changes of partitions, groups and committed offsets."""
 
     def __init__(self, backend: BrokerCluster) -> None:
         self._backend = backend
         self._watcher = Watcher(backend.runtime, backend.watch_lock)
-        self._heard: dict[object, Watch] = {}
+        self._watches: dict[object, Watch] = {}
 
     def __repr__(self) -> str:
-        return f"News({len(self._heard)} sources)"
+        return f"ChangeWatcher({len(self._watches)} sources)"
 
     def follow(self, groups: list[str] | None = None) -> None:
-        """Listen to whatever there is by now. What comes after this call ends the next `wait`."""
+        """Watch everything that currently exists. Any change after this call ends the next `wait`."""
         self._watcher.ready.clear()
         for key, source in self._sources(groups):
-            known = self._heard.get(key)
+            known = self._watches.get(key)
             if known is not None and known.source is source:
                 continue
-            if known is not None:  # another leader, or a topic made anew
+            if known is not None:  # the leader changed, or the topic was recreated
                 self._watcher.unwatch(known)
-            self._heard[key] = self._watcher.watch(source, key)
+            self._watches[key] = self._watcher.watch(source, key)
 
     def wait(self, timeout_ms: int) -> None:
-        """Until there is news, or it is time to look for what tells nobody."""
-        self._watcher.wait(min(timeout_ms, LOOK_MS))
+        """Wait for a notification, but no longer than the polling interval."""
+        self._watcher.wait(min(timeout_ms, POLL_MS))
 
     def close(self) -> None:
-        """Hear no more."""
-        for watch in self._heard.values():
+        """Stop watching."""
+        for watch in self._watches.values():
             self._watcher.unwatch(watch)
-        self._heard.clear()
+        self._watches.clear()
 
     def _sources(self, groups: list[str] | None) -> Iterator[tuple[object, Watched]]:
         backend = self._backend
@@ -211,61 +237,61 @@ class News:
                 try:
                     yield (topic.name, number), backend.partition(topic.name, number)
                 except StreamlogError:
-                    continue  # without a leader, or just deleted
+                    continue  # it has no leader, or was just deleted
         if CONSUMER_OFFSETS_TOPIC in backend.topics:
             for hosted in _hosted_groups(backend, groups):
                 yield hosted.group_id, hosted
 
 
-class NoNews(News):
-    """Of a cluster elsewhere: there is nothing to listen to."""
+class Poller(ChangeWatcher):
+    """The polling substitute for `ChangeWatcher` on a remote cluster, which sends no notifications."""
 
     def __init__(self, backend: Backend) -> None:
         self._waiter = backend.runtime.waiter()
 
     def __repr__(self) -> str:
-        return "NoNews()"
+        return "Poller()"
 
     def follow(self, groups: list[str] | None = None) -> None:
-        """Nothing can be followed."""
+        """Do nothing, since there is nothing to watch."""
 
     def wait(self, timeout_ms: int) -> None:
-        self._waiter.wait(min(timeout_ms, AFAR_LOOK_MS))
+        self._waiter.wait(min(timeout_ms, REMOTE_POLL_MS))
 
     def close(self) -> None:
-        """Nothing was begun."""
+        """Do nothing, since nothing is being watched."""
 
 
 def _hosted_groups(backend: BrokerCluster, groups: list[str] | None) -> list[HostedGroup]:
     if CONSUMER_OFFSETS_TOPIC not in backend.topics:
-        return []  # made with the first group
+        return []  # the topic is created with the first group
     coordinator = backend.coordinator
     try:
         if groups is None:
             return [hosted for hosted in coordinator.groups() if not hosted.machine.is_vacant]
         return [hosted for name in groups if (hosted := coordinator.group(name)) is not None]
     except StreamlogError:
-        return []  # told by who looks at them
+        return []  # `_stuck` then reports the groups as missing, so `settle` retries
 
 
 def _stuck(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
-    """Everybody who is not done."""
+    """Yield an entry for each group or partition that has not finished."""
     found = {hosted.group_id: hosted for hosted in _hosted_groups(brokers_of(cluster), groups)}
     if groups is None and not found:
-        yield Stuck(None, NOBODY)
-    look = _Look(cluster)
+        yield Stuck(None, NO_GROUPS)
+    progress = _ProgressCheck(cluster)
     for name in found if groups is None else groups:
         hosted = found.get(name)
         if hosted is None or (groups is not None and not hosted.view.members):
             yield Stuck(name, "has no members")
         elif hosted.view.state not in (State.STABLE, State.EMPTY):
-            yield Stuck(name, f"is agreeing on who reads what ({hosted.view.state.value})")
+            yield Stuck(name, f"is rebalancing ({hosted.view.state.value})")
         else:
-            yield from look.at_group(hosted.view)
+            yield from progress.check_group(hosted.view)
 
 
-class _Look:
-    """One look at how far everybody is."""
+class _ProgressCheck:
+    """A single check of the groups' progress."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -275,15 +301,14 @@ class _Look:
             for consumer in consumers_of(cluster)
             if isinstance(membership := engine_of(consumer).membership, Membership)
         }
-        self._fetches: dict[
-            tuple[str, str, int], int
-        ] = {}  # of real clients: client, topic, partition -> offset
+        # The fetches of Kafka clients: (client, topic, partition) -> offset
+        self._fetches: dict[tuple[str, str, int], int] = {}
         for listener in list(self._backend.listeners):
             for client_id, offsets in listener.waiting_fetches():
                 self._fetches.update({(client_id, *where): offset for where, offset in offsets.items()})
 
-    def at_group(self, group: GroupView) -> Iterator[Stuck]:
-        """The partitions that one group has not finished."""
+    def check_group(self, group: GroupView) -> Iterator[Stuck]:
+        """Yield an entry for each partition that a group has not finished."""
         are_consumers = group.protocol_type == "consumer"
         owners = group.owners() if are_consumers else {}
         names: set[str] = set()
@@ -293,7 +318,7 @@ class _Look:
         committed = self._backend.coordinator.committed(group.group_id, None)
         topics = self._backend.topics
         for missing in sorted(names - set(topics)):
-            yield Stuck(group.group_id, f"waits for topic {missing!r}, which is not there")
+            yield Stuck(group.group_id, f"is subscribed to topic {missing!r}, which does not exist")
         wanted = {
             TopicPartition(name, number)
             for name in names & set(topics)
@@ -302,36 +327,36 @@ class _Look:
         for tp in sorted(wanted | owners.keys() | {tp for tp in committed if tp.topic in topics}):
             owner, where = owners.get(tp), committed.get(tp)
             if owner is None and tp in wanted:
-                yield Stuck(group.group_id, "is assigned to nobody: the members do not know of it yet", tp)
+                yield Stuck(group.group_id, "unassigned, because the members have not discovered it yet", tp)
             else:
-                yield from self._at_partition(group, tp, owner, None if where is None else where.offset)
+                yield from self._check_partition(group, tp, owner, None if where is None else where.offset)
 
-    def _at_partition(
+    def _check_partition(
         self, group: GroupView, tp: TopicPartition, owner: MemberView | None, committed: int | None
     ) -> Iterator[Stuck]:
-        view = reach_of(self._backend.partition(*tp))
+        view = settled_view_of(self._backend.partition(*tp))
         end = view.high_watermark
         reader = None if owner is None else self._reader(tp, owner, end)
         if reader is not None and committed is None:
-            if not reader.has_begun:  # what is sent now it may never read, with auto.offset.reset=latest
-                why = "is assigned, and has not begun to read"
+            if not reader.has_position:  # with auto.offset.reset=latest it could miss a record sent now
+                why = "assigned, but the consumer has not started reading"
                 yield Stuck(group.group_id, why, tp, None, None, end, reader.name, reader.error)
                 return
-            if reader.is_fresh:
-                return  # it began at the end, and nothing came since
+            if reader.started_at_end:
+                return  # it started at the end, and no records have arrived since
         start = view.log_start_offset if committed is None else max(committed, view.log_start_offset)
         if start >= end:
             return
         if view.last_stable_offset < end:
-            why = f"a transaction is open from offset {view.last_stable_offset} on"
+            why = f"a transaction that starts at offset {view.last_stable_offset} is still open"
         elif not _has_records(self._cluster, tp, start):
-            return  # what is left are markers of transactions, and what was aborted
+            return  # only transaction markers and aborted records remain
         elif reader is None:
-            why = "nobody reads the rest: the group has no members"
+            why = "unread records remain, and the group has no members"
         elif reader.position is None or reader.position < end:
-            why = "not read to its end"
+            why = "not read to the end"
         else:
-            why = "fetched, and not committed"
+            why = "fetched but not committed"
         if reader is None:
             yield Stuck(group.group_id, why, tp, committed, None, end)
         else:
@@ -342,10 +367,10 @@ class _Look:
         consumer = self._consumers.get(owner.member_id)
         if consumer is None:
             position = self._fetches.get((owner.client_id, *tp))
-            begun = first_fetches(self._backend.listeners, owner.client_id, tp)
-            if begun is None:  # nobody has taken notes
+            first_offsets = first_fetches(self._backend.listeners, owner.client_id, tp)
+            if first_offsets is None:  # first fetches are not tracked on this cluster
                 return _Reader(name, position, position is not None, position == end == 0)
-            return _Reader(name, position, bool(begun), min(begun, default=-1) >= end)
+            return _Reader(name, position, bool(first_offsets), min(first_offsets, default=-1) >= end)
         engine = engine_of(consumer)
         engine.commits.make_due()
         engine.backend.wake()
@@ -353,27 +378,27 @@ class _Look:
         assigned = engine.assigned.get(tp)
         if assigned is None or assigned.position == UNKNOWN_OFFSET:
             return _Reader(name, None, assigned is not None and assigned.paused, False, error)
-        is_fresh = assigned.position == end and not assigned.has_uncommitted
-        return _Reader(name, assigned.position, True, is_fresh, error)
+        started_at_end = assigned.position == end and not assigned.has_uncommitted
+        return _Reader(name, assigned.position, True, started_at_end, error)
 
 
 class _Reader(NamedTuple):
-    """The member that reads a partition."""
+    """The group member that reads a partition."""
 
     name: str
     position: int | None
-    has_begun: bool
-    """Whether it knows where to read."""
-    is_fresh: bool
-    """Whether it began at the end there is now."""
+    has_position: bool
+    """Whether it has determined its starting position."""
+    started_at_end: bool
+    """Whether it started at the current end of the partition."""
     error: str = ""
 
 
-def _stuck_afar(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
-    """Everybody who is not done, as a Kafka cluster tells it to administrators."""
+def _stuck_remote(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
+    """Like `_stuck`, but for a Kafka cluster, using the admin API."""
     names = cluster.groups if groups is None else groups
     if not names:
-        yield Stuck(None, NOBODY)
+        yield Stuck(None, NO_GROUPS)
     for name in names:
         group = cluster.consumer_group(name)
         state, members = group.state, group.members()
@@ -381,7 +406,7 @@ def _stuck_afar(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
             yield Stuck(name, "has no members")
             continue
         if state not in ("Stable", "Empty"):
-            yield Stuck(name, f"is agreeing on who reads what ({state})")
+            yield Stuck(name, f"is rebalancing ({state})")
             continue
         owners = {
             tp: f"{one.member_id} of client {one.client_id!r}" for one in members for tp in one.assignment
@@ -390,18 +415,18 @@ def _stuck_afar(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
         for tp, lag in sorted(group.lag().items()):
             end = cluster.topic(tp.topic)[tp.partition].high_watermark if lag else 0
             if lag and _has_records(cluster, tp, committed.get(tp, end - lag)):
-                why = "not read and committed to its end"
+                why = "not read and committed to the end"
                 yield Stuck(name, why, tp, committed.get(tp), None, end, owners.get(tp, ""))
     for consumer in consumers_of(cluster):
         engine_of(consumer).commits.make_due()
 
 
 def _has_records(cluster: Cluster, tp: TopicPartition, offset: int) -> bool:
-    """Whether a reader of committed records would find one from an offset on."""
+    """Return whether there is a committed record at or after an offset."""
     with (
         observing(),
         cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader,
     ):
         reader.assign([tp])
         reader.seek(tp, offset)
-        return any(True for _ in reader)
+        return next(iter(reader), None) is not None

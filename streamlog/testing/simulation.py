@@ -1,24 +1,26 @@
-"""A runtime whose time is virtual and whose threads take turns: one seed, one trace.
+"""A deterministic runtime with virtual time and cooperative threads. The same seed gives the same trace.
 
-    actor runs --waits--> scheduler: somebody ready? --yes: chance picks one--> it runs
-                                          |
-                                          +--no: the clock jumps to the earliest deadline
+    actor waits --> scheduler: is any actor ready? --yes--> pick one at random and run it
+                                      |
+                                      +--no--> advance the clock to the earliest deadline
 
-Actors are real threads that pass one baton: exactly one runs, and it gives the baton away only where streamlog
-waits (a waiter, a join, `sleep`). So what happens between two waits is atomic, the order of everything follows from
-the seed, and an hour of timeouts takes as long as the work in it. The code under it is the production code: it asks
-its `Runtime` for locks, waiters, threads and time, and this is another one.
+Actors are real threads that run one at a time. The running actor holds the "baton", and passes it on only
+where streamlog blocks (on a `Waiter`, in a join or in `sleep`). Code between two waits is therefore atomic,
+the seed determines the order of all events, and timeouts cost no real time. The production code runs
+unchanged: it gets its locks, waiters, threads and time from a `Runtime`, which `Simulation` implements.
 
 Invariants:
- 1. Exactly one actor has the baton. Only it changes the state below, so the state needs no lock.
- 2. The choice among those that could run is drawn from the seed, over a list in the order in which they became ready.
- 3. The clock moves only when nobody is ready.
- 4. Taking a lock that another actor holds waits for it, as any wait.
- 5. Checks run at every switch and at the end of every turn, so no state between two turns goes unseen.
- 6. What an actor raised comes out of its `result()`, or, if nobody asked, when the last cluster is closed.
+ 1. Exactly one actor has the baton. Only that actor changes the simulation's state, so no lock is needed.
+ 2. The next actor is chosen by the seeded generator from a list ordered by when the actors became ready.
+ 3. The clock advances only when no actor is ready, or by 1 ms after IDLE_SWITCHES_MAX switches.
+ 4. Waiting for a lock that another actor holds also passes the baton on.
+ 5. `Simulation.checks` run at every actor switch and after every broker turn (one round of request
+    processing), so they see every state between turns.
+ 6. An actor's exception is raised by its `result()` or, if that is never called, when the last cluster is
+    closed.
 
 Sources: FoundationDB's and TigerBeetle's simulators (one thread, one seed); etcd raft's deterministic tests.
-Not implemented: preemption between waits; event loops (`streamlog.aio` runs its turns in threads of a pool).
+Not implemented: preemption between waits; event loops (`streamlog.aio` runs its turns in a thread pool).
 """
 
 from __future__ import annotations
@@ -31,7 +33,6 @@ from collections.abc import Callable
 from typing import Any, Final, SupportsIndex
 from zlib import crc32
 
-from streamlog.clock import ManualClock
 from streamlog.errors import (
     ClosedError,
     ConfigError,
@@ -40,28 +41,54 @@ from streamlog.errors import (
     SimulationStalledError,
 )
 from streamlog.runtime import Lock, TurnLock, Waiter
+from streamlog.runtime.clock import ManualClock
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.simulation_actors import Actor, SimulatedLock, SimulatedTask, SimulatedWaiter
 
 EPOCH_MS: Final = 1_700_000_000_000
-"""The wall clock of a new simulation: it must not depend on today."""
+"""The initial wall-clock time. It is fixed so that runs do not depend on the current date."""
 
 TRACE_LINES_MAX: Final = 10_000
 IDLE_SWITCHES_MAX: Final = 1_000
-"""Switches without time passing until a millisecond does: a loop of `poll(0)` must not stop the clock."""
+"""After this many switches at one instant the clock advances 1 ms, so a `poll(0)` loop cannot freeze it."""
 
 _real_sleep = time.sleep
-_in_use: dict[Simulation, None] = {}  # those with an open cluster: there `time.sleep` is refused
+_in_use: dict[Simulation, None] = {}  # simulations with an open cluster; their actors cannot use `time.sleep`
 
 
 class Simulation:
-    """Virtual time and chance for a cluster and its clients: `streamlog.open(..., runtime=Simulation(seed=7))`.
+    """A deterministic runtime that runs a cluster and its clients in virtual time.
 
-    seed:          of everything: who runs next, partitioners, ids, faults with a probability.
-    stall_max_ms:  virtual; when for so long nothing but timers has fired, SimulationStalledError says who waits for what.
+    Pass it to `streamlog.open` as `runtime`. The threads of a simulation, called actors, run one at a time
+    and switch only where they would block. When all of them are waiting, the clock jumps to the next
+    deadline, so timeouts cost no real time. Running again with the same seed reproduces the run.
 
-    The thread that makes it is its first actor; more are made with `spawn`. Another thread that touches the cluster gets
-    ForeignThreadError, an actor that calls `time.sleep` IllegalStateError: use `simulation.sleep`.
+    The thread that creates the simulation is its main actor. Start others with `spawn`. Any other thread that
+    uses the cluster gets `ForeignThreadError`. An actor that calls `time.sleep` gets `IllegalStateError`, and
+    should call `Simulation.sleep` instead.
+
+    Args:
+        seed: The seed for all random choices: scheduling, partitioning, ids and probabilistic faults.
+        stall_max_ms: If nothing but timers has fired for this many virtual milliseconds, the main actor gets
+            a `SimulationStalledError` that lists what each actor is waiting for.
+
+    Attributes:
+        seed: The seed of this simulation.
+        clock: The virtual clock.
+        random: The seeded random number generator that streamlog uses.
+        switches: The number of times that the scheduler has chosen an actor.
+        trace: The last 10,000 lines of the event trace.
+
+    Raises:
+        ConfigError: An argument is not an integer.
+
+    Example:
+        ```python
+        simulation = Simulation(seed=7)
+        with streamlog.open(":memory:", brokers=3, runtime=simulation) as cluster:
+            cluster.brokers[0].crash()
+            simulation.sleep(60)  # takes a minute of virtual time
+        ```
     """
 
     wakes_cost = False
@@ -70,7 +97,7 @@ class Simulation:
         for name, given in (("seed", seed), ("stall_max_ms", stall_max_ms)):
             if isinstance(given, bool) or not isinstance(given, int):
                 raise ConfigError(
-                    f"Simulation: {name}={given!r}: allowed: an int",
+                    f"invalid {name}={given!r} for Simulation(): expected an integer",
                     option=name,
                     value=given,
                     allowed="an int",
@@ -82,12 +109,14 @@ class Simulation:
         self.stall_max_ms = stall_max_ms
         self.switches = 0
         self.digest = 0
-        """A checksum of the trace so far: equal for equal seeds."""
+        """A checksum of the trace so far. Runs of the same program with the same seed have equal digests."""
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.checks: list[Callable[[], object]] = []
-        """Called after every turn and every step of an actor; what one raises ends the simulation and comes out of the
-        first actor."""
-        self._chance = random.Random(f"scheduler {seed}")
+        """Functions that are called after each round of request processing and each switch between actors.
+
+        If one raises an exception, checking stops and the exception is raised in the main actor.
+        """
+        self._scheduler_random = random.Random(f"scheduler {seed}")
         self._ready: list[Actor] = []
         self._waiting: dict[Actor, None] = {}
         self._progress_ms = 0
@@ -99,77 +128,128 @@ class Simulation:
         self._main = Actor("main", is_daemon=False)
         self._baton = self._main
         self._by_thread = {threading.get_ident(): self._main}
-        self._next: Actor | None = None  # who must run next, whatever chance says
-        self._is_over = False
+        self._next: Actor | None = None  # overrides the random choice of the next actor
+        self._has_ended = False
 
     def __repr__(self) -> str:
         return f"<Simulation seed={self.seed} at {self.now_ms} ms, {self.switches} switches>"
 
-    # -- for its user ------------------------------------------------------------------------------------------------
+    # -- public methods --------------------------------------------------------------------------------------
 
     @property
     def now_ms(self) -> int:
-        """Virtual milliseconds since the simulation began."""
+        """The virtual time since the start of the simulation, in milliseconds."""
         return self.clock.monotonic_ms()
 
     def sleep(self, seconds: float) -> None:
-        """Let virtual time pass; others run meanwhile."""
+        """Suspend the calling actor for a period of virtual time while the other actors run.
+
+        Args:
+            seconds: The virtual time to sleep.
+
+        Raises:
+            ForeignThreadError: The calling thread is not an actor of this simulation.
+        """
         actor = self._running()
         deadline_ms = self.now_ms + max(0, round(seconds * 1000))
         actor.is_sleeping = True
         try:
-            while True:
-                self._switch(actor, deadline_ms - self.now_ms, "sleep")
-                self._progress_ms = self.now_ms
-                if self.now_ms >= deadline_ms:
-                    return
+            self._sleep_until(actor, deadline_ms)
         finally:
             actor.is_sleeping = False
 
+    def _sleep_until(self, actor: Actor, deadline_ms: int) -> None:
+        while True:
+            self._switch(actor, deadline_ms - self.now_ms, "sleeping")
+            self._progress_ms = self.now_ms
+            if self.now_ms >= deadline_ms:
+                return
+
     def jump_wall_clock(self, ms: int) -> None:
-        """Set the wall clock forward (or back), as an administrator or NTP would; deadlines do not move."""
+        """Move the wall clock, as an administrator or NTP would. Deadlines are not affected.
+
+        Args:
+            ms: The number of milliseconds to add. A negative value sets the clock back.
+        """
         self.clock.set_wall_ms(self.clock.wall_ms() + ms)
 
     def note(self, text: str) -> None:
-        """Add a line to the trace."""
+        """Add a line to the trace, prefixed with the virtual time and the name of the running actor.
+
+        Args:
+            text: The text of the line.
+        """
         line = f"{self.now_ms:>8} {self._baton.name}: {text}"
         self.trace.append(line)
         self.digest = crc32(line.encode(), self.digest)
 
     def end_actors(self) -> None:
-        """End the others, each where it waits: else who waits for ever keeps a thread, and all that it has seen.
+        """Terminate all other actors at the points where they are waiting.
 
-        The last thing a simulation does, after its clusters are closed.
+        Call this last, from the main actor, after closing the clusters. Otherwise an actor that waits forever
+        keeps its thread and all the objects that it references.
         """
-        self._is_over = True
+        self._has_ended = True
         left = [*self._waiting, *self._ready]
         for actor in left:
             self._wake(actor)
         while self._ready:
             self._ready.append(self._main)
-            if self._pass_on(self._main):
+            if self._pass_baton(self._main):
                 self._main.gate.acquire()
         for actor in left:
             if actor.thread is not None:
                 actor.thread.join()
 
-    # -- the runtime ---------------------------------------------------------------------------------------------------
+    # -- the Runtime interface -------------------------------------------------------------------------------
 
     def lock(self) -> Lock:
+        """Create a lock that cooperates with the scheduler. Part of the runtime interface."""
         return SimulatedLock(self)
 
     def turn_lock(self) -> TurnLock:
-        return SimulatedLock(self, is_of_turns=True)
+        """Create a broker's lock. Releasing it runs `checks`. Part of the runtime interface."""
+        return SimulatedLock(self, is_turn_lock=True)
+
+    def is_abandoned(self, lock: TurnLock) -> bool:
+        """Return whether a thread exited while holding `lock`, which never happens in a simulation.
+
+        streamlog does not call this method. It remains for programs written against earlier releases.
+
+        Args:
+            lock: A lock created by `turn_lock`.
+        """
+        return False
 
     def waiter(self) -> Waiter:
+        """Create a latch whose timeouts use virtual time. Part of the runtime interface."""
         return SimulatedWaiter(self)
 
     def caller(self) -> int:
+        """Return the id of the calling thread. Part of the runtime interface.
+
+        Raises:
+            ForeignThreadError: The calling thread is not an actor of this simulation.
+        """
         self._running()
         return threading.get_ident()
 
     def spawn(self, name: str | Callable[[], Any], run: Callable[[], Any] | None = None) -> SimulatedTask:
-        """Start an actor: `spawn(fn)` for a test's own, `spawn(name, fn)` for the library's threads."""
+        """Start a new actor.
+
+        Tests call `spawn(function)`. streamlog calls `spawn(name, function)` for its background threads.
+
+        Args:
+            name: The function to run, or the actor's name if `run` is given.
+            run: The function to run, if `name` is a string.
+
+        Returns:
+            A task. Its `join()` waits for the actor to finish, and its `result()` also raises the actor's
+            exception, if there was one.
+
+        Raises:
+            ForeignThreadError: The calling thread is not an actor of this simulation.
+        """
         is_daemon = run is not None
         if callable(name):
             run, name = name, getattr(name, "__name__", "actor")
@@ -178,22 +258,34 @@ class Simulation:
         self._spawned += 1
         actor = Actor(f"{name}#{self._spawned}", is_daemon)
         body = run
-        actor.thread = threading.Thread(target=lambda: self._live(actor, body), name=actor.name, daemon=True)
+        actor.thread = threading.Thread(
+            target=lambda: self._run_actor(actor, body), name=actor.name, daemon=True
+        )
         actor.thread.start()
         self._ready.append(actor)
         self._progress_ms = self.now_ms
         return SimulatedTask(self, actor)
 
     def attach(self, cluster: object) -> None:
-        """A cluster was opened under this runtime."""
+        """Register a cluster that was opened with this runtime. Part of the runtime interface.
+
+        While a cluster is registered, actors cannot call `time.sleep`.
+
+        Args:
+            cluster: The cluster that was opened.
+        """
         self._clusters[cluster] = None
         _in_use[self] = None
         time.sleep = _guarded_sleep
 
     def detach(self, cluster: object) -> None:
-        """It was closed. With the last one the actors' threads are ordinary threads again.
+        """Unregister a cluster that was closed. Part of the runtime interface.
 
-        Raises what an actor raised, if nobody has asked for its `result()`: its asserts would count for nothing.
+        After the last cluster is closed, actors can call `time.sleep` again. If an actor has failed and its
+        `result()` was never called, its exception is raised then, so that failed assertions are not lost.
+
+        Args:
+            cluster: The cluster that was closed.
         """
         self._clusters.pop(cluster, None)
         if not self._clusters:
@@ -203,53 +295,56 @@ class Simulation:
         if not self._clusters:
             failed, self._failed = self._failed, []
             for actor in failed:
-                if not actor.is_told and actor.failure is not None:
+                if not actor.is_reported and actor.failure is not None:
                     raise actor.failure
 
     def may_help(self) -> bool:
-        """Whether a caller that waits runs others' work itself: both ways must be right, so chance decides."""
-        return self._chance.random() < 0.5
+        """Return whether a thread that is waiting for other brokers may run their work itself.
+
+        Part of the runtime interface. streamlog must be correct either way, so the result is random.
+        """
+        return self._scheduler_random.random() < 0.5
 
     def give_way(self) -> None:
-        """Nobody else runs at the same time."""
+        """Do nothing, because actors never run concurrently. Part of the runtime interface."""
 
-    # -- the scheduler -------------------------------------------------------------------------------------------------
+    # -- the scheduler ---------------------------------------------------------------------------------------
 
     def _running(self) -> Actor:
-        """The actor of this thread. Raises ForeignThreadError for a thread of nobody's."""
+        """Return the current thread's actor. Raises ForeignThreadError if the thread is not an actor."""
         actor = self._by_thread.get(threading.get_ident())
         if actor is None:
             name = threading.current_thread().name
             raise ForeignThreadError(
-                f"thread {name!r} is not part of this simulation: its order would depend on the operating system; start "
-                "it with simulation.spawn(function)",
+                f"thread {name!r} is not part of this simulation, so the operating system would schedule it "
+                "nondeterministically; start it with simulation.spawn(function)",
                 thread=name,
             )
         assert actor is self._baton, (actor, self._baton)
         return actor
 
-    def _live(self, actor: Actor, run: Callable[[], Any]) -> None:
+    def _run_actor(self, actor: Actor, run: Callable[[], Any]) -> None:
         actor.gate.acquire()
         self._by_thread[threading.get_ident()] = actor
         try:
-            if not self._is_over:
+            if not self._has_ended:
                 run()
-        except _OverError:
+        except _SimulationEndedError:
             pass
         except BaseException as error:
             actor.failure = error
-            if not _is_of_closing(error):
+            if not _is_caused_by_close(error):
                 self._failed.append(actor)
             self.note(f"failed: {type(error).__name__}: {error}")
             if isinstance(error, InvariantViolatedError):
-                self._end_checks(error)  # now, while the trace still ends with what led to it
+                self._end_checks(error)  # report it now, while the trace still ends with the cause
         finally:
             actor.is_done = True
             self._progress_ms = self.now_ms
             for waiter in actor.joiners:
                 waiter.set()
             del self._by_thread[threading.get_ident()]
-            self._pass_on(actor)
+            self._pass_baton(actor)
 
     def _wake(self, actor: Actor) -> None:
         if actor in self._waiting:
@@ -258,8 +353,8 @@ class Simulation:
             self._ready.append(actor)
 
     def _switch(self, actor: Actor, timeout_ms: int | None, what: str) -> None:
-        """Give the baton away until woken or until the time is over."""
-        self._check_goes_on(actor)
+        """Give up the baton until the actor is woken or the timeout expires."""
+        self._check_not_ended(actor)
         actor.waiting_for = what
         actor.woken = False
         if timeout_ms is not None and timeout_ms <= 0:
@@ -268,20 +363,20 @@ class Simulation:
         else:
             actor.deadline_ms = None if timeout_ms is None else self.now_ms + timeout_ms
             self._waiting[actor] = None
-        if self._pass_on(actor):
+        if self._pass_baton(actor):
             actor.gate.acquire()
         actor.waiting_for = ""
-        self._check_goes_on(actor)
+        self._check_not_ended(actor)
         if self._violation is not None and actor is self._main:
             violation, self._violation = self._violation, None
             raise violation
 
-    def _check_goes_on(self, actor: Actor) -> None:
-        if self._is_over and actor is not self._main:
-            raise _OverError
+    def _check_not_ended(self, actor: Actor) -> None:
+        if self._has_ended and actor is not self._main:
+            raise _SimulationEndedError
 
-    def _pass_on(self, actor: Actor) -> bool:
-        """Choose who runs next and hand over; False if that is the same actor."""
+    def _pass_baton(self, actor: Actor) -> bool:
+        """Choose the next actor and pass it the baton. Return False if it is the same actor."""
         self._run_checks()
         chosen = self._choose()
         if chosen.woken or (not chosen.is_daemon and chosen.waiting_for == ""):
@@ -302,40 +397,40 @@ class Simulation:
             self._end_checks(violation)
 
     def _end_checks(self, violation: BaseException) -> None:
-        self.checks.clear()  # one is enough; what is left of the run is closing
+        self.checks.clear()  # one violation is enough; the rest of the run is shutdown
         self._fail(violation)
 
     def _fail(self, violation: BaseException) -> None:
-        """The first actor learns what is wrong, next."""
+        """Schedule the main actor next and have it raise the violation."""
         self._violation = violation
         self._next = self._main
 
     def _choose(self) -> Actor:
         self._idle_switches += 1
         if self._idle_switches > IDLE_SWITCHES_MAX:
-            self._pass_time(self.now_ms + 1)
+            self._advance_clock(self.now_ms + 1)
         if not self._ready and self._next is None:
             earliest_ms = min(
                 [a.deadline_ms for a in self._waiting if a.deadline_ms is not None], default=None
             )
             if earliest_ms is None:
-                self._fail(self._stalled("nobody can go on"))
+                self._fail(self._stalled("all actors are blocked"))
             elif earliest_ms - self._progress_ms > self.stall_max_ms and not any(
                 a.is_sleeping for a in self._waiting
             ):
                 self._progress_ms = self.now_ms
-                self._fail(self._stalled(f"nothing but timers has fired for {self.stall_max_ms} ms"))
+                self._fail(self._stalled(f"only timers have fired for {self.stall_max_ms} ms"))
             else:
-                self._pass_time(earliest_ms)
+                self._advance_clock(earliest_ms)
         if self._next is not None:
             chosen, self._next = self._next, None
             self._waiting.pop(chosen, None)
             if chosen in self._ready:
                 self._ready.remove(chosen)
             return chosen
-        return self._ready.pop(self._chance.randrange(len(self._ready)))
+        return self._ready.pop(self._scheduler_random.randrange(len(self._ready)))
 
-    def _pass_time(self, to_ms: int) -> None:
+    def _advance_clock(self, to_ms: int) -> None:
         self.clock.advance(max(0, to_ms - self.now_ms))
         self._idle_switches = 0
         now_ms = self.now_ms
@@ -344,22 +439,22 @@ class Simulation:
             self._ready.append(actor)
 
     def _stalled(self, why: str) -> SimulationStalledError:
-        waiting = "; ".join(map(repr, self._waiting)) or "nobody waits"
+        waiting = "; ".join(map(repr, self._waiting)) or "no actor is waiting"
         return SimulationStalledError(
-            f"seed {self.seed} at {self.now_ms} ms: {why}. {waiting}. If this is an endless loop over a consumer, use "
-            "stop_at_end=True or poll with a timeout",
+            f"simulation with seed {self.seed} stalled at {self.now_ms} ms: {why} ({waiting}); if this is an "
+            "endless loop over a consumer, use stop_at_end=True or poll with a timeout",
             seed=self.seed,
             now_ms=self.now_ms,
             waiting=[actor.name for actor in self._waiting],
         )
 
 
-class _OverError(BaseException):
-    """The simulation has ended under an actor. Nobody catches it."""
+class _SimulationEndedError(BaseException):
+    """Raised in an actor to unwind it when the simulation ends. Other code must not catch it."""
 
 
-def _is_of_closing(error: BaseException | None) -> bool:
-    """Whether an actor ended because what it used was closed under it."""
+def _is_caused_by_close(error: BaseException | None) -> bool:
+    """Return whether an actor failed because an object that it was using was closed."""
     while error is not None:
         if isinstance(error, ClosedError):
             return True
@@ -368,10 +463,10 @@ def _is_of_closing(error: BaseException | None) -> bool:
 
 
 def _guarded_sleep(seconds: SupportsIndex | float) -> None:
-    """Stands for `time.sleep` while a simulated cluster is open."""
+    """Reject calls from actors. Replaces `time.sleep` while a simulated cluster is open."""
     if any(threading.get_ident() in simulation._by_thread for simulation in _in_use):
         raise IllegalStateError(
-            f"time.sleep({seconds}) inside a simulation would stop everybody and pass no virtual time; "
+            f"time.sleep({seconds}) inside a simulation would block all actors without advancing virtual time; "
             "use simulation.sleep(seconds)",
             seconds=seconds,
         )

@@ -1,8 +1,8 @@
-"""What the actors of a `simulation` are, and what they wait with: a latch, a lock, a task.
+"""The actors of a simulation, and the primitives that they block on: latch, lock and task.
 
-    actor waits --its gate shut--> others run --woken, or its time is over, and chosen--> its gate opens
-
-Each asks the simulation who runs; only that one changes anything here.
+An actor is a thread, and only one runs at a time. The others block on their `gate`, which is a real lock.
+Once an actor has been woken or has timed out, the scheduler can run it by releasing its gate. Only the
+running actor modifies these objects.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ class Actor:
     """A thread of the simulation."""
 
     __slots__ = (
-        "deadline_ms", "failure", "gate", "is_daemon", "is_done", "is_sleeping", "is_told", "joiners", "name",
-        "thread", "turns", "waiting_for", "woken",
+        "deadline_ms", "failure", "gate", "is_daemon", "is_done", "is_reported", "is_sleeping", "joiners",
+        "name", "thread", "turns", "waiting_for", "woken",
     )  # fmt: skip
 
     def __init__(self, name: str, is_daemon: bool) -> None:
         self.name = name
-        self.is_daemon = is_daemon  # one of the library's own threads
+        self.is_daemon = is_daemon  # one of streamlog's background threads
         self.is_sleeping = False
-        self.turns = 0  # turn locks it holds
+        self.turns = 0  # the number of turn locks that it holds
         self.gate = threading.Lock()
         self.gate.acquire()
         self.deadline_ms: int | None = None
         self.waiting_for = ""
-        self.woken = False  # by `set`, not by the clock
+        self.woken = False  # woken by `set`, not by a timeout
         self.is_done = False
         self.joiners: list[SimulatedWaiter] = []
         self.failure: BaseException | None = None
-        self.is_told = False  # somebody was told of the failure
-        self.thread: threading.Thread | None = None  # None: the one that made the simulation
+        self.is_reported = False  # `result()` was called, so any failure has been reported
+        self.thread: threading.Thread | None = None  # None for the main actor
 
     def __repr__(self) -> str:
         until = "" if self.deadline_ms is None else f" until {self.deadline_ms} ms"
@@ -44,11 +44,11 @@ class Actor:
 
 
 class SimulatedWaiter:
-    """A latch: `set` lets one `wait` through, now or later."""
+    """A latch. `set` releases one `wait`, either the current one or the next."""
 
     __slots__ = ("_actor", "_is_set", "_simulation", "what")
 
-    def __init__(self, simulation: Simulation, what: str = "a waiter") -> None:
+    def __init__(self, simulation: Simulation, what: str = "waiting on a latch") -> None:
         self._simulation = simulation
         self._actor: Actor | None = None
         self._is_set = False
@@ -64,7 +64,7 @@ class SimulatedWaiter:
         simulation = self._simulation
         actor = simulation._running()
         if self._is_set:
-            # Others may run in between: as real threads would, and a loop that wakes itself must let time pass.
+            # Yield anyway: real threads could run here, and a loop that wakes itself must let time pass.
             simulation._switch(actor, 0, self.what)
         else:
             self._actor = actor
@@ -77,13 +77,13 @@ class SimulatedWaiter:
 
 
 class SimulatedLock:
-    """A lock that may be taken again by who has it (as turn locks are)."""
+    """A reentrant lock. When an actor releases its last turn lock (a broker's lock), the checks run."""
 
-    __slots__ = ("_count", "_is_of_turns", "_owner", "_simulation")
+    __slots__ = ("_count", "_is_turn_lock", "_owner", "_simulation")
 
-    def __init__(self, simulation: Simulation, is_of_turns: bool = False) -> None:
+    def __init__(self, simulation: Simulation, is_turn_lock: bool = False) -> None:
         self._simulation = simulation
-        self._is_of_turns = is_of_turns
+        self._is_turn_lock = is_turn_lock
         self._owner: Actor | None = None
         self._count = 0
 
@@ -93,20 +93,20 @@ class SimulatedLock:
             if not blocking:
                 return False
             while self._owner is not None:
-                self._simulation._switch(actor, 1, f"a lock of {self._owner.name}")
+                self._simulation._switch(actor, 1, f"waiting for a lock held by {self._owner.name}")
         if self._owner is None:
             self._owner = actor
-            actor.turns += self._is_of_turns
+            actor.turns += self._is_turn_lock
         self._count += 1
         return True
 
     def release(self) -> None:
         actor = self._simulation._running()
-        assert self._owner is actor, (self._owner, "released by another")
+        assert self._owner is actor, (self._owner, "released by an actor that does not hold it")
         self._count -= 1
         if not self._count:
             self._owner = None
-            if self._is_of_turns:
+            if self._is_turn_lock:
                 actor.turns -= 1
                 if not actor.turns:
                     self._simulation._run_checks()
@@ -125,7 +125,7 @@ class SimulatedLock:
 
 
 class SimulatedTask:
-    """A spawned actor."""
+    """A handle to an actor, as returned by `Simulation.spawn`."""
 
     def __init__(self, simulation: Simulation, actor: Actor) -> None:
         self._simulation = simulation
@@ -135,12 +135,19 @@ class SimulatedTask:
         return f"<SimulatedTask {self._actor!r}>"
 
     def join(self, timeout_ms: int | None = None) -> bool:
-        """Wait until it has ended; whether it did."""
+        """Wait for the actor to finish.
+
+        Args:
+            timeout_ms: Maximum time to wait, in virtual milliseconds. By default there is no limit.
+
+        Returns:
+            Whether the actor has finished.
+        """
         actor, simulation = self._actor, self._simulation
         if actor is simulation._running():
             return actor.is_done
         if not actor.is_done:
-            waiter = SimulatedWaiter(simulation, f"the end of {actor.name}")
+            waiter = SimulatedWaiter(simulation, f"waiting for {actor.name} to finish")
             actor.joiners.append(waiter)
             deadline_ms = None if timeout_ms is None else simulation.clock.monotonic_ms() + timeout_ms
             while not actor.is_done:
@@ -151,8 +158,8 @@ class SimulatedTask:
         return True
 
     def result(self) -> None:
-        """Wait until it has ended; raises what it raised."""
+        """Wait for the actor to finish, and raise its exception if it failed."""
         self.join()
-        self._actor.is_told = True
+        self._actor.is_reported = True
         if self._actor.failure is not None:
             raise self._actor.failure

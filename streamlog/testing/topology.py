@@ -1,25 +1,17 @@
-"""The driver for tests of streams programs: the real engine on a cluster in memory, one call at a time.
-
-    driver = TopologyDriver(app, partitions={"clicks": 3})
-    driver.send("clicks", {"page": "/"}, key="ann", timestamp=5_000)
-    assert driver.read("per-page") == [("/", 1)]
-
-The application's own cluster is never touched. Time stands still until `advance` lets it pass: then timers fire, and
-records without a timestamp of their own have the new time.
-"""
+"""A test driver for streams applications, which uses the real engine on an in-memory cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from streamlog.client.cluster.opening import open_cluster
-from streamlog.durations import duration_ms
+from streamlog.backends.local.opening import open_cluster
+from streamlog.config.durations import duration_ms
 from streamlog.record import Record, TopicPartition
 from streamlog.streams.rows.formats import written_format, written_key
-from streamlog.streams.running.engine import Engine
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -29,7 +21,19 @@ if TYPE_CHECKING:
 
 
 class TopologyDriver:
-    """Drives an application step by step. Use it as a context manager, or close it."""
+    """A driver that runs a streams application step by step in a test.
+
+    The driver runs the real engine on a private in-memory cluster, and never touches the application's own
+    cluster. Its wall clock is frozen until you call `advance`. Use the driver as a context manager, or call
+    `close` when you are done.
+
+    Example:
+        ```python
+        with TopologyDriver(app, partitions={"clicks": 3}) as driver:
+            driver.send("clicks", {"page": "/"}, key="ann", timestamp=5_000)
+            assert driver.read("per-page") == [("/", 1)]
+        ```
+    """
 
     def __init__(
         self,
@@ -39,13 +43,17 @@ class TopologyDriver:
         now_ms: int = 0,
         commit_records: int | None = None,
     ) -> None:
-        """partitions: of the topics the application reads; 1 where nothing is said.   now_ms: the wall clock.
+        """Create the application's input topics and start the application.
 
-        commit_records: so many records a transaction at most; None = as the application says.
+        Args:
+            app: The application to test.
+            partitions: The number of partitions of each input topic. Topics that are not listed get one.
+            now_ms: The initial wall-clock time, in milliseconds since the epoch.
+            commit_records: The maximum number of records per transaction. Defaults to the application's
+                setting.
         """
         self._app = app
         self._now_ms = now_ms
-        self._cluster = open_cluster(":memory:", sync="off")
         self._read: dict[TopicPartition, int] = {}
         self._formats = {
             node.topic: written_format()
@@ -56,19 +64,23 @@ class TopologyDriver:
         }
         counts = dict(partitions or {})
         self._formats |= {table.topic: table.spec.format for table in app.program.global_tables}
-        for topic in self._formats:
-            self._cluster.create_topic(topic, partitions=counts.get(topic, 1), config={"retention.ms": -1})
-        self._producer = self._cluster.producer()
-        self._before = app.program.commit_records
-        if commit_records is not None:
-            app.program.commit_records = commit_records
-        try:
-            app.program.engine = self._engine = Engine(app.program, self._cluster)
-        except BaseException:
-            self._cluster.close()
-            raise
-        self._engine.wall_ms = lambda: self._now_ms
-        self.run()
+        with ExitStack() as cleanup:
+            self._cluster = cleanup.enter_context(open_cluster(":memory:", sync="off"))
+            for topic in self._formats:
+                self._cluster.create_topic(
+                    topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
+                )
+            self._producer = self._cluster.producer()
+            cleanup.callback(setattr, app.program, "commit_records", app.program.commit_records)
+            if commit_records is not None:
+                app.program.commit_records = commit_records
+            self._engine = app.program.create_engine(self._cluster)
+            cleanup.callback(app.program.close_engine)
+            self._engine.wall_ms = lambda: self._now_ms
+            self._engine.batch_size = None  # time stands still, so no step is slow
+            self._engine.expect_no_more_input()
+            self.run()
+            self._cleanup = cleanup.pop_all()
 
     def __enter__(self) -> Self:
         return self
@@ -84,11 +96,21 @@ class TopologyDriver:
         timestamp: int | None = None,
         partition: int | None = None,
         run: bool = True,
+        headers: Iterable[tuple[str, bytes | None]] | None = None,
     ) -> None:
-        """Write a record, stored as the application reads that topic, and compute what follows from it.
+        """Write a record to an input topic and process it.
 
-        timestamp: in ms; None = the driver's time, as a producer's is the clock's.
-        run: False leaves the computing to `run()`, to give the application several records at once.
+        Args:
+            topic: The name of the topic.
+            value: The value. It is serialized in the format that the application reads from this topic. Bytes
+                and `None` are written unchanged.
+            key: The key. Strings are encoded as UTF-8, bytes and `None` are written unchanged, and other
+                values are encoded as JSON.
+            timestamp: The record's timestamp, in milliseconds. Defaults to the driver's current time.
+            partition: The partition to write to. By default the producer chooses it.
+            run: If false, do not process the record until `run` is called. Use this to give the application
+                several records together.
+            headers: The record's headers, as `(name, value)` pairs.
         """
         self._producer.send(
             topic,
@@ -96,61 +118,92 @@ class TopologyDriver:
             key=None if key is None else written_key(key),
             timestamp=self._now_ms if timestamp is None else timestamp,
             partition=partition,
+            headers=headers,
         ).result()
         if run:
             self.run()
 
     def run(self) -> None:
-        """Step until nothing is left to do."""
+        """Run the application until it has processed all available records."""
         idle = 0
-        while idle < 2:  # the first look may only have joined the group
+        while idle < 2:  # the first step may only have joined the group
             idle = 0 if self._engine.step(0.05 if not self._engine.tasks else 0.0) else idle + 1
 
     def read(self, topic: str) -> list[tuple[Any, Any]]:
-        """Key and value of each record that was written to a topic since the last call, in the order of their partitions.
+        """Return the keys and values written to a topic since the last call to `read` or `records`.
 
-        Texts and JSON come as such, other bytes as bytes.
+        Keys and values are decoded as JSON if possible, or else as UTF-8. Other data is returned as bytes.
+
+        Args:
+            topic: The name of the topic.
+
+        Returns:
+            A `(key, value)` tuple for each record, sorted by partition and offset. The list is empty if the
+            topic does not exist.
         """
-        return [(shown(record.key), shown(record.value)) for record in self.records(topic)]
+        return [(decoded(record.key), decoded(record.value)) for record in self.records(topic)]
 
     def records(self, topic: str) -> list[Record]:
-        """The same as records, with their timestamps and bytes."""
+        """Return the records written to a topic since the last call to `read` or `records`.
+
+        Unlike `read`, this returns complete records, with their timestamps and raw bytes.
+
+        Args:
+            topic: The name of the topic.
+
+        Returns:
+            The records, sorted by partition and offset. The list is empty if the topic does not exist.
+        """
         if topic not in self._cluster.topics:
             return []
         found: list[Record] = []
         with self._cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
-            places = [TopicPartition(topic, number) for number in range(len(self._cluster.topic(topic)))]
-            reader.assign(places)
-            for place in places:
-                reader.seek(place, self._read.get(place, 0))
+            partitions = [TopicPartition(topic, number) for number in range(len(self._cluster.topic(topic)))]
+            reader.assign(partitions)
+            for tp in partitions:
+                reader.seek(tp, self._read.get(tp, 0))
             found = sorted(reader, key=lambda record: record.partition)
         for record in found:
             self._read[TopicPartition(topic, record.partition)] = record.offset + 1
         return found
 
     def advance(self, by: object = None, *, by_ms: int | None = None) -> None:
-        """Let time pass on the wall clock: timers fire."""
+        """Advance the wall clock and fire the timers that become due.
+
+        Args:
+            by: The duration, as a `timedelta` or a string such as `"30s"`.
+            by_ms: The duration in milliseconds, as an alternative to `by`.
+
+        Raises:
+            ConfigError: The duration is invalid, or both or neither of the arguments were given.
+        """
         self._now_ms += duration_ms(by, "by", by_ms)
         self._engine.step(0.0)
         self.run()
 
     def store(self, name: str) -> StoreView:
-        """A store of the application."""
+        """Return a view of one of the application's state stores.
+
+        Args:
+            name: The name of the store.
+
+        Raises:
+            ConfigError: The application has no store with this name.
+        """
         return self._app.store(name)
 
     def restart(self) -> None:
-        """Begin again from what is committed, as after a crash."""
+        """Restart the application from its last commit, as after a crash."""
         self._engine.reopen()
         self.run()
 
     def close(self) -> None:
-        self._app.program.commit_records = self._before
-        self._app.program.close_engine()
-        self._cluster.close()
+        """Stop the application and close the driver's cluster."""
+        self._cleanup.close()
 
 
-def shown(data: bytes | None) -> Any:
-    """A stored value as people read it."""
+def decoded(data: bytes | None) -> Any:
+    """Decode stored bytes as JSON if possible, or else as UTF-8. Return other data unchanged."""
     if data is None:
         return None
     try:

@@ -1,6 +1,6 @@
-"""What must hold of transactions and groups after every step, whatever fails. As `checkers`, which has the shape.
+"""Invariants of transactions and consumer groups, checked after every step like those in `checkers`.
 
-Sources: Adya's anomalies of read committed (G1a aborted reads, G1b torn reads).
+Sources: the anomalies that Adya's read committed rules out (G1a aborted reads, G1b intermediate reads).
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.backends.local.membership import Membership
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.consuming.membership import Membership
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.transaction.transaction import State, decode_value
 from streamlog.format.batch import ControlType, parse_batch
@@ -22,63 +22,69 @@ if TYPE_CHECKING:
 
 
 class ExactlyOnce(Checker):
-    """Of what a `pipeline` has committed nothing is lost, there twice, torn, or of an aborted transaction; what was
-    seen stays.
+    """The output of the transactional pipeline has no lost, duplicate or aborted records.
 
-    Looks at values `<partition>.<offset>=<transaction>`.
+    Transactions are atomic, and each input record appears at one output offset. The check covers values of
+    the form `<partition>.<offset>=<transaction>`.
     """
 
     def __init__(self) -> None:
         self.copied: dict[tuple[int, int], tuple[int, int]] = {}
-        """Of each record read: where its copy is."""
-        self._fates: dict[int, tuple[int, str]] = {}
-        """By number: how many records, and what its worker was told."""
+        """A map from each source record's (partition, offset) to that of its copy."""
+        self._outcomes: dict[int, tuple[int, str]] = {}
+        """By transaction number: its record count, and the outcome that its worker saw."""
 
-    def on_transaction(self, number: int, records: int, fate: str) -> None:
-        """A worker was told how its transaction ended: committed, aborted, fenced, in doubt."""
-        self._fates[number] = (records, fate)
+    def on_transaction(self, number: int, records: int, outcome: str) -> None:
+        """Record the outcome that a worker saw: committed, aborted, fenced or in doubt."""
+        self._outcomes[number] = (records, outcome)
 
     def on_copies(self, records: Iterable[Record]) -> None:
-        """Somebody who reads committed records was given these."""
+        """Check output records that were returned to a `read_committed` consumer.
+
+        The pipeline under test copies records from the topic `orders`. The value of each copy holds the
+        partition and offset of its source record, and the number of the transaction that wrote it.
+        """
         for record in records:
             source, _, number = (record.value or b"").partition(b"=")
-            records_of, fate = self._fates.get(int(number), (0, "open"))
-            if fate == "aborted":
-                self.fail(f"{record} was read; transaction {int(number)} of {records_of} was aborted")
+            count, outcome = self._outcomes.get(int(number), (0, "open"))
+            if outcome == "aborted":
+                self.fail(f"{record} was read, but transaction {int(number)} ({count} records) was aborted")
             partition, _, offset = source.partition(b".")
-            place = record.partition, record.offset
-            known = self.copied.setdefault((int(partition), int(offset)), place)
-            if known != place:
+            position = record.partition, record.offset
+            known = self.copied.setdefault((int(partition), int(offset)), position)
+            if known != position:
                 self.fail(
-                    f"orders-{int(partition)} offset {int(offset)} was copied to {known} and to {place}"
+                    f"orders-{int(partition)} offset {int(offset)} was copied to {known} and to {position}"
                 )
 
     def on_all_copies(self, records: Iterable[Record]) -> None:
-        """These are all there are, at the end."""
-        there = Counter(int((record.value or b"").partition(b"=")[2]) for record in records)
-        for number, (count, fate) in self._fates.items():
-            if there[number] not in (0, count) or (fate == "committed" and there[number] != count):
-                self.fail(f"transaction {number} is {fate}; {there[number]} of its {count} records are there")
+        """Check the complete output, at the end of a run, for missing or partial transactions."""
+        found = Counter(int((record.value or b"").partition(b"=")[2]) for record in records)
+        for number, (count, outcome) in self._outcomes.items():
+            if found[number] not in (0, count) or (outcome == "committed" and found[number] != count):
+                self.fail(
+                    f"transaction {number} is {outcome}, but {found[number]} of its {count} records were found"
+                )
 
     def on_sources(self, partition: int, offsets: Iterable[int]) -> None:
-        """These were to be copied, and everybody has come to the end. Offsets without their output lose some."""
+        """Check that these source offsets were all copied, to catch offsets committed without output."""
         for offset in offsets:
             if (partition, offset) not in self.copied:
                 self.fail(f"orders-{partition} offset {offset} was never copied")
 
 
 class StableOffset(Checker):
-    """The last stable offset never passes a transaction without a marker below the high watermark."""
+    """The last stable offset never passes a transaction that has no marker below the high watermark."""
 
     def __init__(self) -> None:
-        # Of each replica: a former leader that does not know it yet has read less than the next one.
+        # Tracked per replica, because a deposed leader that is still serving is behind its successor.
         self._open: dict[Partition, dict[int, int]] = {}
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
         if not change.is_leader or change.log.is_exempt or change.log.is_compacted:
             return
         if from_offset <= change.after.log_start_offset:
-            self._open[change.partition] = {}  # read from the beginning
+            self._open[change.partition] = {}  # the log is being read from the beginning
         opened = self._open.setdefault(change.partition, {})
         for batch in batches:
             if batch.is_control:
@@ -90,24 +96,24 @@ class StableOffset(Checker):
             change.after.last_stable_offset,
         )
         if stable > max(first, change.after.log_start_offset):
-            self.fail(f"{change}: last stable offset {stable}, open from {first} on")
+            self.fail(f"{change}: last stable offset {stable} is past the open transaction at offset {first}")
 
 
 class MarkersFollowDecisions(Checker):
-    """A marker is replicated only after the decision that it tells is, in the coordinator's log."""
+    """A transaction marker is replicated only after its decision is replicated in the coordinator's log."""
 
     def __init__(self) -> None:
         self._decided: set[tuple[int, int, bool | None]] = set()
         self._markers: list[tuple[ReplicaChange, tuple[int, int, bool | None]]] = []
-        self._begun: dict[int, int] = {}
-        """The epoch in which another producer came, by producer id: what was open before that was aborted."""
+        self._takeover_epochs: dict[int, int] = {}
+        """By producer id: the epoch at which a new producer took over, aborting any open transaction."""
 
     def on_batches(self, change: ReplicaChange, batches: list[CommittedBatch], from_offset: int) -> None:
-        is_coordinators = change.log.topic == TRANSACTION_STATE_TOPIC
+        is_coordinator_log = change.log.topic == TRANSACTION_STATE_TOPIC
         for batch in batches if change.is_leader else ():
-            if is_coordinators:
+            if is_coordinator_log:
                 self._decided.update(batch.decided)
-                self._begun.update({one[0]: one[1] for one in batch.decided if one[2] is None})
+                self._takeover_epochs.update({one[0]: one[1] for one in batch.decided if one[2] is None})
             else:
                 self._markers += [(change, marker) for marker in batch.decided]
 
@@ -115,19 +121,21 @@ class MarkersFollowDecisions(Checker):
         markers, self._markers = self._markers, []
         for change, marker in markers:
             producer_id, epoch, is_commit = marker
-            # One broker aborts for another producer and lets it begin in one commit, whose last record is all there is.
-            is_fenced = not is_commit and epoch < self._begun.get(producer_id, 0)
+            # A single broker aborts the old transaction and initializes the new producer in one commit. Only
+            # the final state is stored, so the log has no record of the abort decision.
+            is_fenced = not is_commit and epoch < self._takeover_epochs.get(producer_id, 0)
             if marker not in self._decided and not is_fenced:
-                what = "commits" if is_commit else "aborts"
+                kind = "commit" if is_commit else "abort"
                 self.fail(
-                    f"{change}: a marker {what} producer {producer_id}, epoch {epoch}: nobody has decided that"
+                    f"{change}: the {kind} marker for producer {producer_id}, epoch {epoch} has no "
+                    "matching decision in the coordinator's log"
                 )
 
 
 def decisions(topic: str, data: bytes) -> tuple[tuple[int, int, bool | None], ...]:
-    """What a batch says of the ends of transactions: a marker, or records of `__transaction_state`.
+    """Return the transaction decisions in a marker, or in a batch of `__transaction_state`.
 
-    Producer id, epoch, and whether it commits; None: another producer begins with this epoch.
+    Each is (producer id, epoch, is_commit). `is_commit` is None if a new producer starts with this epoch.
     """
     batch = parse_batch(data)
     if batch.is_control:
@@ -139,11 +147,13 @@ def decisions(topic: str, data: bytes) -> tuple[tuple[int, int, bool | None], ..
         return ()
     states = [decode_value(record.value) for record in batch.records(topic, 0, 0) if record.value is not None]
     return tuple(
-        (one.producer_id, one.producer_epoch, _DECIDES[one.state]) for one in states if one.state in _DECIDES
+        (one.producer_id, one.producer_epoch, _DECISION_OF_STATE[one.state])
+        for one in states
+        if one.state in _DECISION_OF_STATE
     )
 
 
-_DECIDES: Final = {
+_DECISION_OF_STATE: Final = {
     State.EMPTY: None,
     State.PREPARE_COMMIT: True,
     State.COMPLETE_COMMIT: True,
@@ -153,7 +163,7 @@ _DECIDES: Final = {
 
 
 class OneOwner(Checker):
-    """Of the members that a group has now each partition has one owner at most."""
+    """Each partition is owned by at most one of a group's current members."""
 
     def __init__(self) -> None:
         self.members: dict[Any, None] = {}
@@ -167,31 +177,31 @@ class OneOwner(Checker):
             and member.hosted is not None
             and not member.hosted.is_gone
         ]
-        if seen != self._seen:  # most steps change nothing of this
+        if seen != self._seen:  # most steps change none of this
             self._seen = seen
-            self._look()
+            self._check_owners()
 
-    def _look(self) -> None:
+    def _check_owners(self) -> None:
         owners: dict[tuple[Any, Any], Any] = {}
         for consumer, membership, hosted, view, assigned in self._seen:
             if not any(member.member_id == membership.member_id for member in view.members):
-                continue  # dropped, and does not know it yet
-            for place in assigned:
-                other = owners.setdefault((hosted, place), consumer)
+                continue  # evicted from the group, but not yet aware of it
+            for tp in assigned:
+                other = owners.setdefault((hosted, tp), consumer)
                 if other is not consumer:
-                    self.fail(f"{place} belongs to {engine_of(other).membership} and to {membership}")
+                    self.fail(f"{tp} is assigned to both {engine_of(other).membership} and {membership}")
 
 
 class CommitsMonotonic(Checker):
-    """What a group has committed for a partition never goes back, but where somebody resets it."""
+    """A group's committed offset for a partition never decreases unless it is explicitly reset."""
 
     def __init__(self) -> None:
         self._committed: dict[tuple[str, Any], int] = {}
 
     def on_offsets(self, group_id: str, offsets: dict[Any, int]) -> None:
-        """Somebody was told these."""
-        for place, offset in offsets.items():
-            before = self._committed.get((group_id, place), -1)
+        """Check committed offsets that were reported to a client."""
+        for tp, offset in offsets.items():
+            before = self._committed.get((group_id, tp), -1)
             if offset < before:
-                self.fail(f"group {group_id}: {place} was committed at {before}, and is at {offset}")
-            self._committed[group_id, place] = offset
+                self.fail(f"group {group_id}: the committed offset of {tp} fell from {before} to {offset}")
+            self._committed[group_id, tp] = offset

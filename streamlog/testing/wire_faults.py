@@ -1,8 +1,8 @@
-"""The faults of `request_faults` for real clients: in front of a listener's requests.
+"""Apply the rules of `request_faults` to the requests that Kafka clients send to a listener.
 
-    Exchange --judge--> let through | later | connection closed | refused with the error at each place that tells one
+    Exchange --match--> pass | delay | close the connection | respond with the error in every error field
 
-Source: Kafka AbstractRequest.getErrorResponse: the same error for everything that was asked for.
+Source: Kafka AbstractRequest.getErrorResponse, which returns the same error for every requested item.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import StreamlogError
-from streamlog.wire.administration import moved_to_directories
-from streamlog.wire.codec import APIS, Message
-from streamlog.wire.exchange import Exchange
-from streamlog.wire.schema import Field, read_message
+from streamlog.wire.handlers.administration import alter_log_dirs_response
+from streamlog.wire.handlers.exchange import Exchange
+from streamlog.wire.protocol.codec import APIS, Message
+from streamlog.wire.protocol.schema import Field, read_message
 
 if TYPE_CHECKING:
     from streamlog.testing.request_faults import Fault, Faults
-    from streamlog.wire.listener import Listener
+    from streamlog.wire.server.listener import Listener
 
 PRODUCE: Final = 0
 FETCH: Final = 1
@@ -27,8 +27,8 @@ METADATA: Final = 3
 ALTER_REPLICA_LOG_DIRS: Final = 34
 
 
-class JudgedRequests:
-    """In front of what a listener's clients ask for."""
+class FaultyRequests:
+    """A wrapper around a listener's request handling that applies the rules."""
 
     def __init__(self, listener: Listener, faults: Faults) -> None:
         self._faults = faults
@@ -40,7 +40,7 @@ class JudgedRequests:
         requests._run = self.run  # type: ignore[method-assign]
 
     def run(self, exchange: Exchange) -> None:
-        """As `Requests._run`: what it asks of brokers has met the faults already."""
+        """Wrap `Requests._run`, so that the rules are not applied again when a handler calls the broker."""
         threads, thread = self._faults.judged_threads, self._caller()
         threads.add(thread)
         try:
@@ -49,73 +49,76 @@ class JudgedRequests:
             threads.discard(thread)
 
     def handle(self, exchange: Exchange) -> None:
-        """As `Requests.handle`."""
+        """Apply the rules to a request. Replaces `Requests.handle`."""
         if not self._faults._rules:
             return self._handle(exchange)
         fault, ms = self._faults.judge(APIS[exchange.api_key].name, topics_of(exchange))
         if not ms:
-            return self._meet(exchange, fault)
+            return self._apply(exchange, fault)
         connection = exchange.connection
 
-        def go_on() -> None:
-            connection.holds_back = False
-            self._meet(exchange, fault)
-            connection.listener.has_answers(connection)  # perhaps it has none, but goes on with what waited
+        def resume() -> None:
+            connection.blocks_later_requests = False
+            self._apply(exchange, fault)
+            # There may be no response to send, but this call also starts the queued requests.
+            connection.listener.schedule_responses(connection)
 
-        connection.holds_back = True
-        self._reactor.later(ms, go_on)
+        connection.blocks_later_requests = True
+        self._reactor.later(ms, resume)
         return None
 
-    def _meet(self, exchange: Exchange, fault: Fault | None) -> None:
+    def _apply(self, exchange: Exchange, fault: Fault | None) -> None:
         if exchange.connection.closed:
             return
         if fault is None:
             self._handle(exchange)
         elif fault.error is not None:
-            self._refuse(exchange, fault.error, fault.topic)
+            self._reject(exchange, fault.error, fault.topic)
         elif fault.kind == "drop":
-            exchange.drop("a fault of a test")
+            exchange.drop("injected fault")
         else:
-            self._handle(Stand(exchange, lambda _: exchange.drop("a fault of a test: the answer is lost")))
+            self._handle(ExchangeProxy(exchange, lambda _: exchange.drop("injected fault: response lost")))
 
-    def _refuse(self, exchange: Exchange, error: StreamlogError, topic: str | None) -> None:
+    def _reject(self, exchange: Exchange, error: StreamlogError, topic: str | None) -> None:
         if exchange.api_key == PRODUCE and exchange.message["acks"] == 0:
-            return exchange.drop(f"a fault of a test, with acks=0: {error}")
-        if exchange.api_key == METADATA:  # who the brokers are is told all the same
+            return exchange.drop(f"injected fault with acks=0: {error}")
+        if exchange.api_key == METADATA:  # the response still lists the brokers
             return self._handle(
-                Stand(exchange, lambda answer: exchange.answer(_unknown(answer, error, topic)))
+                ExchangeProxy(
+                    exchange, lambda response: exchange.answer(_with_topic_errors(response, error, topic))
+                )
             )
-        struck, rest = divided(exchange, topic)
-        refused = refusal(exchange.api_key, exchange.version, struck, error.code)
+        matching, rest = split_by_topic(exchange, topic)
+        rejected = error_response(exchange.api_key, exchange.version, matching, error.code)
         if rest is None:
-            return exchange.answer(refused)
-        stand = Stand(exchange, lambda answer: exchange.answer(_joined(answer, refused)))
-        stand.message = rest
-        self._handle(stand)
+            return exchange.answer(rejected)
+        proxy = ExchangeProxy(exchange, lambda response: exchange.answer(_merged(response, rejected)))
+        proxy.message = rest
+        self._handle(proxy)
 
 
-class Stand(Exchange):
-    """Stands in for an exchange where its answer is to become another."""
+class ExchangeProxy(Exchange):
+    """A proxy for an exchange that intercepts its response."""
 
-    __slots__ = ("_then",)
+    __slots__ = ("_on_response",)
 
-    def __init__(self, exchange: Exchange, then: Callable[[Message | None], None]) -> None:
+    def __init__(self, exchange: Exchange, on_response: Callable[[Message | None], None]) -> None:
         for name in Exchange.__slots__:
             if hasattr(exchange, name):
                 setattr(self, name, getattr(exchange, name))
-        self._then = then
+        self._on_response = on_response
 
     def answer(self, message: Message | None) -> None:
-        self._then(message)
+        self._on_response(message)
 
 
 def topics_of(exchange: Exchange) -> frozenset[str]:
-    """The topics a request is about, by name."""
+    """Return the names of the topics that a request refers to."""
     return frozenset(name for name, _, _ in _topics(exchange, exchange.message))
 
 
 def _topics(exchange: Exchange, message: Message) -> list[tuple[str, str, Any]]:
-    """(topic, the list of the message it stands in, its entry)"""
+    """Return (topic name, name of the list field, entry) for each topic entry in a message."""
     found = []
     for field, entries in message.items():
         if not isinstance(entries, list):
@@ -139,84 +142,91 @@ def _name(exchange: Exchange, entry: Any) -> str:
     return str(name or "")
 
 
-def divided(exchange: Exchange, topic: str | None) -> tuple[Message, Message | None]:
-    """A request as the part about a topic and the rest; None where nothing is left."""
+def split_by_topic(exchange: Exchange, topic: str | None) -> tuple[Message, Message | None]:
+    """Split a request into the part for one topic and the rest, which is None if nothing remains."""
     message = exchange.message
-    here = [found for found in _topics(exchange, message) if found[1] in message]
-    if topic is None or all(name == topic for name, _, _ in here):
+    top_level = [found for found in _topics(exchange, message) if found[1] in message]
+    if topic is None or all(name == topic for name, _, _ in top_level):
         return message, None
-    struck, rest = dict(message), dict(message)
-    for field in {field for _, field, _ in here}:
-        struck[field] = [entry for name, place, entry in here if place == field and name == topic]
-        rest[field] = [entry for name, place, entry in here if place == field and name != topic]
-    return struck, rest
+    matching, rest = dict(message), dict(message)
+    for field in {field for _, field, _ in top_level}:
+        matching[field] = [
+            entry for name, entry_field, entry in top_level if entry_field == field and name == topic
+        ]
+        rest[field] = [
+            entry for name, entry_field, entry in top_level if entry_field == field and name != topic
+        ]
+    return matching, rest
 
 
-def refusal(api_key: int, version: int, request: Message, code: int) -> Message:
-    """The answer that refuses everything that was asked for."""
-    if api_key == ALTER_REPLICA_LOG_DIRS:  # asked by directory, answered by topic
-        return moved_to_directories(request, lambda *_: code)
-    answer = _refused(_response(api_key), version, request, code)
-    if api_key == FETCH and answer.get("responses"):
-        answer.pop("error_code", None)  # there it is about sessions
-    return answer
+def error_response(api_key: int, version: int, request: Message, code: int) -> Message:
+    """Build a response that reports the error for every requested item."""
+    if api_key == ALTER_REPLICA_LOG_DIRS:  # the request is grouped by directory, the response by topic
+        return alter_log_dirs_response(request, lambda *_: code)
+    response = _error_fields(_response_schema(api_key), version, request, code)
+    if api_key == FETCH and response.get("responses"):
+        response.pop("error_code", None)  # the top-level error code is for fetch sessions
+    return response
 
 
 @cache
-def _response(api_key: int) -> tuple[Field, ...]:
+def _response_schema(api_key: int) -> tuple[Field, ...]:
     return read_message(APIS[api_key], "response")
 
 
-def _refused(
-    fields: tuple[Field, ...], version: int, asked: Any, code: int, *, is_entry: bool = False
+def _error_fields(
+    fields: tuple[Field, ...], version: int, request: Any, code: int, *, is_entry: bool = False
 ) -> Message:
     message: Message = {}
-    if is_entry:  # what it is about stands first, under names that differ
-        own = [field.name for field in fields if field.is_in(version) and not _is_said_otherwise(field)]
+    if is_entry:  # copy the item's key by position, because request and response may name it differently
+        own = [field.name for field in fields if field.is_in(version) and not _is_nested_or_error(field)]
         if own:
-            message[own[0]] = next(iter(asked.values())) if isinstance(asked, dict) else asked
+            message[own[0]] = next(iter(request.values())) if isinstance(request, dict) else request
     for field in fields:
         if not field.is_in(version):
             continue
         if field.name.endswith("error_code"):
             message[field.name] = code
-        elif field.is_array and field.fields and _tells_errors(field, version):
+        elif field.is_array and field.fields and _has_error_code(field, version):
             message[field.name] = [
-                _refused(field.fields, version, entry, code, is_entry=True) for entry in _entries(asked)
+                _error_fields(field.fields, version, entry, code, is_entry=True)
+                for entry in _entries(request)
             ]
-        elif isinstance(asked, dict) and field.name in asked and not (field.fields or field.is_array):
-            message[field.name] = asked[field.name]
+        elif isinstance(request, dict) and field.name in request and not (field.fields or field.is_array):
+            message[field.name] = request[field.name]
     return message
 
 
-def _is_said_otherwise(field: Field) -> bool:
+def _is_nested_or_error(field: Field) -> bool:
     return field.is_array or bool(field.fields) or field.name.startswith("error_")
 
 
-def _tells_errors(field: Field, version: int) -> bool:
+def _has_error_code(field: Field, version: int) -> bool:
     return any(
         inner.is_in(version)
-        and (inner.name.endswith("error_code") or (inner.is_array and _tells_errors(inner, version)))
+        and (inner.name.endswith("error_code") or (inner.is_array and _has_error_code(inner, version)))
         for inner in field.fields
     )
 
 
-def _entries(asked: Any) -> list[Any]:
-    """What the entries of an answer are about: the first list of what was asked."""
-    if not isinstance(asked, dict):
+def _entries(request: Any) -> list[Any]:
+    """Return the request's first non-empty list, whose items correspond to the response's entries."""
+    if not isinstance(request, dict):
         return []
-    return next((value for value in asked.values() if isinstance(value, list) and value), [])
+    return next((value for value in request.values() if isinstance(value, list) and value), [])
 
 
-def _unknown(answer: Message | None, error: StreamlogError, topic: str | None) -> Message | None:
-    for told in [] if answer is None else answer["topics"]:
-        if topic in (None, told["name"]):
-            told.update(error_code=error.code, partitions=[])
-    return answer
+def _with_topic_errors(response: Message | None, error: StreamlogError, topic: str | None) -> Message | None:
+    for entry in [] if response is None else response["topics"]:
+        if topic in (None, entry["name"]):
+            entry.update(error_code=error.code, partitions=[])
+    return response
 
 
-def _joined(answer: Message | None, refused: Message) -> Message | None:
-    if answer is None:
+def _merged(response: Message | None, rejected: Message) -> Message | None:
+    if response is None:
         return None
-    more = {name: [*answer.get(name, []), *part] for name, part in refused.items() if isinstance(part, list)}
-    return {**answer, **more}
+    more = {
+        name: [*response.get(name, []), *part] for name, part in rejected.items() if isinstance(part, list)
+    }
+    return {**response, **more}

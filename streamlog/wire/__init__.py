@@ -1,1 +1,1 @@
-"""Kafka's wire protocol before the values of `broker/requests/api.py`: what lets real Kafka clients in."""
+"""A Kafka protocol server for real Kafka clients, on top of the requests in `broker/requests/api.py`."""

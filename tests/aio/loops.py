@@ -1,4 +1,4 @@
-"""Running coroutines as tests, and watching what runs in the loop's thread."""
+"""Helpers that run coroutines as tests and detect blocking calls in the event loop's thread."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from streamlog.broker.turns import turn
 from streamlog.storage import env
 
 SECONDS_MAX = 120
-"""Of a whole test: it ends one that hangs, on a loaded machine too."""
+"""Timeout for a whole test. It stops a test that hangs, and is generous enough for a loaded machine."""
 WATCHED: list[tuple[type, str]] = [
     (turn.RequestHandler, "_run_turn"),
     (turn.RequestHandler, "wait"),
@@ -24,11 +24,11 @@ WATCHED: list[tuple[type, str]] = [
     (env.Environment, "write"),
     (env.Environment, "snapshot"),
 ]
-"""Turns, transactions, waits."""
+"""Methods that must not run in the event loop's thread: turns, LMDB transactions and blocking waits."""
 
 
 def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """A test that is a coroutine function."""
+    """Wrap a coroutine function so that pytest can run it as an ordinary test."""
 
     @functools.wraps(test)
     def run(*arguments: Any, **options: Any) -> None:
@@ -42,7 +42,7 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 @contextmanager
 def watched(monkeypatch: Any) -> Iterator[list[str]]:
-    """What this thread does of `WATCHED`. Fails unless that is nothing."""
+    """Record this thread's calls to the `WATCHED` methods, and fail on exit if there were any."""
     here, seen = threading.get_ident(), []
 
     def watch(owner: type, name: str) -> None:
@@ -62,15 +62,15 @@ def watched(monkeypatch: Any) -> Iterator[list[str]]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Let the loop run until something holds."""
+    """Run the event loop until `condition` is true."""
     while not condition():
         await asyncio.sleep(0.001)
 
 
 async def cancelled_at(work: Coroutine[Any, Any, object], *awaits: int) -> bool:
-    """Do the work, and cancel the running task at these of its awaits (1 is the first that has to wait).
+    """Run `work`, and cancel the current task at the given suspension points, counted from 1.
 
-    Returns whether it was cancelled so. False: it has come to its end before.
+    Return True if the work was cancelled, or False if it finished first.
     """
     task = asyncio.current_task()
     assert task is not None

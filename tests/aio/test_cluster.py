@@ -1,4 +1,4 @@
-"""aio/cluster.py: opening, topics, partitions, closing."""
+"""Tests for the asyncio cluster: opening, topics, partitions and closing."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from streamlog.errors import (
 from tests.aio.loops import in_loop, until, watched
 
 LATE_OR_MISSING = {
-    # Names of the blocking classes that have no twin here, and why.
-    # What few ask for; state belongs to programs that compute, in threads.
+    # Attributes of the blocking classes that have no asyncio equivalent. The cluster's are rarely needed, and
+    # state stores are meant for CPU-bound programs that run in threads.
     "Cluster": {"add_broker", "cluster_id", "elect_leaders", "network", "reassign", "state_store"},
-    "Topic": {"arrow_batches"},  # others pull from it, and wait while they do
+    "Topic": {"arrow_batches"},  # other libraries pull from it with blocking calls
     "Partition": set(),
     "Producer": set(),
     "Consumer": set(),
@@ -39,9 +39,7 @@ LATE_OR_MISSING = {
 
 
 @in_loop
-async def test_open_make_a_topic_and_read_a_partition(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_open_create_topic_and_read_partition(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with watched(monkeypatch):
         async with streamlog.aio.open(tmp_path / "c", sync="normal") as cluster:
             topic = await cluster.create_topic("orders", partitions=2, config={"retention.ms": 1_000_000})
@@ -62,7 +60,7 @@ async def test_open_make_a_topic_and_read_a_partition(
 
 
 @in_loop
-async def test_topics_are_asked_in_sql() -> None:
+async def test_topics_can_be_queried_with_sql() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/'), ('/cart')")
         rows = await cluster.sql("SELECT page FROM clicks WHERE page <> ?", "/")
@@ -74,7 +72,7 @@ async def test_topics_are_asked_in_sql() -> None:
 
 @in_loop
 @pytest.mark.parametrize("select", ["SELECT 1 AS n FROM clicks", "SELECT COUNT(*) AS n FROM clicks"])
-async def test_rows_come_into_the_loop_until_it_has_enough(select) -> None:
+async def test_push_query_yields_rows_until_cancelled(select) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/')")
         seen: list[int] = []
@@ -98,7 +96,7 @@ async def test_rows_come_into_the_loop_until_it_has_enough(select) -> None:
 
 
 @in_loop
-async def test_facts_in_memory_are_plain_attributes() -> None:
+async def test_in_memory_metadata_is_exposed_as_plain_attributes() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders", partitions=2)
         assert cluster.topics == ["orders"] and cluster.topic("orders") == topic and len(topic) == 2
@@ -116,7 +114,7 @@ async def test_facts_in_memory_are_plain_attributes() -> None:
 
 
 @in_loop
-async def test_open_can_be_awaited_and_closed_by_hand() -> None:
+async def test_open_can_be_awaited_and_closed_explicitly() -> None:
     cluster = await streamlog.aio.open(":memory:")
     async with cluster:
         await cluster.create_topic("orders")
@@ -152,10 +150,10 @@ async def test_a_cancelled_open_closes_what_it_opened(tmp_path: Path) -> None:
     await until(is_free)
 
 
-def test_an_open_whose_loop_has_ended_meanwhile_is_closed(
+def test_open_that_outlives_its_loop_closes_the_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ctrl-C while it opens: `asyncio.run` cancels, and is gone before the thread is done."""
+    """After Ctrl-C during open, `asyncio.run` cancels the task and returns before the thread finishes."""
     ended, opened, closed = threading.Event(), threading.Event(), threading.Event()
 
     class Slow:
@@ -184,11 +182,11 @@ def test_an_open_whose_loop_has_ended_meanwhile_is_closed(
 async def test_a_cancelled_close_releases_the_directory(tmp_path: Path) -> None:
     cluster = await streamlog.aio.open(tmp_path / "c")
     await cluster.create_topic("orders")
-    is_closing, goes_on = asyncio.Event(), asyncio.Event()
+    is_closing, proceed = asyncio.Event(), asyncio.Event()
 
     async def revoked(partitions: object) -> None:
         is_closing.set()
-        await goes_on.wait()
+        await proceed.wait()
 
     member = cluster.consumer_group("g", ["orders"]).consumer(on_revoked=revoked)
     while not member.assignment:
@@ -197,11 +195,11 @@ async def test_a_cancelled_close_releases_the_directory(tmp_path: Path) -> None:
     await is_closing.wait()
     closing.cancel()
     await asyncio.sleep(0)
-    goes_on.set()
+    proceed.set()
     with pytest.raises(asyncio.CancelledError):
         await closing
     async with streamlog.aio.open(tmp_path / "c", sync="off"):
-        pass  # another opening, with options of its own
+        pass  # reopening with different options succeeds
 
 
 @in_loop
@@ -244,14 +242,14 @@ def public(cls: type) -> set[str]:
 
 
 @pytest.mark.parametrize("name", sorted(LATE_OR_MISSING))
-def test_the_names_are_mirrored(name: str) -> None:
+def test_asyncio_classes_mirror_the_blocking_api(name: str) -> None:
     blocking, here = getattr(streamlog, name), getattr(streamlog.aio, name)
     assert public(blocking) - public(here) == LATE_OR_MISSING[name]
     for method in public(blocking) & public(here):
-        theirs, ours = getattr(blocking, method), getattr(here, method)
-        if inspect.isfunction(theirs) and inspect.isfunction(ours):
-            wanted = list(inspect.signature(theirs).parameters)
-            assert list(inspect.signature(ours).parameters) == wanted, method
+        blocking_method, async_method = getattr(blocking, method), getattr(here, method)
+        if inspect.isfunction(blocking_method) and inspect.isfunction(async_method):
+            wanted = list(inspect.signature(blocking_method).parameters)
+            assert list(inspect.signature(async_method).parameters) == wanted, method
 
 
 def test_import_streamlog_does_not_import_asyncio() -> None:
@@ -260,15 +258,15 @@ def test_import_streamlog_does_not_import_asyncio() -> None:
 
 
 @in_loop
-async def test_habits_from_elsewhere_get_a_did_you_mean() -> None:
+async def test_names_from_other_libraries_get_a_suggestion() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
-        for owner, habit, meant in (
+        for owner, alias, meant in (
             (cluster, "list_topics", "topics"),
             (cluster.producer(), "produce", "send"),
             (cluster.consumer(), "consume", "poll"),
         ):
             with pytest.raises(AttributeError, match=meant):
-                getattr(owner, habit)
+                getattr(owner, alias)
         consumer, producer = cluster.consumer(group_id="g"), cluster.producer()
         for call, given, meant in (
             (partial(cluster.create_topic, "fresh"), {"num_partitions": 3}, "`partitions`"),
@@ -284,7 +282,7 @@ async def test_habits_from_elsewhere_get_a_did_you_mean() -> None:
 
 
 @in_loop
-async def test_a_reader_refuses_what_writes(tmp_path: Path) -> None:
+async def test_read_only_cluster_rejects_writes(tmp_path: Path) -> None:
     async with streamlog.aio.connect(str(tmp_path / "d")) as owner:
         await owner.create_topic("orders")
         async with owner.producer() as producer:
@@ -300,16 +298,16 @@ async def test_a_reader_refuses_what_writes(tmp_path: Path) -> None:
             assert [record.value async for record in consumer] == [b"one"]
 
 
-def test_import_streamlog_aio_does_not_import_kafkas_client() -> None:
+def test_import_streamlog_aio_does_not_import_confluent_kafka() -> None:
     probe = "import sys, streamlog.aio; sys.exit('confluent_kafka' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", probe], check=False).returncode == 0
 
 
 @in_loop
-async def test_connecting_to_kafka_without_the_extra_says_how_to_get_it(
+async def test_connecting_to_kafka_without_the_extra_shows_the_install_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in [name for name in sys.modules if name.startswith("streamlog.kafka.")]:
+    for module in [name for name in sys.modules if name.startswith("streamlog.backends.kafka.")]:
         monkeypatch.delitem(sys.modules, module)
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
     with pytest.raises(UnsupportedOperationError, match=r"pip install 'streamlog-embedded\[kafka\]'"):
@@ -321,5 +319,5 @@ def test_a_cluster_belongs_to_the_loop_it_was_opened_in() -> None:
         return await streamlog.aio.open(":memory:")
 
     cluster = asyncio.run(opened())
-    with pytest.raises(IllegalStateError, match="event loop that has ended"):
+    with pytest.raises(IllegalStateError, match="event loop that is now closed"):
         asyncio.run(cluster.create_topic("t"))

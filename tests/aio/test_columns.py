@@ -1,4 +1,4 @@
-"""Columns in an event loop: sent without blocking it, and put back when a poll is cancelled."""
+"""Tests for the asyncio column API: sends do not block the loop, and cancelled polls lose no columns."""
 
 from __future__ import annotations
 
@@ -26,12 +26,13 @@ async def test_columns_are_sent_in_order_and_nothing_runs_in_the_loops_thread(
         with watched(monkeypatch):
             async with cluster.producer(buffer_memory=200_000) as producer:
                 first = producer.send_columns("t", column(10), timestamps=5)
-                large = producer.send_columns("t", column(60_000))  # more than there is room for: in portions
+                # larger than the buffer, so it is sent in portions
+                large = producer.send_columns("t", column(60_000))
                 values = column(10)
                 last = producer.send_columns("t", values, column(10))
                 values.clear()
-                assert [place.offset for place in (await first).result()] == list(range(10))
-                assert [place.offset for place in (await large).result()] == list(range(10, 60_010))
+                assert [metadata.offset for metadata in (await first).result()] == list(range(10))
+                assert [metadata.offset for metadata in (await large).result()] == list(range(10, 60_010))
                 assert len(await last) == 10
         async with cluster.consumer(stop_at_end=True) as consumer:
             await consumer.assign([("t", 0)])
@@ -42,7 +43,7 @@ async def test_columns_are_sent_in_order_and_nothing_runs_in_the_loops_thread(
 
 
 @in_loop
-async def test_a_topic_is_made_outside_the_loop_and_what_is_wrong_is_told() -> None:
+async def test_send_columns_auto_creates_topics_and_reports_errors() -> None:
     async with (
         streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
         cluster.producer() as producer,
@@ -58,7 +59,7 @@ async def test_a_topic_is_made_outside_the_loop_and_what_is_wrong_is_told() -> N
 
 
 @in_loop
-async def test_a_cancelled_poll_gives_its_columns_again() -> None:
+async def test_columns_of_a_cancelled_poll_are_returned_again() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("t")
         async with cluster.producer() as producer:
@@ -95,7 +96,7 @@ async def test_a_transaction_commits_chosen_offsets() -> None:
 
 
 @in_loop
-async def test_a_topic_becomes_a_table_outside_the_loops_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_to_arrow_runs_outside_the_loop_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("pyarrow", reason="needs the extra `arrow`")
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("t")

@@ -1,4 +1,4 @@
-"""aio/consumer.py: looking in a thread, waiting in the loop."""
+"""Tests for the asyncio consumer, which fetches in a worker thread and waits in the event loop."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ from streamlog import Record, TopicPartition
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.consumer import calls_of
 from streamlog.aio.waiting import THREADS_MAX
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
-from streamlog.clock import monotonic_seconds
 from streamlog.errors import (
     ClosedError,
     CommitFailedError,
@@ -32,6 +31,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.runtime.clock import monotonic_seconds
 from tests.aio.loops import in_loop, until, watched
 from tests.remote_member import COOPERATIVE, RemoteMember
 
@@ -50,7 +50,7 @@ def values(records: list[Any]) -> list[int]:
 
 
 async def polled(consumer: streamlog.aio.Consumer, count: int) -> list[Record]:
-    """So many records at least, with as many polls as it takes: partitions may answer one by one."""
+    """Poll until at least `count` records have arrived; partitions may respond one at a time."""
     records: list[Record] = []
     while len(records) < count:
         records += await consumer.poll(25)
@@ -58,8 +58,8 @@ async def polled(consumer: streamlog.aio.Consumer, count: int) -> list[Record]:
 
 
 @in_loop
-async def test_closing_in_two_tasks_at_once_is_closing() -> None:
-    """As when a worker is cancelled, and its cluster closed, before the worker has come to its end."""
+async def test_concurrent_close_calls_succeed() -> None:
+    """This happens when a worker is cancelled and its cluster is closed before the worker finishes."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 1)
         consumer = cluster.consumer_group("g", ["orders"]).consumer()
@@ -68,20 +68,20 @@ async def test_closing_in_two_tasks_at_once_is_closing() -> None:
 
 
 @in_loop
-async def test_closing_behind_a_first_poll_that_was_cancelled_leaves_no_member(
+async def test_close_after_cancelled_first_poll_leaves_no_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 1)
         group = cluster.consumer_group("g", ["orders"])
         consumer = group.consumer()
-        make, goes_on = BlockingGroup.consumer, threading.Event()
-        made: list[BlockingConsumer] = []
+        make, proceed = BlockingGroup.consumer, threading.Event()
+        created: list[BlockingConsumer] = []
 
         def slowly(*arguments: Any, **options: Any) -> BlockingConsumer:
-            goes_on.wait()
-            made.append(make(*arguments, **options))
-            return made[0]
+            proceed.wait()
+            created.append(make(*arguments, **options))
+            return created[0]
 
         monkeypatch.setattr(BlockingGroup, "consumer", slowly)
         polling = asyncio.ensure_future(consumer.poll(1))
@@ -91,14 +91,14 @@ async def test_closing_behind_a_first_poll_that_was_cancelled_leaves_no_member(
             await polling
         closing = asyncio.ensure_future(consumer.close())
         await asyncio.sleep(0)
-        goes_on.set()
+        proceed.set()
         await closing
-        assert made and engine_of(made[0]).is_closed
+        assert created and engine_of(created[0]).is_closed
         assert await group.members() == []
 
 
 @in_loop
-async def test_a_commit_in_a_rebalance_stores_what_goes_to_another_member() -> None:
+async def test_commit_during_rebalance_includes_reassigned_partitions() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 60, partitions=6)
         group = cluster.consumer_group(
@@ -111,7 +111,7 @@ async def test_a_commit_in_a_rebalance_stores_what_goes_to_another_member() -> N
         await third.poll(0)
         while any([await first.lag(tp) for tp in first.assignment]):
             await first.poll(0)
-        await second.poll(0)  # now the join of the first is answered
+        await second.poll(0)  # completes the first member's join
 
         async def others() -> None:
             while True:
@@ -128,7 +128,7 @@ async def test_a_commit_in_a_rebalance_stores_what_goes_to_another_member() -> N
 
 @in_loop
 @pytest.mark.parametrize("leave", [streamlog.aio.Consumer.close, streamlog.aio.Consumer.unsubscribe])
-async def test_who_leaves_while_somebody_elsewhere_has_to_assign_does_so_quietly(leave: Any) -> None:
+async def test_leaving_while_a_remote_leader_computes_the_assignment_raises_nothing(leave: Any) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 10)
         group = cluster.consumer_group("g", ["orders"], partition_assignment_strategy=COOPERATIVE)
@@ -151,11 +151,11 @@ async def test_who_leaves_while_somebody_elsewhere_has_to_assign_does_so_quietly
 
 
 @in_loop
-async def test_poll_returns_what_is_there_up_to_a_maximum() -> None:
+async def test_poll_returns_available_records_up_to_max_records() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 30)
         consumer = cluster.consumer()
-        await consumer.assign(("orders", 0))  # one does where several do
+        await consumer.assign(("orders", 0))  # a single partition is accepted instead of a list
         assert await consumer.end_offsets(("orders", 0)) == {TP: 30}
         assert values(await consumer.poll(1, max_records=7)) == list(range(7))
         assert values(await consumer.poll()) == list(range(7, 30))
@@ -194,7 +194,7 @@ async def test_nothing_runs_in_the_loops_thread(monkeypatch: pytest.MonkeyPatch)
 
 
 @in_loop
-async def test_iterating_hands_out_everything_in_order_and_moves_the_position() -> None:
+async def test_iteration_yields_all_records_in_order_and_advances_the_position() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 3_000)
         consumer = cluster.consumer(stop_at_end=True)
@@ -220,7 +220,7 @@ async def test_break_loses_nothing() -> None:
 
 
 @in_loop
-async def test_leaving_on_an_exception_does_not_commit() -> None:
+async def test_exit_with_exception_does_not_commit() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         with pytest.raises(LookupError):
@@ -246,14 +246,14 @@ Read = Callable[[streamlog.aio.Consumer], AsyncIterator[Record]]
 
 
 def is_parked(consumer: streamlog.aio.Consumer) -> bool:
-    """Whether a poll of it waits for records."""
+    """Return whether the consumer has a poll that is waiting for records."""
     core = calls_of(consumer).blocking
     return core is not None and bool(engine_of(core).backend.waiting)
 
 
 @READING
 @in_loop
-async def test_cancelled_while_it_waits_it_commits_what_is_finished(read: Read) -> None:
+async def test_cancellation_while_waiting_commits_processed_records(read: Read) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 20)
         group = cluster.consumer_group("g", ["orders"])
@@ -275,8 +275,8 @@ async def test_cancelled_while_it_waits_it_commits_what_is_finished(read: Read) 
 
 
 @in_loop
-async def test_cancelled_while_it_looks_it_commits_what_is_finished(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not what the look had found: that is put back."""
+async def test_cancellation_during_fetch_commits_processed_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The records that the cancelled fetch found are put back and are not committed."""
     looking, go_on, poll = threading.Event(), threading.Event(), BlockingConsumer.poll
 
     def slow(consumer: BlockingConsumer, *arguments: Any) -> list[Record]:
@@ -308,8 +308,8 @@ async def test_cancelled_while_it_looks_it_commits_what_is_finished(monkeypatch:
 
 @READING
 @in_loop
-async def test_cancelled_at_any_moment_it_commits_nothing_that_is_not_finished(read: Read) -> None:
-    """Tasks are cancelled after 0, 1, 2, ... steps of the loop: before, in and between looks, and at work."""
+async def test_cancellation_at_any_point_never_commits_unprocessed_records(read: Read) -> None:
+    """Cancel after 0, 1, 2, ... loop iterations: before, during and between fetches, and while processing."""
     async with streamlog.aio.open(":memory:", sync="off") as cluster:
         await filled(cluster, 30)
         group = cluster.consumer_group("g", ["orders"])
@@ -343,8 +343,8 @@ async def test_cancelled_at_any_moment_it_commits_nothing_that_is_not_finished(r
 
 @READING
 @in_loop
-async def test_cancelled_while_a_record_is_in_hand_it_commits_nothing(read: Read) -> None:
-    """Though it was cancelled while it waited before: that was caught, and reading went on."""
+async def test_cancellation_while_processing_a_record_commits_nothing(read: Read) -> None:
+    """This holds even after an earlier cancellation during a wait, which the application caught."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 20)
         group = cluster.consumer_group("g", ["orders"])
@@ -358,14 +358,14 @@ async def test_cancelled_while_a_record_is_in_hand_it_commits_nothing(read: Read
                 with pytest.raises(asyncio.CancelledError):
                     await waiting
                 await consumer.resume(TP)
-                calls_of(consumer).look_at = monotonic_seconds() + 60  # it is not slowness that saves us
+                calls_of(consumer).next_attempt_at = monotonic_seconds() + 60  # rule out a timer-driven fetch
                 async for record in read(consumer):
                     assert record.offset == 1
                     raise asyncio.CancelledError
         assert await group.offsets() == {}
 
 
-def test_ctrl_c_while_it_waits_commits_what_is_finished(tmp_path: Path) -> None:
+def test_ctrl_c_while_waiting_commits_processed_records(tmp_path: Path) -> None:
     finished: list[int] = []
 
     async def main() -> None:
@@ -392,7 +392,7 @@ def test_ctrl_c_while_it_waits_commits_what_is_finished(tmp_path: Path) -> None:
 
 
 @in_loop
-async def test_auto_commit_never_passes_the_record_in_hand() -> None:
+async def test_auto_commit_never_passes_the_current_record() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 1_200)
         group = cluster.consumer_group("g", ["orders"], auto_commit_interval_ms=1)
@@ -404,7 +404,7 @@ async def test_auto_commit_never_passes_the_record_in_hand() -> None:
 
 
 @in_loop
-async def test_a_seek_while_iterating_is_followed() -> None:
+async def test_seek_during_iteration_takes_effect() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         consumer = cluster.consumer(stop_at_end=True)
@@ -418,8 +418,8 @@ async def test_a_seek_while_iterating_is_followed() -> None:
 
 
 @in_loop
-async def test_a_poll_cancelled_at_any_moment_loses_nothing_and_repeats_nothing() -> None:
-    """Polls are cancelled after 0, 1, 2, ... steps of the loop; the others return everything, once."""
+async def test_poll_cancelled_at_any_point_neither_loses_nor_repeats_records() -> None:
+    """Cancel polls after 0, 1, 2, ... loop iterations; the remaining polls return each record once."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 2_000, partitions=3)
         group = cluster.consumer_group("g", ["orders"], enable_auto_commit=False)
@@ -472,7 +472,7 @@ async def test_a_cancelled_iteration_loses_nothing() -> None:
 
 
 @in_loop
-async def test_other_calls_go_in_between_while_a_poll_waits() -> None:
+async def test_other_calls_can_run_while_a_poll_waits() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 10)
         consumer = cluster.consumer()
@@ -480,7 +480,7 @@ async def test_other_calls_go_in_between_while_a_poll_waits() -> None:
         await consumer.poll()
         waiting = asyncio.ensure_future(consumer.poll(25))
         await until(lambda: is_parked(consumer))
-        with pytest.raises(IllegalStateError, match="another task polls"):
+        with pytest.raises(IllegalStateError, match="another task is already polling"):
             await consumer.poll(0)
         await consumer.seek(TP, 8)
         assert values(await waiting) == [8, 9]
@@ -525,13 +525,13 @@ async def test_a_thousand_idle_consumers_need_few_threads() -> None:
         assert threading.active_count() <= before + THREADS_MAX
         async with cluster.producer() as producer:
             await producer.send("orders", b"1")
-            assert threading.active_count() <= before + THREADS_MAX + 1  # and the producer's
+            assert threading.active_count() <= before + THREADS_MAX + 1  # plus the producer's thread
         assert [values(records) for records in await asyncio.gather(*polls)] == [[1]] * 1_000
 
 
 @in_loop
 async def test_many_members_share_partitions_through_few_threads() -> None:
-    """Rebalances wait for polls of other members, commits for rebalances: nobody holds a thread meanwhile."""
+    """Rebalances wait for other members' polls and commits wait for rebalances, without holding a thread."""
     async with streamlog.aio.open(":memory:", sync="off") as cluster:
         await filled(cluster, 3_000, partitions=12)
         group = cluster.consumer_group("g", ["orders"], max_poll_records=50)
@@ -556,16 +556,16 @@ async def test_listeners_run_in_the_loop_and_may_commit() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 20, partitions=2)
         group = cluster.consumer_group("g", ["orders"], enable_auto_commit=False)
-        told: list[tuple[str, int]] = []
+        notifications: list[tuple[str, int]] = []
 
         async def revoked(partitions: list[TopicPartition]) -> None:
             assert threading.current_thread() is threading.main_thread()
             await consumer.commit()
-            told.append(("revoked", len(partitions)))
+            notifications.append(("revoked", len(partitions)))
 
         def assigned(partitions: list[TopicPartition]) -> None:
             assert threading.current_thread() is threading.main_thread()
-            told.append(("assigned", len(partitions)))
+            notifications.append(("assigned", len(partitions)))
 
         async with group.consumer(on_assigned=assigned, on_revoked=revoked) as consumer:
             assert len(await polled(consumer, 20)) == 20
@@ -574,7 +574,7 @@ async def test_listeners_run_in_the_loop_and_may_commit() -> None:
                 while not len(consumer.assignment) == 1 == len(other.assignment):
                     await consumer.poll(0.01)
                     await other.poll(0.01)
-        assert told[:3] == [("assigned", 2), ("revoked", 2), ("assigned", 1)]
+        assert notifications[:3] == [("assigned", 2), ("revoked", 2), ("assigned", 1)]
         assert await group.offsets() == {
             partition: offset for partition, offset in (await group.offsets()).items() if offset
         }
@@ -582,7 +582,7 @@ async def test_listeners_run_in_the_loop_and_may_commit() -> None:
 
 
 @in_loop
-async def test_what_a_listener_raises_comes_out_of_the_poll() -> None:
+async def test_listener_exception_propagates_from_poll() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 1)
 
@@ -601,12 +601,12 @@ async def test_a_commit_waits_for_a_rebalance_without_a_thread() -> None:
         group = cluster.consumer_group("g", ["orders"], enable_auto_commit=False)
         async with group.consumer() as first, group.consumer() as second:
             await first.poll()
-            await second.poll(0)  # joins: the group rebalances, and first must take part
+            await second.poll(0)  # starts a rebalance that needs the first member
             committing = asyncio.ensure_future(second.commit({TP: 3}, timeout=25))
             await asyncio.sleep(0)
             await second.committed(
                 TP
-            )  # one call is in its thread at a time: that of the commit has gone home
+            )  # calls are serialized, so the commit has released its worker thread by now
             assert not committing.done()
             while not committing.done():
                 await first.poll(0)
@@ -617,12 +617,12 @@ async def test_a_commit_waits_for_a_rebalance_without_a_thread() -> None:
         async with group.consumer() as first, group.consumer() as second:
             await first.poll()
             await second.poll(0)
-            with pytest.raises(StreamlogTimeoutError):  # first does not poll: nobody ends the rebalance
+            with pytest.raises(StreamlogTimeoutError):  # the rebalance stalls because `first` does not poll
                 await second.commit({TP: 3}, timeout=0.05)
 
 
 @in_loop
-async def test_offsets_times_and_pauses() -> None:
+async def test_offset_lookups_seeking_and_pausing() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders", partitions=1)
         async with cluster.producer() as producer:
@@ -670,16 +670,16 @@ async def test_errors_reach_the_caller_and_the_consumer_stays_usable() -> None:
 
 
 @in_loop
-async def test_an_unused_consumer_makes_no_group(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unused_consumer_creates_no_blocking_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 0)
-        made: list[object] = []
+        created: list[object] = []
         original = BlockingConsumer.__init__
         monkeypatch.setattr(
-            BlockingConsumer, "__init__", lambda self, *rest: (made.append(self), original(self, *rest))[1]
+            BlockingConsumer, "__init__", lambda self, *rest: (created.append(self), original(self, *rest))[1]
         )
         consumer = cluster.consumer_group("g", ["orders"]).consumer()
         assert consumer.assignment == frozenset() and consumer.subscription == frozenset()
         consumer.wakeup()
         await consumer.close()
-        assert not made
+        assert not created

@@ -1,4 +1,4 @@
-"""aio/deferred.py: records that wait outside of the batches; most of it is judged by what `test_producer` sends."""
+"""Tests for deferred sends, which wait to be added to a batch. `test_producer.py` covers most cases."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_a_portion_is_bounded_by_count_and_bytes() -> None:
 
 
 @in_loop
-async def test_they_are_sent_though_all_tasks_are_cancelled_as_at_the_end_of_a_run() -> None:
+async def test_deferred_records_are_sent_even_if_all_tasks_are_cancelled() -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         async with cluster.producer() as producer:
             before = asyncio.all_tasks()
@@ -39,7 +39,7 @@ async def test_they_are_sent_though_all_tasks_are_cancelled_as_at_the_end_of_a_r
 
 
 @in_loop
-async def test_what_cannot_be_batched_is_told_once() -> None:
+async def test_deferred_send_error_is_reported_once() -> None:
     async with (
         streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
         cluster.producer() as producer,
@@ -54,7 +54,7 @@ async def test_what_cannot_be_batched_is_told_once() -> None:
 
 
 @in_loop
-async def test_placing_many_lets_the_loop_go_on() -> None:
+async def test_batching_many_deferred_records_yields_to_the_loop() -> None:
     async with (
         streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
         cluster.producer() as producer,
@@ -70,22 +70,22 @@ async def test_placing_many_lets_the_loop_go_on() -> None:
         turning = asyncio.ensure_future(turn())
         for _ in range(4 * PORTION_RECORDS_MAX):
             late: Any = producer.send("new", b"x")
-            late.placed.add_done_callback(lambda _: placed_in.add(turned))
+            late.batching.add_done_callback(lambda _: placed_in.add(turned))
         await producer.drain()
         turning.cancel()
         assert len(placed_in) >= 4
 
 
 @in_loop
-async def test_their_futures_are_asked_as_others_are() -> None:
+async def test_deferred_futures_behave_like_other_futures() -> None:
     async with (
         streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
         cluster.producer() as producer,
     ):
         late: Any = producer.send("new", b"x", partition=0)
-        for ask in (late.result, late.exception):
+        for method in (late.result, late.exception):
             with pytest.raises(IllegalStateError, match="await the future"):
-                ask()
+                method()
         await producer.flush()
         assert late.done() and late.result().offset == 0 and late.exception() is None
         wrong: Any = producer.send("not/a name", b"x")
@@ -93,4 +93,4 @@ async def test_their_futures_are_asked_as_others_are() -> None:
         assert isinstance(wrong.exception(), InvalidTopicError)
         with pytest.raises(InvalidTopicError):
             wrong.result()
-        await producer.flush()  # who asked knows
+        await producer.flush()  # the error was already retrieved, so flush does not raise it

@@ -1,4 +1,4 @@
-"""aio/group.py: the group's questions, and `run` with coroutines."""
+"""Tests for the asyncio consumer group: inspection, and `run` with coroutine handlers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.aio.test_consumer import filled, polled
 
 
 @in_loop
-async def test_a_group_answers_what_the_blocking_one_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_group_inspection_matches_the_blocking_api(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 10, partitions=2)
         with watched(monkeypatch):
@@ -42,16 +42,16 @@ async def test_a_group_answers_what_the_blocking_one_answers(monkeypatch: pytest
 
 
 @in_loop
-async def test_a_record_that_takes_longer_than_a_member_may_is_told() -> None:
+async def test_handler_exceeding_max_poll_interval_raises_commit_failed() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 2)
         group = cluster.consumer_group("g", ["orders"], max_poll_interval_ms=50, heartbeat_interval_ms=5)
 
         async def handle(record: Record) -> None:
-            while await group.members():  # until the group goes on without us
+            while await group.members():  # until this member is removed from the group
                 await asyncio.sleep(0.01)
 
-        with pytest.raises(CommitFailedError, match="raise max_poll_interval_ms"):
+        with pytest.raises(CommitFailedError, match="increase max_poll_interval_ms"):
             await group.run(handle)
         assert sum((await group.lag()).values()) == 2
 
@@ -81,7 +81,7 @@ async def test_run_handles_every_record_in_order_and_commits() -> None:
 
 
 @in_loop
-async def test_a_topic_deleted_while_its_record_is_handled_ends_nothing() -> None:
+async def test_run_continues_if_a_topic_is_deleted_while_its_record_is_handled() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 20)
         await cluster.create_topic("gone")
@@ -100,7 +100,7 @@ async def test_a_topic_deleted_while_its_record_is_handled_ends_nothing() -> Non
 
 
 @in_loop
-async def test_no_lag_is_left_behind_a_transactions_marker() -> None:
+async def test_transaction_marker_leaves_no_lag() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders")
         async with cluster.producer(transactional_id="t") as producer, producer.transaction():
@@ -112,7 +112,7 @@ async def test_no_lag_is_left_behind_a_transactions_marker() -> None:
 
 
 @in_loop
-async def test_an_error_stops_all_and_commits_what_finished() -> None:
+async def test_handler_error_stops_all_workers_and_commits_processed_records() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         group = cluster.consumer_group("g", ["orders"])
@@ -127,7 +127,7 @@ async def test_an_error_stops_all_and_commits_what_finished() -> None:
 
 
 @in_loop
-async def test_errors_can_be_skipped_or_judged() -> None:
+async def test_errors_can_be_skipped_or_passed_to_on_error() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         group = cluster.consumer_group("g", ["orders"])
@@ -147,7 +147,7 @@ async def test_errors_can_be_skipped_or_judged() -> None:
 
 
 @in_loop
-async def test_records_that_cannot_be_read_are_judged_too() -> None:
+async def test_on_error_also_applies_to_deserialization_errors() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("mixed")
         async with cluster.producer() as producer:
@@ -174,7 +174,7 @@ async def test_records_that_cannot_be_read_are_judged_too() -> None:
 
 
 @in_loop
-async def test_stop_finishes_the_record_in_hand() -> None:
+async def test_stop_finishes_the_current_record() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         group = cluster.consumer_group("g", ["orders"])
@@ -186,11 +186,11 @@ async def test_stop_finishes_the_record_in_hand() -> None:
 
         await group.run(handle)
         assert await group.offsets() == {TopicPartition("orders", 0): 11}
-        group.stop()  # nothing runs: harmless
+        group.stop()  # does nothing when the group is not running
 
 
 @in_loop
-async def test_cancelling_a_run_commits_what_finished_and_leaves() -> None:
+async def test_cancelling_run_commits_processed_records_and_leaves_the_group() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster, 100)
         group = cluster.consumer_group("g", ["orders"])
@@ -203,7 +203,7 @@ async def test_cancelling_a_run_commits_what_finished_and_leaves() -> None:
 
         run = asyncio.ensure_future(group.run(handle))
         await at_ten.wait()
-        with pytest.raises(IllegalStateError, match="running already"):
+        with pytest.raises(IllegalStateError, match="already running"):
             await group.run(handle)
         run.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -1,4 +1,4 @@
-"""aio/missing_await.py: an `async` or an `await` left out is named."""
+"""Tests for the errors that point out a missing `async` or `await`."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ MAKERS: dict[str, Callable[[Any], Any]] = {
 
 
 @pytest.mark.parametrize("name", MAKERS)
-def test_with_says_async_with(name: str) -> None:
+def test_plain_with_suggests_async_with(name: str) -> None:
     @in_loop
     async def test() -> None:
         async with streamlog.aio.open(":memory:") as cluster:
-            made = MAKERS[name](cluster)
-            with pytest.raises(TypeError, match="use `async with`, not `with`, for <aio "), made:
+            created = MAKERS[name](cluster)
+            with pytest.raises(TypeError, match="use `async with`, not `with`, for <aio "), created:
                 raise AssertionError("entered")
 
     test()
 
 
-def test_all_that_is_entered_in_the_loop_is_tried_here() -> None:
+def test_all_async_context_managers_and_iterators_are_covered() -> None:
     entered = {name for name in streamlog.aio.__all__ if hasattr(getattr(streamlog.aio, name), "__aenter__")}
     assert entered == set(MAKERS) - {"open", "connect"}
     iterated = {name for name in streamlog.aio.__all__ if hasattr(getattr(streamlog.aio, name), "__aiter__")}
@@ -45,7 +45,7 @@ def test_all_that_is_entered_in_the_loop_is_tried_here() -> None:
 
 
 @in_loop
-async def test_for_says_async_for() -> None:
+async def test_plain_for_suggests_async_for() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         consumer: Any = cluster.consumer()
         with pytest.raises(TypeError, match="use `async for`, not `for`, for <aio Consumer"):
@@ -56,7 +56,7 @@ async def test_for_says_async_for() -> None:
 
 
 @in_loop
-async def test_an_open_that_nobody_awaited_says_await(tmp_path: Path) -> None:
+async def test_unawaited_open_suggests_await(tmp_path: Path) -> None:
     cluster: Any = streamlog.aio.open(tmp_path / "data")
     for use in (
         lambda: cluster.create_topic("orders"),
@@ -73,7 +73,7 @@ async def test_an_open_that_nobody_awaited_says_await(tmp_path: Path) -> None:
 
 
 @in_loop
-async def test_a_send_many_that_nobody_awaited_says_await() -> None:
+async def test_unawaited_send_many_suggests_await() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders")
         async with cluster.producer() as producer:
@@ -86,7 +86,7 @@ async def test_a_send_many_that_nobody_awaited_says_await() -> None:
 
 
 @in_loop
-async def test_coroutines_that_nobody_awaited_get_pythons_warning() -> None:
+async def test_unawaited_coroutines_trigger_runtime_warning() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         for call in (cluster.groups, lambda: cluster.create_topic("orders"), cluster.producer().flush):
             with pytest.warns(RuntimeWarning, match="never awaited"):
@@ -116,6 +116,6 @@ def test_type_checkers_still_see_the_mistakes(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    told = [line for line in checked.stdout.splitlines() if " error: " in line]
+    reported = [line for line in checked.stdout.splitlines() if " error: " in line]
     for expected in ("__enter__", "__iter__", '"topics"'):
-        assert any(expected in line for line in told), checked.stdout + checked.stderr
+        assert any(expected in line for line in reported), checked.stdout + checked.stderr

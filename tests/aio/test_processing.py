@@ -1,4 +1,4 @@
-"""`await cluster.process(...)`: handlers in the loop, the rest as in the blocking API."""
+"""Tests for `await cluster.process(...)`, which matches the blocking API but runs handlers in the loop."""
 
 from __future__ import annotations
 
@@ -46,10 +46,10 @@ async def test_coroutine_handlers_run_in_the_loop() -> None:
 
 
 @in_loop
-async def test_output_goes_where_it_says() -> None:
+async def test_output_record_selects_its_topic() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster)
-        with pytest.raises(ConfigError, match="names no topic"):
+        with pytest.raises(ConfigError, match="output without a topic"):
             await cluster.process(group, lambda record: record.value)
 
         async def handler(record: Record) -> Record:
@@ -80,7 +80,7 @@ async def test_plain_handlers_and_errors() -> None:
 
 
 @in_loop
-async def test_cancelling_finishes_what_is_in_hand() -> None:
+async def test_cancellation_finishes_records_in_progress() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster)
         seen: list[Record] = []
@@ -102,7 +102,7 @@ async def test_cancelling_finishes_what_is_in_hand() -> None:
 
 
 @in_loop
-async def test_cancelling_as_it_begins_ends_it_and_no_other_of_the_group() -> None:
+async def test_cancellation_at_startup_does_not_stop_other_runs_of_the_group() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster)
         other = asyncio.ensure_future(cluster.process(group, lambda record: record.value, "out"))
@@ -118,7 +118,7 @@ async def test_cancelling_as_it_begins_ends_it_and_no_other_of_the_group() -> No
 
 
 @in_loop
-async def test_the_group_stops_it() -> None:
+async def test_group_stop_ends_processing() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster)
         seen: list[Record] = []
@@ -131,15 +131,15 @@ async def test_the_group_stops_it() -> None:
 
 @in_loop
 async def test_a_handler_cancelled_with_all_other_tasks_does_not_skip_its_record() -> None:
-    """As at the end of `asyncio.run`, which cancels each task by itself."""
+    """This mimics the shutdown of `asyncio.run`, which cancels each task separately."""
     of_the_test = asyncio.all_tasks()
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster, 1)
-        is_handling, goes_on = asyncio.Event(), asyncio.Event()
+        is_handling, proceed = asyncio.Event(), asyncio.Event()
 
         async def handler(record: Record) -> bytes:
             is_handling.set()
-            await goes_on.wait()
+            await proceed.wait()
             return record.value
 
         running = asyncio.ensure_future(cluster.process(group, handler, "out", on_error="skip"))
@@ -148,13 +148,13 @@ async def test_a_handler_cancelled_with_all_other_tasks_does_not_skip_its_record
             task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
-        goes_on.set()
+        proceed.set()
         await cluster.process(group, handler, "out", stop_at_end=True)
         assert await values(cluster) == [b"00"]
 
 
 @in_loop
-async def test_bad_input_is_named() -> None:
+async def test_invalid_arguments_are_named_in_the_error() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         group = await filled(cluster)
         with pytest.raises(ConfigError, match="group="):

@@ -1,4 +1,4 @@
-"""aio/producer.py: sending without a turn in the loop's thread."""
+"""Tests for the asyncio producer, which never runs a turn in the event loop's thread."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.aio.loops import in_loop, until, watched
 
 
 @in_loop
-async def test_awaiting_a_send_says_where_the_record_is() -> None:
+async def test_awaiting_send_returns_record_metadata() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders", partitions=1)
         async with cluster.producer(linger_ms=60_000) as producer:
@@ -41,7 +41,7 @@ async def test_awaiting_a_send_says_where_the_record_is() -> None:
 
 @in_loop
 async def test_nothing_runs_in_the_loops_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Batches that fill up, linger, are awaited, flushed, or sent by the thousand."""
+    """Cover batches that fill up, linger, are awaited or are flushed, and sends of thousands of records."""
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders", partitions=3)
         with watched(monkeypatch):
@@ -58,8 +58,8 @@ async def test_nothing_runs_in_the_loops_thread(monkeypatch: pytest.MonkeyPatch)
 
 
 @in_loop
-async def test_the_loop_goes_on_while_the_disk_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every commit waits until the loop has turned a hundred times: forever, if the loop waited for it."""
+async def test_slow_disk_does_not_block_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each commit waits for 100 loop iterations, so the test hangs if the loop waits for a commit."""
     turned = 0
     commit = WriteTransaction.commit
 
@@ -105,7 +105,7 @@ async def test_order_is_kept_across_batches_and_ways_of_sending() -> None:
 
 
 @in_loop
-async def test_send_many_returns_what_is_written() -> None:
+async def test_send_many_returns_completed_futures() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders", partitions=3)
         async with cluster.producer(linger_ms=60_000) as producer:
@@ -123,12 +123,12 @@ async def test_send_many_raises_the_first_records_error() -> None:
         producer = cluster.producer()
         with pytest.raises(RecordTooLargeError):
             await producer.send_many("small", [(None, b"x" * 2_000)])
-        await producer.close()  # who awaited knows of it already
+        await producer.close()  # the error was already raised by the await
 
 
 @in_loop
 async def test_send_many_without_await_sends_as_send_does() -> None:
-    """Small lists, lists of several portions, Records: all in order, with single records between them."""
+    """Small lists, lists of several portions, `Record` objects and single sends all stay in order."""
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders", partitions=1)
         numbers = iter(range(100_000))
@@ -140,7 +140,7 @@ async def test_send_many_without_await_sends_as_send_does() -> None:
             for count in (3, 2 * PORTION_RECORDS_MAX + 1, 5, 0):
                 items = pairs(count)
                 producer.send_many("orders", items)
-                items.clear()  # the list is the caller's again
+                items.clear()  # the caller may reuse the list
                 producer.send("orders", b"%d" % next(numbers))
             producer.send_many(
                 "orders", [streamlog.Record("orders", value=value) for _, value in pairs(1_500)]
@@ -173,7 +173,7 @@ async def test_send_many_in_portions_keeps_the_order_of_the_items() -> None:
 
 
 @in_loop
-async def test_send_many_waits_outside_while_the_buffer_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_send_many_is_deferred_while_the_buffer_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders", partitions=1)
         producer = cluster.producer(batch_size=1_000, buffer_memory=4_000)
@@ -189,7 +189,7 @@ async def test_send_many_waits_outside_while_the_buffer_is_full(monkeypatch: pyt
         assert not draining.done()
         assert (
             producer.pending_records < 120
-        )  # the others wait outside, and each of their calls counts as one
+        )  # the other records are deferred, and each deferred call counts as one
         gate.set()
         await draining
         await producer.close()
@@ -198,7 +198,7 @@ async def test_send_many_waits_outside_while_the_buffer_is_full(monkeypatch: pyt
 
 
 @in_loop
-async def test_what_send_many_could_not_batch_is_told_by_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_close_reports_records_that_send_many_could_not_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders", partitions=1)
         producer = cluster.producer(batch_size=1_000, buffer_memory=1_000, max_block_ms=20, linger_ms=0)
@@ -212,17 +212,17 @@ async def test_what_send_many_could_not_batch_is_told_by_flush(monkeypatch: pyte
         with pytest.raises(BufferExhaustedError):
             await producer.send_many("orders", [(None, b"awaited")])
         late: Any = producer.send_many("orders", [(b"k", b"not awaited"), (None, b"nor this")])
-        await until(late.placed.done)
+        await until(late.batching.done)
         gate.set()
         with pytest.raises(DeliveryError, match="records could not be sent") as failed:
             await producer.close()
-        told = [record.value for record in failed.value.failed]  # type: ignore[attr-defined]
-        assert told[-2:] == [b"not awaited", b"nor this"] and b"awaited" not in told
+        reported = [record.value for record in failed.value.failed]  # type: ignore[attr-defined]
+        assert reported[-2:] == [b"not awaited", b"nor this"] and b"awaited" not in reported
 
 
 @in_loop
-async def test_items_send_many_does_not_take_are_refused() -> None:
-    """A few at once, as `send` does; those that wait outside when awaited, or by flush."""
+async def test_send_many_rejects_invalid_items() -> None:
+    """A short list fails immediately, like `send`. A deferred list fails when it is awaited or flushed."""
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders", partitions=1)
         producer = cluster.producer()
@@ -234,7 +234,7 @@ async def test_items_send_many_does_not_take_are_refused() -> None:
         with pytest.raises(SerializationError):
             await producer.send_many("orders", many)
         producer.send_many("orders", many)
-        with pytest.raises(DeliveryError, match=r"1 record could not be sent.*tuple of 3"):
+        with pytest.raises(DeliveryError, match=r"1 record could not be sent.*tuple of length 3"):
             await producer.flush()
         await producer.close()
         assert topic[0].high_watermark == 2 * PORTION_RECORDS_MAX
@@ -243,7 +243,9 @@ async def test_items_send_many_does_not_take_are_refused() -> None:
 
 
 @in_loop
-async def test_send_many_makes_its_topic_outside_the_loops_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_send_many_auto_creates_its_topic_outside_the_loop_thread(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         with watched(monkeypatch):
             async with cluster.producer() as producer:
@@ -253,7 +255,7 @@ async def test_send_many_makes_its_topic_outside_the_loops_thread(monkeypatch: p
 
 
 @in_loop
-async def test_flush_tells_of_failures_nobody_awaited() -> None:
+async def test_flush_reports_failures_that_were_not_awaited() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("small", config={"max.message.bytes": 1_000})
         producer = cluster.producer(linger_ms=60_000)
@@ -268,7 +270,7 @@ async def test_flush_tells_of_failures_nobody_awaited() -> None:
 
 
 @in_loop
-async def test_leaving_with_an_exception_keeps_it_and_attaches_ours() -> None:
+async def test_exit_keeps_the_original_exception_and_chains_the_delivery_error() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("small", config={"max.message.bytes": 1_000})
         with pytest.raises(LookupError) as raised:
@@ -311,18 +313,18 @@ async def test_many_tasks_await_one_batch_with_one_call_into_the_loop(
                 "call_soon_threadsafe",
                 lambda call, *rest: (calls.append(call), original(call, *rest))[1],
             )
-            offsets = [m.offset for m in await asyncio.gather(*[_sent(producer, i) for i in range(500)])]
+            futures = [producer.send("orders", b"%d" % number) for number in range(500)]
+            offsets = [metadata.offset for metadata in await asyncio.gather(*map(_awaited, futures))]
             assert offsets == list(range(1, 501))
             assert len(calls) <= 5
 
 
-async def _sent(producer: Any, number: int) -> streamlog.RecordMetadata:
-    metadata: streamlog.RecordMetadata = await producer.send("orders", b"%d" % number)
-    return metadata
+async def _awaited(future):
+    return await future
 
 
 @in_loop
-async def test_a_full_buffer_makes_awaiting_wait_and_send_never_block(
+async def test_full_buffer_delays_await_but_never_blocks_send(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
@@ -348,7 +350,7 @@ async def test_a_full_buffer_makes_awaiting_wait_and_send_never_block(
 
 
 @in_loop
-async def test_a_buffer_that_stays_full_fails_what_waits_outside(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deferred_records_fail_if_the_buffer_stays_full(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders", partitions=1)
         producer = cluster.producer(batch_size=1_000, buffer_memory=1_000, max_block_ms=20, linger_ms=0)
@@ -371,7 +373,7 @@ async def test_a_buffer_that_stays_full_fails_what_waits_outside(monkeypatch: py
 
 
 @in_loop
-async def test_a_topic_is_made_on_first_use_outside_the_loops_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_topic_is_auto_created_outside_the_loop_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         with watched(monkeypatch):
             async with cluster.producer() as producer:
@@ -381,7 +383,7 @@ async def test_a_topic_is_made_on_first_use_outside_the_loops_thread(monkeypatch
 
 
 @in_loop
-async def test_errors_of_send_come_at_once() -> None:
+async def test_send_raises_errors_immediately() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders")
         producer = cluster.producer()
@@ -398,7 +400,7 @@ async def test_errors_of_send_come_at_once() -> None:
 
 
 @in_loop
-async def test_result_would_block_so_it_is_refused_until_done() -> None:
+async def test_result_raises_instead_of_blocking_until_the_future_is_done() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("orders")
         async with cluster.producer(linger_ms=60_000) as producer:
@@ -410,7 +412,7 @@ async def test_result_would_block_so_it_is_refused_until_done() -> None:
 
 
 @in_loop
-async def test_callbacks_run_beside_awaiting() -> None:
+async def test_callbacks_also_run_for_awaited_futures() -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         async with cluster.producer() as producer:
             done: list[int] = []
@@ -424,7 +426,7 @@ async def test_callbacks_run_beside_awaiting() -> None:
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="3.10 makes Tasks of what it is given, and comes back")
 @in_loop
-async def test_asyncio_wait_is_refused_whatever_send_returned() -> None:
+async def test_asyncio_wait_rejects_every_kind_of_send_future() -> None:
     async with (
         streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
         cluster.producer(linger_ms=60_000) as producer,
@@ -448,7 +450,7 @@ asyncio.run(main())
 """
 
 
-def test_what_a_forgotten_cluster_batched_is_written_at_exit(tmp_path: Path) -> None:
+def test_batches_of_an_unclosed_cluster_are_written_at_exit(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", FORGOTTEN, str(tmp_path / "c")], check=True, timeout=30)
     with streamlog.open(tmp_path / "c") as cluster:
         assert cluster.topic("orders")[0].high_watermark == 100

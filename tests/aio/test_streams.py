@@ -1,4 +1,4 @@
-"""Streams applications beside an event loop."""
+"""Tests for running Streams applications from an event loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import streamlog.aio
-from streamlog.errors import StreamProcessingError
+from streamlog.errors import IllegalStateError, StreamProcessingError
 from streamlog.streams import Streams
 from tests.aio.loops import in_loop
 
@@ -19,13 +19,14 @@ def counting(cluster):
 
 
 @in_loop
-async def test_an_application_runs_beside_the_loop_until_it_is_cancelled():
+async def test_application_runs_alongside_the_loop_until_cancelled():
     async with streamlog.aio.open(":memory:") as cluster, cluster.producer() as producer:
         await cluster.create_topic("in")
         app = counting(cluster)
         running = asyncio.create_task(cluster.run(app))
+        assert app.store("counts").get("2") is None  # the task has not even started
         await producer.send("in", b"5")
-        while app.program.engine is None or not app.program.engine.readable or "2" not in app.store("counts"):
+        while "2" not in app.store("counts"):
             await asyncio.sleep(0.001)
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -35,7 +36,7 @@ async def test_an_application_runs_beside_the_loop_until_it_is_cancelled():
 
 
 @in_loop
-async def test_cancelled_before_it_began_it_does_not_run():
+async def test_application_cancelled_before_startup_does_not_run():
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("in")
         app = counting(cluster)
@@ -48,7 +49,7 @@ async def test_cancelled_before_it_began_it_does_not_run():
 
 
 @in_loop
-async def test_to_the_end_and_its_errors():
+async def test_run_stops_at_end_and_propagates_errors():
     async with streamlog.aio.open(":memory:") as cluster, cluster.producer() as producer:
         await cluster.create_topic("in")
         await producer.send("in", b"5")
@@ -56,3 +57,53 @@ async def test_to_the_end_and_its_errors():
         await producer.send("in", b"0")
         with pytest.raises(StreamProcessingError, match=r"ZeroDivisionError"):
             await cluster.run(counting(cluster), stop_at_end=True)
+
+
+@in_loop
+async def test_async_with_runs_async_steps_in_the_loop_where_they_can_read_stores():
+    async with streamlog.aio.open(":memory:") as cluster, cluster.producer() as producer:
+        await cluster.create_topic("in")
+        app, seen = counting(cluster), asyncio.Queue()
+
+        async def report(value):
+            seen.put_nowait((asyncio.get_running_loop(), app.store("counts").get("2", 0)))
+            return value
+
+        app.stream("in", value="json").map(report).to("out")
+        for count in range(2):
+            async with app:
+                assert app.store("counts").get("2", 0) == count
+                await producer.send("in", b"5")
+                assert await seen.get() == (asyncio.get_running_loop(), count)
+            assert app.program.engine is None
+
+
+@in_loop
+async def test_async_with_raises_the_failure_when_the_block_is_left():
+    async with streamlog.aio.open(":memory:") as cluster, cluster.producer() as producer:
+        await cluster.create_topic("in")
+        await producer.send("in", b"0")
+        with pytest.raises(StreamProcessingError, match="ZeroDivisionError"):
+            async with counting(cluster) as app:
+                while app.program.failure is None:
+                    await asyncio.sleep(0.001)
+                with pytest.raises(IllegalStateError, match="has failed"):
+                    len(app.store("counts"))
+
+
+@in_loop
+async def test_cancellation_while_entering_stops_the_application():
+    async with streamlog.aio.open(":memory:") as cluster:
+        await cluster.create_topic("in")
+        app = counting(cluster)
+
+        async def serve():
+            async with app:
+                await asyncio.Event().wait()
+
+        serving = asyncio.create_task(serve())
+        await asyncio.sleep(0)
+        serving.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await serving
+        assert app.program.engine is None

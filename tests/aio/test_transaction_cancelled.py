@@ -1,4 +1,4 @@
-"""A transaction whose task is cancelled, at each of its awaits: all or nothing, once, and nothing left behind."""
+"""Tests that a transaction cancelled at any await is atomic, is applied once and leaks no resources."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROUNDS_MAX = 30
 @pytest.mark.parametrize("again_after", [0, 1, 2], ids=["once", "twice", "twice with a gap"])
 @pytest.mark.parametrize("fails", [False, True], ids=["commits", "aborts"])
 @in_loop
-async def test_at_each_await_it_is_whole_and_leaves_nothing_behind(
+async def test_cancellation_at_any_await_is_atomic_and_leaks_nothing(
     brokers: int, again_after: int, fails: bool
 ) -> None:
     threads = {thread.name for thread in threading.enumerate()}
@@ -53,7 +53,7 @@ async def test_at_each_await_it_is_whole_and_leaves_nothing_behind(
                     )
                 except LookupError:
                     completed += 1
-                await producer.close()  # if it was cancelled on its way in
+                await producer.close()  # in case it was cancelled while entering the block
             while sum((await group.lag()).values()):
                 await work(cluster.producer(transactional_id="t"))
         assert rounds > 6 and await values(cluster, "out") == [b"%d" % number for number in range(count)]

@@ -1,4 +1,4 @@
-"""Transactions in a loop where several tasks meet: who begins, sends, reads, ends and closes at the same time."""
+"""Tests for transactions in which several tasks begin, send, read, commit and close concurrently."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import pytest
 import streamlog.aio
 from streamlog import TopicPartition
 from streamlog.aio.consumer import calls_of
+from streamlog.backends.local import transaction_manager
+from streamlog.backends.local.transaction_manager import hold_offsets
 from streamlog.client.consuming.commits import Commits
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.transactions import transaction_manager
 from streamlog.client.transactions.transaction import Transaction as BlockingTransaction
-from streamlog.client.transactions.transaction_manager import hold_offsets
 from streamlog.errors import (
     ClosedError,
     CommitFailedError,
@@ -27,13 +27,13 @@ from streamlog.errors import (
 from tests.aio.loops import in_loop, until
 from tests.aio.test_transactions import OWN, filled, open_producers, values
 
-PLACE = TopicPartition("in", 0)
+TP = TopicPartition("in", 0)
 
 
 class Gate:
-    """Holds up every end of a transaction, in its thread, until it is opened."""
+    """A gate that blocks a `TransactionManager` method (by default, ending a transaction) until opened."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, function: str = "_ask_for_end") -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, function: str = "_send_end_txn") -> None:
         self.arrived = 0
         self._event = threading.Event()
         original = getattr(transaction_manager.TransactionManager, function)
@@ -50,8 +50,8 @@ class Gate:
 
 
 @in_loop
-async def test_ends_that_have_to_wait_hold_up_nobody_who_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As while a coordinator is cut off: there are more of them than the loop has threads."""
+async def test_blocked_commits_do_not_block_consumers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """More commits are blocked than there are worker threads, as when a coordinator is unreachable."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         producers = [cluster.producer(transactional_id=f"t-{number}") for number in range(6)]
@@ -59,7 +59,7 @@ async def test_ends_that_have_to_wait_hold_up_nobody_who_reads(monkeypatch: pyte
         committing = [asyncio.ensure_future(transact(producer)) for producer in producers]
         await until(lambda: gate.arrived == 6)
         async with cluster.consumer(stop_at_end=True) as reader:
-            await asyncio.wait_for(reader.assign([PLACE]), 5)
+            await asyncio.wait_for(reader.assign([TP]), 5)
             assert len(await asyncio.wait_for(reader.poll(1.0), 5)) == 10
         gate.open()
         await asyncio.gather(*committing)
@@ -74,11 +74,11 @@ async def transact(producer: Any, value: bytes = b"x") -> None:
 
 
 @in_loop
-async def test_of_two_tasks_that_begin_at_once_one_does() -> None:
+async def test_only_one_of_two_concurrent_begins_succeeds() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         for numbers in ((0, 1), (1, 0)):
-            # Its first begin takes the id over, which takes long.
+            # A producer's first transaction claims the transactional ID, which is slow.
             producer = cluster.producer(transactional_id="t")
             async with cluster.consumer_group("g", ["in"], **OWN).consumer() as consumer:
                 both = [producer.transaction(consumer), producer.transaction()]
@@ -93,7 +93,7 @@ async def test_of_two_tasks_that_begin_at_once_one_does() -> None:
 
 
 @in_loop
-async def test_what_subtasks_send_belongs_to_it() -> None:
+async def test_records_sent_by_subtasks_belong_to_the_transaction() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         async with cluster.producer(transactional_id="t") as producer:
@@ -108,7 +108,7 @@ async def test_what_subtasks_send_belongs_to_it() -> None:
 
 
 @in_loop
-async def test_whoever_awaits_a_record_of_it_is_told_of_the_abort() -> None:
+async def test_abort_fails_the_futures_of_pending_records() -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         await filled(cluster)
         async with cluster.producer(
@@ -116,22 +116,22 @@ async def test_whoever_awaits_a_record_of_it_is_told_of_the_abort() -> None:
         ) as producer:
             waiting: list[asyncio.Future[Any]] = []
             async with producer.transaction() as transaction:
-                for number in range(100):  # some in batches, some waiting for room, and for a topic
+                for number in range(100):  # some are batched; others wait for buffer space or a topic
                     waiting.append(asyncio.ensure_future(producer.send("out", b"%d" % number + bytes(1_000))))  # type: ignore[arg-type]
                 waiting.append(asyncio.ensure_future(producer.send("new", b"x")))  # type: ignore[arg-type]
                 many = asyncio.ensure_future(producer.send_many("out", [(None, b"x")] * 3_000))  # type: ignore[arg-type]
                 await transaction.abort()
-            told = await asyncio.gather(*waiting, many, return_exceptions=True)
-            assert isinstance(told[-1], TransactionAbortableError)
-            assert isinstance(told[-2], TransactionAbortableError)
-            assert {type(one) for one in told} <= {TransactionAbortableError, streamlog.RecordMetadata}
+            results = await asyncio.gather(*waiting, many, return_exceptions=True)
+            assert isinstance(results[-1], TransactionAbortableError)
+            assert isinstance(results[-2], TransactionAbortableError)
+            assert {type(one) for one in results} <= {TransactionAbortableError, streamlog.RecordMetadata}
             assert producer.pending_records == 0
             await transact(producer, b"next")
         assert await values(cluster, "out") == [b"next"]
 
 
 @in_loop
-async def test_outside_of_it_a_record_that_would_have_to_wait_is_refused_at_once() -> None:
+async def test_deferred_send_outside_a_transaction_is_rejected_immediately() -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         await filled(cluster)
         async with cluster.producer(transactional_id="t") as producer:
@@ -140,15 +140,15 @@ async def test_outside_of_it_a_record_that_would_have_to_wait_is_refused_at_once
                 lambda: producer.send_many("new", [(None, b"x")]),
                 lambda: producer.send_many("out", [(None, b"x")] * 3_000),
             ):
-                with pytest.raises(IllegalStateError, match="inside of a transaction only"):
+                with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
                     send()
             await transact(producer)
         assert cluster.topics == ["in", "out"] and await values(cluster, "out") == [b"x"]
 
 
 @in_loop
-async def test_a_record_that_could_not_be_batched_counts_only_if_nobody_was_told() -> None:
-    """As in the blocking API, where `send` raises and the body may go on; whether it had to wait makes no difference."""
+async def test_batching_error_aborts_the_transaction_only_if_not_retrieved() -> None:
+    """As in the blocking API, the body may catch the error and continue, even for a deferred record."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         wrong: list[Any] = [(None, b"v")] * 1_500 + [(b"a", b"b", b"c")]
@@ -156,7 +156,9 @@ async def test_a_record_that_could_not_be_batched_counts_only_if_nobody_was_told
             async with producer.transaction():
                 with pytest.raises(SerializationError):
                     await producer.send_many("out", wrong)
-            with pytest.raises(TransactionAbortableError, match=r"could not be written \(501\).*tuple of 3"):
+            with pytest.raises(
+                TransactionAbortableError, match=r"501 records could not be written.*tuple of length 3"
+            ):
                 async with producer.transaction():
                     producer.send_many("out", wrong)
             await transact(producer, b"last")
@@ -164,7 +166,7 @@ async def test_a_record_that_could_not_be_batched_counts_only_if_nobody_was_told
 
 
 @in_loop
-async def test_leaving_waits_for_an_end_that_another_task_has_asked_for(
+async def test_exit_waits_for_a_commit_started_by_another_task(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
@@ -184,8 +186,8 @@ async def test_leaving_waits_for_an_end_that_another_task_has_asked_for(
 
 
 @in_loop
-async def test_consumers_are_told_in_a_call_of_theirs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who polls in another task must not meet them half way."""
+async def test_transaction_updates_consumers_under_their_call_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A task that polls concurrently must not see a partly updated consumer."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         locked: list[bool] = []
@@ -195,7 +197,7 @@ async def test_consumers_are_told_in_a_call_of_theirs(monkeypatch: pytest.Monkey
             original = getattr(owner, name)
 
             def noted(it: Any, *arguments: Any) -> Any:
-                locked.append(calls_of(of(it)).inside.locked())
+                locked.append(calls_of(of(it)).call_lock.locked())
                 return original(it, *arguments)
 
             monkeypatch.setattr(owner, name, noted)
@@ -211,21 +213,21 @@ async def test_consumers_are_told_in_a_call_of_theirs(monkeypatch: pytest.Monkey
                 async with producer.transaction(consumer) as transaction:
                     await transaction.commit_offsets(other)
                 assert locked == [True, True]
-                assert (await group.offsets(), await other_group.offsets()) == ({PLACE: 4}, {PLACE: 4})
+                assert (await group.offsets(), await other_group.offsets()) == ({TP: 4}, {TP: 4})
                 for one in (consumer, other):
                     assert (
                         calls_of(one).blocking is not None
-                        and not engine_of(calls_of(one).blocking).assigned[PLACE].has_uncommitted
+                        and not engine_of(calls_of(one).blocking).assigned[TP].has_uncommitted
                     )
                     await one.poll(1.0, max_records=4)
                 await producer.transaction(consumer).__aenter__()
                 locked.clear()
-            assert locked == [True] and await consumer.position(PLACE) == 4, "closing its producer aborts it"
-            assert await other.position(PLACE) == 8
+            assert locked == [True] and await consumer.position(TP) == 4, "closing its producer aborts it"
+            assert await other.position(TP) == 8
 
 
 @in_loop
-async def test_a_take_over_that_was_cancelled_does_not_fence_the_next(
+async def test_cancelled_initialization_does_not_fence_the_retry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
@@ -248,7 +250,7 @@ async def test_a_take_over_that_was_cancelled_does_not_fence_the_next(
 
 
 @in_loop
-async def test_a_producer_that_cannot_take_its_id_over_is_closed() -> None:
+async def test_producer_is_closed_if_it_cannot_claim_its_transactional_id() -> None:
     async with streamlog.aio.open(":memory:", transaction_max_timeout_ms=1_000) as cluster:
         producer = cluster.producer(transactional_id="t", transaction_timeout_ms=2_000)
         with pytest.raises(streamlog.errors.InvalidTransactionTimeoutError):
@@ -259,7 +261,7 @@ async def test_a_producer_that_cannot_take_its_id_over_is_closed() -> None:
 
 
 @in_loop
-async def test_a_cancelled_poll_inside_takes_nothing_from_the_abort() -> None:
+async def test_abort_rewinds_the_consumer_after_a_cancelled_poll() -> None:
     taken, cancelled = threading.Event(), threading.Event()
 
     def slow(value: bytes) -> bytes:
@@ -279,7 +281,7 @@ async def test_a_cancelled_poll_inside_takes_nothing_from_the_abort() -> None:
                 async with producer.transaction(consumer):
                     assert len(await consumer.poll(1.0, max_records=4)) == 4
                     cut = asyncio.ensure_future(consumer.poll(1.0, max_records=4))
-                    await until(taken.is_set)  # and not handed out
+                    await until(taken.is_set)  # the records are fetched but not yet returned
                     cut.cancel()
                     with pytest.raises(asyncio.CancelledError):
                         await cut
@@ -289,8 +291,8 @@ async def test_a_cancelled_poll_inside_takes_nothing_from_the_abort() -> None:
 
 
 @in_loop
-async def test_who_takes_a_partition_over_waits_for_what_is_about_to_be_committed() -> None:
-    """KIP-447, in a loop: the wait parks the poll, and the end wakes it."""
+async def test_new_partition_owner_waits_for_pending_transactional_offsets() -> None:
+    """KIP-447 with asyncio: the poll is parked until the transaction ends."""
     async with streamlog.aio.open(":memory:", brokers=3, sync="off") as cluster:
         for topic in ("in", "out"):
             await cluster.create_topic(topic, partitions=1, replication_factor=3)
@@ -308,7 +310,7 @@ async def test_who_takes_a_partition_over_waits_for_what_is_about_to_be_committe
             producer.send("out", b"x")
             async with group.consumer() as second:
                 waiting = asyncio.ensure_future(second.poll(20.0))
-                await until(lambda: PLACE in second.assignment)
+                await until(lambda: TP in second.assignment)
                 await asyncio.sleep(0.05)
                 assert not waiting.done()
                 await transaction.commit()
@@ -316,7 +318,7 @@ async def test_who_takes_a_partition_over_waits_for_what_is_about_to_be_committe
 
 
 @in_loop
-async def test_a_fenced_one_is_told_so_by_the_commit_and_closes_all_the_same() -> None:
+async def test_fenced_producer_fails_on_commit_and_can_still_close() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)
@@ -328,7 +330,7 @@ async def test_a_fenced_one_is_told_so_by_the_commit_and_closes_all_the_same() -
                         await consumer.poll(1.0, max_records=4)
                         async with cluster.producer(transactional_id="t") as second:
                             await transact(second)
-                assert await consumer.position(PLACE) == 0
+                assert await consumer.position(TP) == 0
                 for begin in (first.transaction(), first.transaction(consumer)):
                     with pytest.raises(ProducerFencedError):
                         await begin.__aenter__()
@@ -340,8 +342,8 @@ async def test_a_fenced_one_is_told_so_by_the_commit_and_closes_all_the_same() -
 
 
 @in_loop
-async def test_a_listener_may_end_it_inside_the_poll() -> None:
-    """As when partitions are revoked: what was made from their records is committed before they go."""
+async def test_listener_can_commit_the_transaction() -> None:
+    """On revocation, the output for the partitions is committed before they are released."""
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"])
@@ -357,11 +359,11 @@ async def test_a_listener_may_end_it_inside_the_poll() -> None:
                 for record in await consumer.poll(1.0, max_records=4):
                     producer.send("out", record.value)
                 await consumer.unsubscribe()
-        assert await group.offsets() == {PLACE: 4} and len(await values(cluster, "out")) == 4
+        assert await group.offsets() == {TP: 4} and len(await values(cluster, "out")) == 4
 
 
 @in_loop
-async def test_a_member_that_is_gone_commits_nothing_and_its_records_come_again() -> None:
+async def test_commit_fails_and_offsets_are_unchanged_after_the_member_leaves() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)

@@ -1,4 +1,4 @@
-"""A transactional producer that is made in a loop takes its id over later, in a thread."""
+"""Tests that an asyncio producer claims its transactional ID lazily, in a worker thread."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from tests.aio.loops import in_loop, watched
 
 
 @in_loop
-async def test_making_it_asks_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_creating_a_producer_does_not_claim_its_transactional_id(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await cluster.create_topic("out")
         async with cluster.producer(transactional_id="t") as first:

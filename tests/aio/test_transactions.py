@@ -1,8 +1,9 @@
-"""Transactions in a loop: all or none, whatever is raised or cancelled, and nothing of it in the loop's thread."""
+"""Tests that asyncio transactions are atomic under errors and cancellation, and never block the loop."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from contextlib import suppress
 from typing import Any
 
@@ -21,6 +22,7 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.storage.env import WriteTransaction
 from tests.aio.loops import in_loop, watched
 from tests.waiting import SECONDS_MAX
 
@@ -34,7 +36,7 @@ async def values(cluster: Any, topic: str, level: str = "read_committed") -> lis
 
 
 async def open_producers(cluster: Any) -> int:
-    """How many are not closed: each has metrics until then."""
+    """Count the open producers, each of which has metrics until it is closed."""
     return sum("type=producer-metrics" in name for name in await cluster.metrics())
 
 
@@ -46,7 +48,7 @@ async def filled(cluster: Any, count: int = 10) -> None:
 
 
 @in_loop
-async def test_what_is_read_is_written_and_committed_once() -> None:
+async def test_consume_transform_produce_is_exactly_once() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)
@@ -67,7 +69,7 @@ async def test_what_is_read_is_written_and_committed_once() -> None:
 
 
 @in_loop
-async def test_nothing_of_it_runs_in_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_transactions_do_not_block_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)
@@ -85,24 +87,24 @@ async def test_nothing_of_it_runs_in_the_loop(monkeypatch: pytest.MonkeyPatch) -
 
 
 @in_loop
-async def test_the_errors_are_those_of_the_blocking_one() -> None:
+async def test_errors_match_the_blocking_api() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         async with cluster.producer() as plain:
             with pytest.raises(IllegalStateError, match="has no transactional_id"):
                 plain.transaction()
         async with cluster.producer(transactional_id="t") as producer:
-            with pytest.raises(IllegalStateError, match="inside of a transaction only"):
+            with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
                 producer.send("out", b"outside")
-            with pytest.raises(ConfigError, match=r"allowed: a consumer of streamlog\.aio"):
+            with pytest.raises(ConfigError, match=r"expected a streamlog\.aio consumer"):
                 producer.transaction(object())
             async with cluster.consumer_group("h", ["in"]).consumer() as automatic:
                 with pytest.raises(ConfigError, match="enable_auto_commit=False"):
                     await producer.transaction(automatic).__aenter__()
             async with producer.transaction() as transaction:
-                with pytest.raises(IllegalStateError, match="open already"):
+                with pytest.raises(IllegalStateError, match="already has an open transaction"):
                     await producer.transaction().__aenter__()
-                with pytest.raises(IllegalStateError, match="begun once"):
+                with pytest.raises(IllegalStateError, match="used only once"):
                     await transaction.__aenter__()
                 await transaction.commit()
                 with pytest.raises(IllegalStateError, match="has ended"):
@@ -119,7 +121,7 @@ async def test_the_errors_are_those_of_the_blocking_one() -> None:
 
 
 @in_loop
-async def test_entering_the_producer_fences_who_had_its_id() -> None:
+async def test_entering_a_producer_fences_the_previous_owner_of_its_id() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         first = cluster.producer(transactional_id="t")
@@ -137,7 +139,7 @@ async def test_entering_the_producer_fences_who_had_its_id() -> None:
 
 
 @in_loop
-async def test_offsets_by_hand_and_a_member_that_was_replaced() -> None:
+async def test_explicit_offset_commit_succeeds_and_lost_partition_fails_the_commit() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)
@@ -155,7 +157,7 @@ async def test_offsets_by_hand_and_a_member_that_was_replaced() -> None:
 
 
 @in_loop
-async def test_a_consumer_closed_inside_does_not_keep_it_from_ending() -> None:
+async def test_transaction_can_abort_after_its_consumer_is_closed() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         group = cluster.consumer_group("g", ["in"], **OWN)
@@ -173,7 +175,7 @@ async def test_a_consumer_closed_inside_does_not_keep_it_from_ending() -> None:
 
 
 @in_loop
-async def test_records_that_waited_for_room_belong_to_it_or_fail() -> None:
+async def test_deferred_records_commit_with_the_transaction_or_fail_on_abort(monkeypatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         async with cluster.producer(
@@ -186,17 +188,22 @@ async def test_records_that_waited_for_room_belong_to_it_or_fail() -> None:
             assert sorted(kept) == [b"%04d" % number for number in range(200)]
             with pytest.raises(RuntimeError):
                 async with producer.transaction():
-                    late = [producer.send("out", b"no" + bytes(1_000)) for _ in range(200)]
+                    gate, commit = threading.Event(), WriteTransaction.commit
+                    monkeypatch.setattr(WriteTransaction, "commit", lambda one: (gate.wait(), commit(one))[1])
+                    try:  # Nothing is written while the gate is closed, so the buffer fills up.
+                        late = [producer.send("out", b"no" + bytes(1_000)) for _ in range(200)]
+                    finally:
+                        gate.set()
                     raise RuntimeError
             async with producer.transaction():
                 producer.send("out", b"next")
-            told = await asyncio.gather(*late, return_exceptions=True)
-            assert isinstance(told[-1], Exception), "it still waited for room"
+            results = await asyncio.gather(*late, return_exceptions=True)
+            assert isinstance(results[-1], TransactionAbortableError)
             assert len(await values(cluster, "out")) == 201
 
 
 @in_loop
-async def test_a_late_record_that_cannot_be_batched_aborts_it() -> None:
+async def test_deferred_record_that_cannot_be_batched_aborts_the_transaction() -> None:
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         await filled(cluster)
         async with cluster.producer(transactional_id="t") as producer:
@@ -211,7 +218,7 @@ async def test_a_late_record_that_cannot_be_batched_aborts_it() -> None:
 
 
 @pytest.mark.parametrize("with_consumer", [False, True])
-def test_cancelled_anywhere_it_is_whole_and_the_next_one_goes_well(with_consumer: bool) -> None:
+def test_cancelled_transaction_is_atomic_and_the_next_one_succeeds(with_consumer: bool) -> None:
     async def sweep() -> None:
         async with streamlog.aio.open(":memory:") as cluster:
             await filled(cluster, 400)
@@ -251,7 +258,7 @@ def test_cancelled_anywhere_it_is_whole_and_the_next_one_goes_well(with_consumer
 
 
 @in_loop
-async def test_the_leader_dies_inside() -> None:
+async def test_leader_crash_during_a_transaction_preserves_exactly_once() -> None:
     async with streamlog.aio.open(":memory:", brokers=3, sync="off") as cluster:
         for topic in ("in", "out"):
             await cluster.create_topic(topic, partitions=1, replication_factor=3)
@@ -275,7 +282,7 @@ async def test_the_leader_dies_inside() -> None:
 
 
 @in_loop
-async def test_a_producer_closes_in_its_time_though_nobody_can_abort_its_transaction() -> None:
+async def test_close_respects_its_timeout_if_the_transaction_cannot_be_aborted() -> None:
     async with streamlog.aio.open(":memory:", brokers=3, sync="off") as cluster:
         await cluster.create_topic("out", replication_factor=3, config={"min.insync.replicas": 2})
         producer = cluster.producer(transactional_id="t")

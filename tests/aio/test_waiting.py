@@ -1,4 +1,4 @@
-"""aio/waiting.py: wake-ups into the loop, calls out of it."""
+"""Tests for waking the event loop from other threads, and for running calls in worker threads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.aio.loops import in_loop
 
 
 @in_loop
-async def test_a_latch_that_was_set_lets_one_wait_through() -> None:
+async def test_set_latch_releases_exactly_one_wait() -> None:
     waiter = Workers().waiter()
     waiter.set()
     assert waiter.wait(None) is True
@@ -30,18 +30,18 @@ async def test_a_park_ends_when_another_thread_sets_the_latch() -> None:
     threading.Thread(target=waiter.set).start()
     await parked
     with pytest.raises(WouldBlock):
-        waiter.wait(0)  # shut again
+        waiter.wait(0)  # the latch has been reset
 
 
 @in_loop
-async def test_what_was_set_before_a_park_ends_it_at_once() -> None:
+async def test_park_returns_immediately_if_the_latch_is_already_set() -> None:
     waiter = Workers().waiter()
     waiter.set()
     await waiter.park(None)
 
 
 @in_loop
-async def test_a_park_ends_with_its_time() -> None:
+async def test_park_returns_after_its_timeout() -> None:
     waiter = Workers().waiter()
     await waiter.park(0.001)
     await waiter.park(0)
@@ -77,7 +77,7 @@ async def test_many_wake_ups_are_one_call_into_the_loop(monkeypatch: pytest.Monk
 
 
 @in_loop
-async def test_no_wake_up_is_lost_between_looking_and_parking() -> None:
+async def test_no_wakeup_is_lost_between_checking_and_parking() -> None:
     waiter: LoopWaiter = Workers().waiter()
     posted = taken = 0
 
@@ -105,14 +105,14 @@ def test_setting_a_latch_of_a_closed_loop_is_harmless() -> None:
 
 
 @in_loop
-async def test_calls_run_in_a_few_threads_whatever_their_number() -> None:
+async def test_any_number_of_calls_uses_a_bounded_thread_pool() -> None:
     workers = Workers()
     names = await asyncio.gather(*[workers.call(lambda: threading.current_thread().name) for _ in range(200)])
     assert len(set(names)) <= THREADS_MAX and all(name.startswith("streamlog-aio") for name in names)
 
 
 @in_loop
-async def test_a_call_after_close_is_refused() -> None:
+async def test_call_after_close_raises_closed_error() -> None:
     workers = Workers()
     workers.close()
     with pytest.raises(ClosedError):
@@ -120,8 +120,8 @@ async def test_a_call_after_close_is_refused() -> None:
 
 
 @in_loop
-async def test_a_listener_may_await_calls_though_all_threads_wait_for_listeners() -> None:
-    """As many listeners as threads, each asking for calls: their own threads must serve them."""
+async def test_listener_can_await_calls_while_all_threads_wait_for_listeners() -> None:
+    """Every pool thread waits for a listener, so each thread must run its own listener's calls."""
     workers = Workers()
     started: list[int] = []
 
@@ -139,7 +139,7 @@ async def test_a_listener_may_await_calls_though_all_threads_wait_for_listeners(
 
 
 @in_loop
-async def test_what_a_listener_raises_reaches_the_thread_that_called_it() -> None:
+async def test_listener_exception_propagates_to_the_calling_thread() -> None:
     workers = Workers()
 
     def listen() -> None:
@@ -150,7 +150,7 @@ async def test_what_a_listener_raises_reaches_the_thread_that_called_it() -> Non
 
 
 @in_loop
-async def test_a_task_a_listener_left_behind_uses_the_pool() -> None:
+async def test_task_that_outlives_its_listener_uses_the_pool() -> None:
     workers = Workers()
     left: list[asyncio.Task[str]] = []
     go = asyncio.Event()

@@ -1,4 +1,4 @@
-"""What broker tests share: a tiny request handler, and a broker cluster in a directory."""
+"""Shared helpers for the broker tests: a minimal request handler and a broker cluster in a directory."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import DEFER, Pending, RequestHandler, Turn
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.config import ClusterConfig
 from streamlog.format.batch import Batch, seal_columnar
 from streamlog.runtime import Runtime, ThreadedRuntime
@@ -22,19 +22,19 @@ from streamlog.storage.keys import pack_key
 
 
 class Add(msgspec.Struct, frozen=True):
-    """Write a value, and answer its place."""
+    """A request that writes a value and returns its index."""
 
     value: Any
 
 
 class Do(msgspec.Struct, frozen=True):
-    """Call `action(ledger, turn, pending)` while deciding."""
+    """A request that calls `action(ledger, turn, pending)` when it is decided."""
 
     action: Callable[..., object]
 
 
 class Frees(msgspec.Struct, frozen=True):
-    """A request that frees room."""
+    """A request that frees storage space."""
 
 
 class Ledger(RequestHandler):
@@ -95,7 +95,7 @@ class Ledger(RequestHandler):
             self.answer(pending, None, refusal)
 
     def stored(self) -> list[str]:
-        """What the store holds, in order."""
+        """Return the stored values in order."""
         values = []
         with self.environment.snapshot() as snapshot:
             while (value := snapshot.get(pack_key(self.LOG_ID, len(values)))) is not None:
@@ -103,7 +103,7 @@ class Ledger(RequestHandler):
         return values
 
     def check(self) -> None:
-        """The state is what is stored, and nobody holds the turn."""
+        """Assert that the in-memory state matches the store and that no thread holds the turn lock."""
         assert self.stored() == [repr(value) for value in self.values]
         assert not self.turn_lock._is_owned()
         assert self.unfinished is None
@@ -116,7 +116,7 @@ class Ledger(RequestHandler):
 
 
 def watch_decisions(handler: RequestHandler, before: Callable[[Pending], object]) -> None:
-    """Have something called before each decision."""
+    """Call `before` before each decision of the handler."""
     deciders = handler.deciders.copy()
 
     def decide(turn: Turn, pending: Pending, request: Any) -> object:
@@ -127,7 +127,10 @@ def watch_decisions(handler: RequestHandler, before: Callable[[Pending], object]
 
 
 class Running:
-    """A function in a thread of its own; `result()` waits, but not forever: longer than a test lets anything wait."""
+    """A function that runs in its own thread.
+
+    The timeout of `result()` is longer than any wait that a test configures.
+    """
 
     def __init__(self, run: Callable[[], Any]) -> None:
         self.value: Any = None
@@ -155,7 +158,7 @@ def in_thread(run: Callable[[], Any]) -> Running:
 
 
 def opened(path: Path, runtime: Runtime | None = None, sync: str = "off", **options: Any) -> BrokerCluster:
-    """A broker cluster in a directory. The caller closes it."""
+    """Open a broker cluster in a directory. The caller must close it."""
     return BrokerCluster(
         ClusterDirectory.open(path), None, sync, ClusterConfig.from_options(options), runtime
     )
@@ -167,7 +170,7 @@ def batch_of(*values: bytes, timestamp: int | None = None, keys: list[bytes | No
 
 
 def produce(cluster: BrokerCluster, topic: str, number: int, *values: bytes, **options: Any) -> api.Produced:
-    """One batch into one partition; what became of it (its error is raised)."""
+    """Write one batch to one partition and return the result, or raise its error."""
     [produced] = cluster.broker.call(api.Produce([(topic, number, batch_of(*values, **options))]))
     if produced.error is not None:
         raise produced.error
@@ -177,7 +180,7 @@ def produce(cluster: BrokerCluster, topic: str, number: int, *values: bytes, **o
 def values_of(
     cluster: BrokerCluster, topic: str, number: int, offset: int | None = None
 ) -> list[tuple[int, bytes]]:
-    """(offset, value) of everything visible."""
+    """Return the (offset, value) pairs of all visible records."""
     partition = cluster.partition(topic, number)
     found: list[tuple[int, bytes]] = []
     view = partition.view

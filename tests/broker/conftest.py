@@ -1,4 +1,4 @@
-"""Fixtures of the broker tests."""
+"""Fixtures for the broker tests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
+from streamlog.cluster.cluster import BrokerCluster
 from tests.broker.builders import Ledger, opened
 
 

@@ -1,11 +1,11 @@
-"""Interrupts where they hurt: at a chosen bytecode of the library, or at random from another thread.
+"""Inject interrupts at a chosen bytecode of the library, or asynchronously from another thread.
 
-`interrupted_at(n, act)` runs `act` and raises KeyboardInterrupt at the n-th place inside `streamlog/` where CPython looks
-for signals and asynchronous exceptions. Sweeping n over all places of an operation tries every interrupt it can meet, the
-one between the engine's commit and the next step included.
+`interrupted_at(n, act)` runs `act` and raises KeyboardInterrupt at the n-th point inside `streamlog/` where
+CPython checks for signals and asynchronous exceptions. Sweeping n over all points of an operation covers
+every possible interrupt, including one between the storage commit and the next step.
 
-`watching` is what sees the bytecodes: `sys.settrace` up to 3.11, `sys.monitoring` from 3.12, where tracing of opcodes no
-longer reaches every frame.
+`watching` observes the bytecodes. It uses `sys.settrace` up to Python 3.11 and `sys.monitoring` from 3.12,
+where opcode tracing does not reach every frame.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import contextlib
 import ctypes
 import dis
 import functools
+import gc
 import os
 import random
 import sys
@@ -29,45 +30,51 @@ _MONITORING: Any = getattr(sys, "monitoring", None)
 _TOOLS = (
     4,
     3,
-)  # none of the numbers that debuggers, coverage and profilers take; the second for a watch inside another
+)  # IDs that debuggers, coverage and profilers do not use; the second is for a nested watch
 WATCHED_SWITCH_S = 3600.0
-_BEGIN = -1  # what ran before the first bytecode of a frame
+_BEGIN = -1  # the "previous offset" of a frame's first bytecode
 
 Step = Callable[[FrameType, int], object]
 
 
 class Interrupt(KeyboardInterrupt):
-    """Ours, so that a real Ctrl-C of the person running the tests is told apart."""
+    """An injected interrupt, distinguishable from a real Ctrl-C during the test run."""
 
 
 class TimeLimit(Exception):
-    """What job runners have a signal's handler raise: an ordinary exception."""
+    """An ordinary exception, like those that job runners raise from a signal handler."""
 
 
 KINDS: tuple[type[BaseException], ...] = (Interrupt, TimeLimit)
 
 
-# -- every bytecode ------------------------------------------------------------------------------------------------------
+# -- observing every bytecode --------------------------------------------------------------------------------
 
 
 @contextlib.contextmanager
 def watching(ours: Callable[[str], bool], step: Step) -> Iterator[None]:
-    """Before each bytecode that this thread runs in files that are `ours`: `step(frame, offset of the one before)`.
+    """Call `step(frame, previous_offset)` before each bytecode that this thread runs in matching files.
 
-    What `step` raises is raised there, and ends the watching. What it calls is not watched. Other threads run while this
-    one waits, and only then.
+    `ours` selects the files. An exception from `step` is raised at that bytecode and ends the watching. Code
+    that `step` calls is not watched. Other threads run only while this thread is blocked.
     """
     watch = _Tracing(ours, step) if _MONITORING is None else _Monitoring(ours, step)
     interval_s = sys.getswitchinterval()
-    # `step` is a call: other threads could come between any two bytecodes, where else only some let them in. A record
-    # that joins its batch just then, without the lock, would be lost.
+    # Calling `step` would allow a thread switch between any two bytecodes, whereas CPython normally switches
+    # only after some. A record being appended to its batch without the lock could then be lost.
     sys.setswitchinterval(WATCHED_SWITCH_S)
-    _let_another_run()  # else who waits already still asks for its turn after the former interval
+    _let_another_run()  # or a thread that already waits for the GIL would still use the old interval
+    # A collection would run the finalizers of unrelated clients here, and they would swallow what `step`
+    # raises.
+    was_collecting = gc.isenabled()
+    gc.disable()
     watch.begin()
     try:
         yield
     finally:
         watch.end()
+        if was_collecting:
+            gc.enable()
         sys.setswitchinterval(interval_s)
 
 
@@ -105,7 +112,7 @@ class _Tracing:
 
 
 class _Monitoring:
-    """Sees all threads, and passes over what is not ours or not this thread's."""
+    """A watcher that receives events from all threads and skips other threads and unselected files."""
 
     def __init__(self, ours: Callable[[str], bool], step: Step) -> None:
         self.ours, self.step = ours, step
@@ -160,12 +167,13 @@ class _Monitoring:
         return None
 
 
-# -- where CPython looks for interrupts ----------------------------------------------------------------------------------
+# -- where CPython checks for interrupts ---------------------------------------------------------------------
 
 
 def _is_struck(name: str) -> bool:
-    """Whether CPython looks for interrupts right behind this bytecode: behind calls, loops and at the
-    start of a function.
+    """Return whether CPython checks for interrupts right after this bytecode.
+
+    It checks after calls, after backward jumps and at the start of a function.
     """
     if "INTRINSIC" in name or "NO_INTERRUPT" in name:
         return False
@@ -176,8 +184,8 @@ _STRUCK = frozenset(code for name, code in dis.opmap.items() if _is_struck(name)
 _JUMPS_BACK = frozenset(code for name, code in dis.opmap.items() if "JUMP_BACKWARD" in name)
 _LOOKS_BEFORE_JUMPING = sys.version_info >= (3, 13)
 _RESUME = dis.opmap.get("RESUME")
-_RESUMES_STRUCK = (0, 1)  # at the start and behind `yield`, not behind `yield from` and `await`
-# 3.10 has no RESUME, looks also behind jumps on a condition, and never where a `try` or `with` is about to begin.
+_RESUMES_STRUCK = (0, 1)  # at function start and after `yield`, but not after `yield from` or `await`
+# Python 3.10 has no RESUME. It also checks after conditional jumps, but never just before a `try` or `with`.
 _CONDITIONS = frozenset(
     code for name, code in dis.opmap.items() if name.startswith("POP_JUMP_IF") and _RESUME is None
 )
@@ -197,13 +205,13 @@ def _handlers(code: CodeType) -> list[tuple[int, int, int]]:
 
 
 def _handler(code: CodeType, offset: int) -> int:
-    """Where an exception raised at this bytecode goes; -1: to the caller."""
+    """Return the offset of the exception handler for this bytecode, or -1 if the frame has none for it."""
     return next((target for start, end, target in _handlers(code) if start <= offset < end), -1)
 
 
 @functools.cache
 def _is_place(code: CodeType, last: int, offset: int) -> bool:
-    """Whether an interrupt may strike between these two bytecodes of a frame."""
+    """Return whether an interrupt can occur between these two bytecodes of a frame."""
     bytecode = _bytecode(code)
     if bytecode[offset] in _SPARED:
         return False
@@ -211,7 +219,7 @@ def _is_place(code: CodeType, last: int, offset: int) -> bool:
         return True
     if last == _BEGIN:
         return _RESUME is None
-    while bytecode[last] == dis.EXTENDED_ARG:  # it and what it belongs to are one step
+    while bytecode[last] == dis.EXTENDED_ARG:  # a prefix and its instruction count as one step
         last += 2
     opcode = bytecode[last]
     if last == offset or opcode not in _STRUCK:
@@ -221,8 +229,9 @@ def _is_place(code: CodeType, last: int, offset: int) -> bool:
     if opcode in _JUMPS_BACK:
         if _LOOKS_BEFORE_JUMPING:
             return False
-        last = offset - 2  # CPython takes it for raised by whatever stands before the loop
-    # The tool raises at the bytecode to come, CPython at the one before: only where that is the same.
+        last = offset - 2  # CPython attributes the exception to the bytecode before the loop
+    # This module raises at the next bytecode and CPython at the previous one, so both must have the same
+    # handler.
     return _handler(code, last) == _handler(code, offset)
 
 
@@ -251,9 +260,9 @@ def _is_librarys(path: str) -> bool:
 def interrupted_at(
     strike_at: int, act: Callable[[], object], kind: type[BaseException] = Interrupt, must_raise: bool = False
 ) -> str | None:
-    """Run `act`; the place where the interrupt struck, None if `act` ended before. Other errors pass.
+    """Run `act` and return where it was interrupted, or None if it finished first.
 
-    must_raise: what strikes has to come out of `act`.
+    Other errors propagate. With `must_raise`, assert that `act` does not swallow the interrupt.
     """
     strikes = _Strikes(strike_at, kind)
     try:
@@ -273,9 +282,9 @@ def count_places(act: Callable[[], object]) -> int:
 
 
 def places(total: int, count: int, seed: int) -> Iterator[int]:
-    """`count` of the places 1..total, spread evenly with a random jitter; all of them if there are no more.
+    """Yield `count` distinct points from 1..total, evenly spread with random jitter.
 
-    None comes twice.
+    Yield all of them if `count` is at least `total`.
     """
     assert total > 0, "there is nowhere to strike"
     if count >= total:
@@ -289,7 +298,7 @@ def places(total: int, count: int, seed: int) -> Iterator[int]:
 
 
 def raise_in(thread: threading.Thread) -> bool:
-    """An asynchronous Interrupt for another thread, as `PyThreadState_SetAsyncExc` delivers it."""
+    """Raise Interrupt asynchronously in another thread with `PyThreadState_SetAsyncExc`."""
     ident = thread.ident
     if ident is None or not thread.is_alive():
         return False

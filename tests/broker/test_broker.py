@@ -1,4 +1,4 @@
-"""One broker: partitions, deletions of topics, refreshes, orphans, flushing, closing, and its own thread."""
+"""A single broker: partitions, topic deletion, config refresh, orphans, flushing, closing and its thread."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from streamlog.broker import broker as broker_module
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions.maintenance import (
     DropTopic,
     RaiseLogStart,
@@ -18,6 +17,7 @@ from streamlog.broker.partitions.maintenance import (
 )
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Tick
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.errors import (
     ClosedError,
     CorruptStoreError,
@@ -47,7 +47,7 @@ def test_a_partition_is_loaded_once(cluster: BrokerCluster) -> None:
             cluster.partition(name, number)
 
 
-def test_several_batches_of_one_turn_follow_each_other(cluster: BrokerCluster) -> None:
+def test_batches_of_one_turn_get_consecutive_offsets(cluster: BrokerCluster) -> None:
     requests = [cluster.broker.enqueue(api.Produce([("t", 0, batch_of(b"%d" % n, b"-"))])) for n in range(3)]
     cluster.broker.advance()
     assert [request.result()[0].base_offset for request in requests] == [0, 2, 4]
@@ -55,7 +55,7 @@ def test_several_batches_of_one_turn_follow_each_other(cluster: BrokerCluster) -
 
 
 def test_requests_about_one_partition_keep_their_order_within_a_turn(cluster: BrokerCluster) -> None:
-    """Append, cut, append, delete, append: each sees what the ones before it staged."""
+    """In the sequence append, truncate, append, delete, append, each request sees the earlier ones."""
     broker = cluster.broker
     posted = [
         broker.enqueue(api.Produce([("t", 0, batch_of(b"a", b"b"))])),
@@ -72,7 +72,7 @@ def test_requests_about_one_partition_keep_their_order_within_a_turn(cluster: Br
     assert values_of(cluster, "t", 0) == [(1, b"d"), (2, b"e"), (3, b"f")]
 
 
-def test_delete_records_refuses_offsets_out_of_range(cluster: BrokerCluster) -> None:
+def test_delete_records_rejects_offsets_out_of_range(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"a", b"b")
     for wrong in (-2, 3):
         with pytest.raises(OffsetOutOfRangeError):
@@ -81,8 +81,8 @@ def test_delete_records_refuses_offsets_out_of_range(cluster: BrokerCluster) -> 
     assert cluster.delete_records("t", 0, 1) == 2, "the start never moves back"
 
 
-def test_a_raise_of_the_start_that_was_planned_before_a_truncation_is_ignored(cluster: BrokerCluster) -> None:
-    """Else fresh records, at the offsets of those that were cut off, would go with the old ones."""
+def test_raising_the_log_start_is_ignored_if_planned_before_a_truncation(cluster: BrokerCluster) -> None:
+    """Otherwise it would delete new records written at the truncated offsets."""
     produce(cluster, "t", 0, b"old", b"old")
     partition = cluster.partition("t", 0)
     planned = RaiseLogStart(partition, 2, partition.state.truncation_count)
@@ -92,11 +92,11 @@ def test_a_raise_of_the_start_that_was_planned_before_a_truncation_is_ignored(cl
     assert [value for _, value in values_of(cluster, "t", 0)] == [b"fresh", b"fresh"]
 
 
-def test_a_topic_made_anew_does_not_get_the_old_ones_partition(cluster: BrokerCluster) -> None:
-    """Between the commit of a deletion and its DropTopic somebody makes the topic anew and writes to it."""
+def test_recreated_topic_does_not_reuse_the_old_partition(cluster: BrokerCluster) -> None:
+    """The topic is recreated and written to between the commit of its deletion and the DropTopic request."""
     produce(cluster, "t", 0, b"old")
     old = cluster.partition("t", 0)
-    image = cluster.metadata.call(api.DeleteTopic("t"))  # the deleting thread gets no further
+    image = cluster.metadata.call(api.DeleteTopic("t"))  # the deleting thread stalls here
     cluster.create_topic("t", 1, 1, {})
     assert produce(cluster, "t", 0, b"new").base_offset == 0
     cluster.broker.call(DropTopic(image))
@@ -105,21 +105,21 @@ def test_a_topic_made_anew_does_not_get_the_old_ones_partition(cluster: BrokerCl
     assert produce(cluster, "t", 0, b"newer").base_offset == 1
 
 
-def test_writing_to_a_topic_that_is_being_deleted_is_refused(cluster: BrokerCluster) -> None:
+def test_write_to_a_topic_that_is_being_deleted_is_rejected(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"old")
     cluster.metadata.call(api.DeleteTopic("t"))
     with pytest.raises(UnknownTopicOrPartitionError):
         produce(cluster, "t", 0, b"late")
 
 
-def test_refreshing_takes_over_a_topics_options(cluster: BrokerCluster) -> None:
+def test_refresh_applies_the_new_topic_config(cluster: BrokerCluster) -> None:
     partition = cluster.partition("t", 0)
     cluster.alter_topic("t", {"max.message.bytes": "7777"})
     assert partition.config.max_message_bytes == 7777
     cluster.broker.call(RefreshTopic("no such topic"))
 
 
-def test_retention_by_bytes_goes_along_with_the_append(cluster: BrokerCluster) -> None:
+def test_retention_by_size_is_applied_on_append(cluster: BrokerCluster) -> None:
     cluster.create_topic("small", 1, 1, {"retention.bytes": "1000"})
     for _ in range(20):
         produce(cluster, "small", 0, b"x" * 200)
@@ -136,7 +136,7 @@ def test_orphans_of_a_crash_between_the_metadata_commit_and_the_drop_are_deleted
     for name, number in (("gone", 0), ("gone", 1), ("kept", 0)):
         produce(cluster, name, number, b"x")
     ids = {cluster.partition("gone", number).log_id for number in (0, 1)}
-    cluster.metadata.call(api.DeleteTopic("gone"))  # and now the crash
+    cluster.metadata.call(api.DeleteTopic("gone"))  # the crash happens here
     cluster.close()
     cluster = opened(tmp_path / "orphans")
     assert cluster.broker.deletions.find_orphans() == 2
@@ -149,10 +149,10 @@ def test_orphans_of_a_crash_between_the_metadata_commit_and_the_drop_are_deleted
     cluster.close()
 
 
-def test_a_topic_made_while_orphans_are_looked_for_is_not_one(
+def test_topic_created_during_an_orphan_scan_is_not_an_orphan(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The store is looked at before the image: whatever is in it must be known, or be gone from the image."""
+    """The scan reads the store before the image, so a log missing from the image really was deleted."""
     image_ids = type(cluster.metadata.image).log_ids
 
     def created_in_between(image: Any, broker_id: int) -> Any:
@@ -169,7 +169,7 @@ def test_a_topic_made_while_orphans_are_looked_for_is_not_one(
     assert values_of(cluster, "fresh", 0) == [(0, b"acknowledged")]
 
 
-def test_a_store_that_cannot_be_read_fails_only_who_asks_for_that_partition(
+def test_unreadable_partition_fails_only_its_own_requests(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     produce(cluster, "t", 0, b"a")
@@ -190,7 +190,7 @@ def test_a_store_that_cannot_be_read_fails_only_who_asks_for_that_partition(
             pending.result()
 
 
-def test_small_requests(cluster: BrokerCluster) -> None:
+def test_cleaner_checkpoint_trim_and_unknown_requests(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"a")
     partition = cluster.partition("t", 0)
     cluster.broker.call(SaveCleanerCheckpoint(partition, partition.truncations, cleaner.CleanerCheckpoint(1)))
@@ -209,10 +209,10 @@ def test_small_requests(cluster: BrokerCluster) -> None:
     assert "Broker(0" in repr(cluster.broker)
 
 
-# -- its own thread ------------------------------------------------------------------------------------------------------
+# -- the broker's thread -------------------------------------------------------------------------------------
 
 
-def test_sync_off_is_synced_after_flush_ms_and_again_when_that_fails(tmp_path: Path) -> None:
+def test_sync_off_flushes_after_flush_ms_and_retries_on_failure(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "off", flush_ms=1)
     cluster.create_topic("t", 1, 1, {})
     broker, calls = cluster.broker, []
@@ -226,7 +226,7 @@ def test_sync_off_is_synced_after_flush_ms_and_again_when_that_fails(tmp_path: P
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(type(broker.environment), "sync", failing)
-        patch.setattr("streamlog.runtime.Service.wake", lambda self: None)  # we are its thread
+        patch.setattr("streamlog.runtime.Service.wake", lambda self: None)  # the test acts as the thread
         produce(cluster, "t", 0, b"a")
         now_ms = broker.runtime.clock.monotonic_ms() + 1_000
         calls.clear()
@@ -254,8 +254,8 @@ def test_the_thread_does_not_start_before_there_is_a_deadline(
     cluster.close()
 
 
-def test_an_earlier_deadline_of_a_group_reaches_a_thread_that_sleeps_for_a_later_one(tmp_path: Path) -> None:
-    """The turn that makes it may have a transaction, and the thread a deadline already."""
+def test_earlier_group_deadline_wakes_a_thread_that_sleeps_until_a_later_one(tmp_path: Path) -> None:
+    """This must also work if the turn has a write transaction and the thread already has a deadline."""
     from streamlog.core.group import group_events as events
 
     cluster = opened(tmp_path / "full", sync="full", group_min_session_timeout_ms=10)
@@ -275,10 +275,10 @@ def test_an_earlier_deadline_of_a_group_reaches_a_thread_that_sleeps_for_a_later
     cluster.close()
 
 
-# -- closing -------------------------------------------------------------------------------------------------------------
+# -- closing -------------------------------------------------------------------------------------------------
 
 
-def test_after_closing_everything_is_refused(tmp_path: Path) -> None:
+def test_closed_broker_rejects_all_requests(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "closing")
     cluster.create_topic("t", 1, 1, {})
     produce(cluster, "t", 0, b"a")
@@ -292,7 +292,7 @@ def test_after_closing_everything_is_refused(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_a_signal_handler_may_load_what_its_thread_is_just_loading(
+def test_signal_handler_can_load_the_partition_that_its_thread_is_loading(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.create_topic("struck", 1, 1, {})
@@ -310,8 +310,8 @@ def test_a_signal_handler_may_load_what_its_thread_is_just_loading(
     assert broker.partition("struck", 0) is loaded
 
 
-def test_a_runner_that_finds_everything_done_goes_home(cluster: BrokerCluster) -> None:
-    """Somebody else ran the turn between its look into the inbox and its getting the lock."""
+def test_runner_returns_if_another_thread_has_emptied_the_inbox(cluster: BrokerCluster) -> None:
+    """Another thread runs the turn after this one checks the inbox and before it acquires the lock."""
     broker = cluster.broker
     lock: Any = broker._lock
 

@@ -1,4 +1,4 @@
-"""A full store: what others wait for is still decided, and there is still room to delete."""
+"""A full store still handles the timeouts that other clients depend on, and still allows deletion."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from streamlog.broker.coordinators.coordinator_client import call_transaction
 from streamlog.broker.requests import api
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.turns.turn import Tick
+from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import State
 from streamlog.core.transaction.transaction import State as TransactionState
@@ -44,7 +44,7 @@ def commit(clocked: Clocked) -> None:
     clocked.cluster.call_group("other", events.OffsetCommit(token=0, offsets={T0: OffsetAndMetadata(1)}))
 
 
-def test_members_that_fell_silent_are_gone(clocked: Clocked) -> None:
+def test_silent_members_are_removed_on_a_full_store(clocked: Clocked) -> None:
     cluster = clocked.cluster
     for group in ("g", "h"):
         sync(cluster, group, join(cluster, group))
@@ -58,7 +58,7 @@ def test_members_that_fell_silent_are_gone(clocked: Clocked) -> None:
     cluster.close()
 
 
-def test_a_transaction_that_is_open_for_too_long_is_aborted(clocked: Clocked) -> None:
+def test_timed_out_transaction_is_aborted_on_a_full_store(clocked: Clocked) -> None:
     cluster = clocked.cluster
     identity = init(cluster, timeout_ms=5_000)
     call_transaction(cluster, "x", api.AddPartitions(*identity, [("t", 0)]))
@@ -71,10 +71,10 @@ def test_a_transaction_that_is_open_for_too_long_is_aborted(clocked: Clocked) ->
     cluster.close()
 
 
-def test_there_is_always_room_to_delete(clocked: Clocked) -> None:
+def test_groups_cannot_exhaust_the_space_reserved_for_deletion(clocked: Clocked) -> None:
     cluster = clocked.cluster
     fill(clocked)
-    for number in range(3_000):  # until half of what is kept for deleting is taken
+    for number in range(3_000):  # until half of the space reserved for deletion is used
         try:
             sync(cluster, f"{number}", join(cluster, f"{number}", client_id="c" * 200))
         except StoreFullError:
@@ -90,8 +90,8 @@ def test_there_is_always_room_to_delete(clocked: Clocked) -> None:
     cluster.close()
 
 
-def test_what_needs_no_write_happens_on_a_full_disk(clocked: Clocked) -> None:
-    """A group that would have to be written does not keep the others waiting."""
+def test_deadlines_that_need_no_write_fire_on_a_full_disk(clocked: Clocked) -> None:
+    """A group whose deadline needs a write does not block the other groups."""
     cluster = clocked.cluster
     sync(cluster, "g", join(cluster, "g"))
     clocked.tick(10)

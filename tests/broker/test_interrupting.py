@@ -1,4 +1,4 @@
-"""The tool that strikes: it sees each place once, strikes where it was told to, and leaves nothing switched on."""
+"""The interrupt injector visits each point once, interrupts where requested, and cleans up after itself."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def forever():
 
 @pytest.fixture
 def library() -> dict[str, Callable[..., object]]:
-    """Functions that look as if they were the library's."""
+    """Return functions whose file name makes them appear to be part of the library."""
     names: dict[str, Callable[..., object]] = {}
     exec(compile(SOURCE, f"{HERE}struck.py", "exec"), names)
     return names
 
 
-def test_each_place_is_struck_once_in_order(library: dict[str, Callable[..., object]]) -> None:
-    """At least: the starts of three functions, behind four appends, three rounds of a loop."""
+def test_each_point_is_interrupted_once_in_order(library: dict[str, Callable[..., object]]) -> None:
+    """There are at least ten points: three function starts, four appends and three loop iterations."""
     caller = library["caller"]
     total = count_places(lambda: caller([]))
     assert 10 <= total <= 25
@@ -69,14 +69,16 @@ def test_each_place_is_struck_once_in_order(library: dict[str, Callable[..., obj
     assert interrupted_at(total + 1, lambda: caller([])) is None
 
 
-def test_counting_again_counts_the_same(library: dict[str, Callable[..., object]]) -> None:
-    """The first run of a function is not seen otherwise than later ones, a generator's neither."""
+def test_point_count_is_repeatable(library: dict[str, Callable[..., object]]) -> None:
+    """The first run of a function or generator has the same points as later runs."""
     for name in ("caller", "guarded", "drawing"):
         counts = {count_places(lambda name=name: library[name]([])) for _ in range(3)}
         assert len(counts) == 1 and counts.pop() >= 3, name
 
 
-def test_a_handler_sees_what_strikes_inside_of_it(library: dict[str, Callable[..., object]]) -> None:
+def test_finally_block_runs_for_an_interrupt_inside_its_try(
+    library: dict[str, Callable[..., object]],
+) -> None:
     guarded = library["guarded"]
     outcomes = set()
     for place in range(1, count_places(lambda: guarded([])) + 1):
@@ -87,11 +89,11 @@ def test_a_handler_sees_what_strikes_inside_of_it(library: dict[str, Callable[..
     assert {("in", "out")} <= outcomes <= {(), ("out",), ("in", "out")}
 
 
-def test_a_loop_without_calls_is_struck(library: dict[str, Callable[..., object]]) -> None:
+def test_loop_without_calls_can_be_interrupted(library: dict[str, Callable[..., object]]) -> None:
     assert interrupted_at(1_000, library["forever"]) is not None
 
 
-def test_other_threads_and_other_files_are_left_alone(library: dict[str, Callable[..., object]]) -> None:
+def test_other_threads_and_other_files_are_not_watched(library: dict[str, Callable[..., object]]) -> None:
     def elsewhere() -> None:
         thread = threading.Thread(target=library["caller"], args=([],))
         thread.start()
@@ -101,7 +103,7 @@ def test_other_threads_and_other_files_are_left_alone(library: dict[str, Callabl
     assert count_places(lambda: [len("not the library's") for _ in range(9)]) == 0
 
 
-def test_what_a_step_calls_is_not_watched_and_what_it_raises_ends_the_watching(
+def test_calls_from_a_step_are_not_watched_and_its_exception_ends_the_watching(
     library: dict[str, Callable[..., object]],
 ) -> None:
     steps: list[int] = []
@@ -122,14 +124,16 @@ def test_what_a_step_calls_is_not_watched_and_what_it_raises_ends_the_watching(
     assert len(steps) == 5, "still on"
 
 
-def test_no_other_thread_comes_between_two_bytecodes(library: dict[str, Callable[..., object]]) -> None:
-    """Where CPython lets none in: what relies on that would fail now and then, and only here."""
+def test_watching_allows_no_thread_switch_between_bytecodes(
+    library: dict[str, Callable[..., object]],
+) -> None:
+    """Code that relies on CPython not switching threads there would fail at random, and only when watched."""
     rounds, ended = [0], threading.Event()
 
     def run() -> None:
         while not ended.is_set():
             rounds[0] += 1
-            time.sleep(0)  # lets go of the interpreter, and asks for it again at once
+            time.sleep(0)  # releases the GIL and immediately requests it again
 
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
@@ -140,7 +144,7 @@ def test_no_other_thread_comes_between_two_bytecodes(library: dict[str, Callable
         until(lambda before=before: rounds[0] > before)
         begun_s, seen = time.monotonic(), set()
         while time.monotonic() < begun_s + interval_s / 2:
-            pass  # it asks already, and would be let in after the rest of the interval
+            pass  # the thread already waits for the GIL and would get it when the interval ends
 
         def step(frame: object, last: int, begun_s: float = begun_s, seen: set[int] = seen) -> None:
             seen.add(rounds[0])
@@ -165,7 +169,7 @@ def nothing_stays_switched_on() -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("total", "count"), [(5, 9), (9, 9), (10, 9), (13, 9), (1_000, 25)])
-def test_no_place_is_chosen_twice(total: int, count: int) -> None:
+def test_no_point_is_chosen_twice(total: int, count: int) -> None:
     chosen = list(places(total, count, 7))
     assert chosen == sorted(set(chosen)) and len(chosen) == min(total, count)
     assert chosen[0] >= 1 and chosen[-1] <= total

@@ -1,4 +1,4 @@
-"""The command line as tests use it: in this process through `main`, or as a process of its own."""
+"""Fixtures that run the command line, either in this process through `main` or as a subprocess."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Result(NamedTuple):
         return [json.loads(line) for line in self.out.splitlines()]
 
     def failed(self, code: int, *words: str) -> None:
-        """One paragraph on stderr that holds the words, and no traceback."""
+        """Assert the exit code, and that stderr is one line containing the words, with no traceback."""
         assert self.code == code, self
         assert self.err.startswith("streamlog: "), self.err
         assert self.err.count("\n") == 1, self.err
@@ -51,13 +51,13 @@ Cli = Callable[..., Result]
 
 @pytest.fixture
 def store(tmp_path: Path) -> str:
-    """A directory that is not there yet."""
+    """The path of a directory that does not exist yet."""
     return str(tmp_path / "store")
 
 
 @pytest.fixture
 def cli(store: str, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Cli:
-    """Run a command in this process. `--dir` is the test's own unless it is given."""
+    """Return a function that runs a command in this process. `--dir` defaults to the test's directory."""
 
     def run(*arguments: str, stdin: bytes = b"", bare: bool = False) -> Result:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
@@ -72,7 +72,7 @@ def cli(store: str, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pyt
 
 @pytest.fixture
 def process(store: str) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
-    """Start a command as a process, its three streams piped. What still runs at the test's end is killed."""
+    """Yield a function that starts a command with piped streams. Leftover processes are killed afterwards."""
     begun: list[subprocess.Popen[bytes]] = []
 
     def start(*arguments: str, module: str = "streamlog", **options: Any) -> subprocess.Popen[bytes]:
@@ -93,7 +93,7 @@ def process(store: str) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
 
 @pytest.fixture
 def run_process(process: Callable[..., subprocess.Popen[bytes]]) -> Cli:
-    """Run a command as a process to its end."""
+    """Return a function that runs a command as a subprocess and waits for it to exit."""
 
     def run(*arguments: str, stdin: bytes = b"", timeout: float = 60, **options: Any) -> Result:
         started = process(*arguments, **options)
@@ -122,5 +122,5 @@ NASTY = [
 
 @pytest.fixture(scope="session")
 def nasty() -> list[bytes]:
-    """Lines with every byte that likes to get lost."""
+    """Lines with bytes that are easily lost or altered."""
     return [*NASTY]

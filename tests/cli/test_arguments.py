@@ -1,4 +1,4 @@
-"""The parser."""
+"""The argument parser."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from streamlog.cli.arguments import (
     DIRECTORY_DEFAULT,
     Parser,
     build_parser,
-    closest,
     key_value,
     seconds,
     whole,
 )
 from streamlog.cli.failures import UsageError
+from streamlog.errors.wording import closest
 
 
-def test_shared_options_stand_before_or_behind() -> None:
+def test_global_options_are_accepted_before_or_after_the_command() -> None:
     parser = build_parser()
     for given in (["--dir", "x", "--json", "topics", "list"], ["topics", "list", "--json", "-d", "x"]):
         parsed = parser.parse_args(given)
@@ -31,14 +31,14 @@ def test_shared_options_stand_before_or_behind() -> None:
 @pytest.mark.parametrize(
     ("given", "words"),
     [
-        (["topic", "list"], ["no command 'topic'", "did you mean 'topics'?", "streamlog --help"]),
-        (["topics", "lst"], ["no command 'lst'", "did you mean 'list'?", "streamlog topics --help"]),
-        (["version"], ["no command 'version'", "did you mean `streamlog --version`?"]),
-        (["topics", "--list"], ["no option '--list'", "did you mean `streamlog topics list`?"]),
+        (["topic", "list"], ["unknown command 'topic'", "did you mean 'topics'?", "streamlog --help"]),
+        (["topics", "lst"], ["unknown command 'lst'", "did you mean 'list'?", "streamlog topics --help"]),
+        (["version"], ["unknown command 'version'", "did you mean `streamlog --version`?"]),
+        (["topics", "--list"], ["unknown option '--list'", "did you mean `streamlog topics list`?"]),
         (["topics", "--create", "--topic", "t"], ["did you mean `streamlog topics create`?"]),
-        (["consume", "--topic", "t"], ["no option '--topic'; topics are named without an option"]),
-        (["consume", "t", "-c10"], ["no option '-c'; did you mean '--max'?"]),
-        (["zzz"], ["no command 'zzz'", "there are demo, demo cluster, topics"]),
+        (["consume", "--topic", "t"], ["unknown option '--topic'; give the topic as a positional argument"]),
+        (["consume", "t", "-c10"], ["unknown option '-c'; did you mean '--max'?"]),
+        (["zzz"], ["unknown command 'zzz'", "valid commands: demo, demo cluster, topics"]),
         (["topics", "create"], ["TOPIC", "streamlog topics create --help"]),
         (["produce", "t", "--compresion", "zstd"], ["--compresion", "did you mean '--compression'?"]),
         (["produce", "t", "--part", "1"], ["--part", "streamlog produce --help"]),
@@ -46,12 +46,12 @@ def test_shared_options_stand_before_or_behind() -> None:
         (["topics", "create", "t", "--partitons=3"], ["'--partitons'; did", "did you mean '--partitions'?"]),
         (["topics", "--jsn", "list"], ["'--jsn'", "streamlog topics --help"]),
         (["--qiet", "verify"], ["'--qiet'", "did you mean '--quiet'?"]),
-        (["topics", "list", "--zzz"], ["no option '--zzz'. `streamlog topics list --help`"]),
-        (["verify", "more", "--quiet"], ["'more' is more than this command takes"]),
-        (["verify", "data/"], ["'data/' is more than this command takes; a directory is named with --dir"]),
+        (["topics", "list", "--zzz"], ["unknown option '--zzz'. See `streamlog topics list --help`"]),
+        (["verify", "more", "--quiet"], ["unexpected argument 'more'"]),
+        (["verify", "data/"], ["unexpected argument 'data/'; use --dir to specify a directory"]),
     ],
 )
-def test_errors_help(given: list[str], words: list[str]) -> None:
+def test_usage_errors_include_hints(given: list[str], words: list[str]) -> None:
     with pytest.raises(UsageError) as caught:
         build_parser().parse_args(given)
     assert caught.value.exit_code == 2
@@ -75,19 +75,21 @@ def test_errors_help(given: list[str], words: list[str]) -> None:
         *((["serve", f"--{name}=~/x"], name.replace("-", "_")) for name in ("users", "key", "client-ca")),
     ],
 )
-def test_every_path_may_begin_at_home(monkeypatch: pytest.MonkeyPatch, given: list[str], name: str) -> None:
+def test_tilde_is_expanded_in_every_path_argument(
+    monkeypatch: pytest.MonkeyPatch, given: list[str], name: str
+) -> None:
     monkeypatch.setenv("HOME", "/home/ada")
     found = getattr(build_parser().parse_args(given), name)
     assert found == (["/home/ada/x"] if name == "files" else "/home/ada/x")
 
 
-def test_only_paths_begin_at_home() -> None:
+def test_tilde_is_not_expanded_in_other_arguments() -> None:
     parsed = build_parser().parse_args(["produce", "t", "--key=~", "--null=~", "--separator=~"])
     assert (parsed.key, parsed.null, parsed.separator) == ("~", "~", "~")
 
 
 def leaves(parser: Parser, words: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Parser]]:
-    """Every command that runs, with the words that name it."""
+    """Yield the words and the parser of every runnable command."""
     families = [action for action in parser._actions if isinstance(action, _SubParsersAction)]
     if not families:
         yield words, parser
@@ -95,7 +97,7 @@ def leaves(parser: Parser, words: tuple[str, ...] = ()) -> Iterator[tuple[tuple[
         yield from leaves(child, (*words, name))
 
 
-def test_a_misspelt_option_of_any_command_is_named_with_the_right_one() -> None:
+def test_misspelled_option_of_any_command_gets_a_suggestion() -> None:
     count, whole = 0, build_parser()
     for words, parser in leaves(whole):
         positionals = ["x" for action in parser._actions if not action.option_strings and action.nargs != "*"]
@@ -103,7 +105,7 @@ def test_a_misspelt_option_of_any_command_is_named_with_the_right_one() -> None:
             wrong = option[:-2] + option[-1]
             with pytest.raises(UsageError, match="did you mean '--") as caught:
                 whole.parse_args([*words, *positionals, wrong])
-            assert f"no option {wrong!r}" in str(caught.value)
+            assert f"unknown option {wrong!r}" in str(caught.value)
             count += 1
     assert count > 50
 
@@ -116,7 +118,7 @@ def test_every_command_has_help(capsys: pytest.CaptureFixture[str]) -> None:
         assert capsys.readouterr().out.startswith(f"usage: streamlog {command} ")
 
 
-def test_values() -> None:
+def test_argument_value_parsers() -> None:
     assert key_value("a.b = c=d") == ("a.b", "c=d")
     assert whole(1)("1_000") == whole(1)("1,000") == 1000
     assert seconds("0.5") == 0.5

@@ -1,4 +1,4 @@
-"""Errors as paragraphs with a next step."""
+"""Error messages: a single paragraph that suggests what to do next."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from streamlog.cli.failures import CommandError, UsageError, about, explain
         (UsageError("wrong"), 2, ["wrong"]),
         (errors.ConfigError("no such option", option="x"), 2, ["no such option"]),
         (errors.NotAStreamlogDirectoryError("/x is a file"), 1, ["/x is a file", "--dir"]),
-        (errors.DiskFullError("no space"), 1, ["no space", "make room"]),
+        (errors.DiskFullError("no space"), 1, ["no space", "free some disk space"]),
         (errors.CorruptRecordError("bad crc"), 1, ["bad crc", "streamlog verify", "backup"]),
         (
             errors.CorruptRecordError("", topic="t", partition=2, offset=5, last_offset=8, next_offset=9),
@@ -38,21 +38,23 @@ from streamlog.cli.failures import CommandError, UsageError, about, explain
         (ZeroDivisionError("division by zero"), 1, ["unexpected ZeroDivisionError", "bug", "--debug"]),
     ],
 )
-def test_paragraphs(error: BaseException, code: int, words: list[str]) -> None:
+def test_errors_map_to_exit_codes_and_one_line_messages(
+    error: BaseException, code: int, words: list[str]
+) -> None:
     found, text = explain(error)
     assert found == code
     assert all(word in text for word in words), text
     assert "\n" not in text
 
 
-def test_what_an_error_is_about() -> None:
+def test_about_sets_only_a_missing_filename() -> None:
     for error, filename in ((OSError(28, "full"), "stdout"), (OSError(2, "gone", "/file"), "/file")):
         with pytest.raises(OSError, match=r"full|gone") as caught, about("stdout"):
             raise error
         assert caught.value.filename == filename
 
 
-def test_a_locked_directory() -> None:
+def test_locked_directory_message_names_the_owner() -> None:
     error = errors.ClusterLockedError(
         "locked", path="/data", pid=77, process="app.py", host="elsewhere", listener="127.0.0.1:9092"
     )

@@ -1,4 +1,4 @@
-"""Signals as wishes."""
+"""Signals as requests for a graceful stop."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from streamlog.cli.interrupts import Interrupts
 @pytest.mark.parametrize(
     ("number", "code", "second"), [(signal.SIGINT, 130, KeyboardInterrupt), (signal.SIGTERM, 143, Terminated)]
 )
-def test_the_first_is_a_wish_the_second_an_order(number: int, code: int, second: type[BaseException]) -> None:
+def test_first_signal_requests_a_stop_and_second_raises(
+    number: int, code: int, second: type[BaseException]
+) -> None:
     before = [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)]
     with Interrupts() as interrupts:
         assert (interrupts.requested, interrupts.exit_code) == (None, 0)
@@ -26,7 +28,7 @@ def test_the_first_is_a_wish_the_second_an_order(number: int, code: int, second:
     assert [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)] == before
 
 
-def test_in_another_thread_signals_are_somebody_elses() -> None:
+def test_interrupts_can_be_used_outside_the_main_thread() -> None:
     import threading
 
     seen: list[object] = []

@@ -1,4 +1,4 @@
-"""Opening leaves no trace where it reads."""
+"""Opening a directory for a command. Reads and failed commands leave nothing on disk."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def arguments(path: Path) -> argparse.Namespace:
 
 
 def test_reading_creates_nothing(tmp_path: Path) -> None:
-    for place in (tmp_path / "nowhere", tmp_path):
-        with pytest.raises(CommandError), reading(arguments(place)):
+    for location in (tmp_path / "nowhere", tmp_path):
+        with pytest.raises(CommandError), reading(arguments(location)):
             pass
-        with pytest.raises(CommandError), writing(arguments(place)):
+        with pytest.raises(CommandError), writing(arguments(location)):
             pass
     assert list(tmp_path.iterdir()) == []
 
@@ -50,14 +50,14 @@ def test_topics_and_partitions(tmp_path: Path) -> None:
             partitions_of(topic, [3])
 
 
-def test_what_is_no_directory() -> None:
-    with pytest.raises(CommandError, match="inside one process"):
+def test_memory_path_is_rejected() -> None:
+    with pytest.raises(CommandError, match="within one process"):
         require_directory(":memory:")
 
 
-def test_a_kafka_cluster_is_no_directory(cli: Any) -> None:
+def test_kafka_url_is_rejected_as_a_directory(cli: Any) -> None:
     for command in (("topics", "create", "logs"), ("topics", "list"), ("verify",)):
-        cli(*command, "--dir", "kafka://localhost:9092").failed(2, "--dir names a directory, not kafka://")
+        cli(*command, "--dir", "kafka://localhost:9092").failed(2, "--dir must be a directory, not kafka://")
 
 
 @pytest.mark.parametrize(
@@ -75,21 +75,21 @@ def test_a_kafka_cluster_is_no_directory(cli: Any) -> None:
 def test_a_command_that_fails_leaves_no_directory(
     cli: Any, tmp_path: Path, command: Any, stdin: bytes
 ) -> None:
-    """It would have one broker for good, and refuse the right command with --brokers 3."""
+    """A leftover directory would be fixed at one broker and reject a retry with --brokers 3."""
     (tmp_path / "empty").mkdir()
-    for place in ("new", "a/new", "empty"):
-        done = cli(*command, "--dir", str(tmp_path / place), stdin=stdin)
+    for location in ("new", "a/new", "empty"):
+        done = cli(*command, "--dir", str(tmp_path / location), stdin=stdin)
         assert done.code in (1, 2), done
     assert [path.name for path in tmp_path.rglob("*")] == ["empty"]
     assert cli("topics", "create", "a", "--brokers", "3", "--dir", str(tmp_path / "empty")).code == 0
 
 
-def test_a_command_that_fails_leaves_what_was_there(cli: Any, store: str) -> None:
+def test_failed_command_keeps_existing_data(cli: Any, store: str) -> None:
     bad = ("produce", "a", "--create", "--format", "json")
     cli("topics", "create", "b", "no!name").failed(1, "no!name")
     cli(*bad, stdin=b"no json\n").failed(1, "Nothing was written")
     assert cli("topics", "list", "--json").json[0]["topic"] == "b", "and no topic a"
-    cli(*bad, stdin=b'{"value":"1"}\nno json\n').failed(1, "Written before it: 1 record")
+    cli(*bad, stdin=b'{"value":"1"}\nno json\n').failed(1, "Wrote 1 record before this point")
     cli(*bad, stdin=b"no json\n").failed(1, "Nothing was written")
     cli("topics", "delete", "b")
     assert cli("consume", "a").out == b"1\n"

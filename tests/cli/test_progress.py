@@ -10,14 +10,14 @@ import pytest
 from streamlog.cli.progress import PlainProgress, Progress, RichProgress, make_progress
 
 
-def test_nothing_where_nobody_looks() -> None:
+def test_disabled_progress_writes_nothing() -> None:
     stream = io.StringIO()
     with make_progress(stream, False, "working", 10, "lines") as progress:
         progress.advance(3)
     assert type(progress) is Progress and stream.getvalue() == ""
 
 
-def test_rich_if_it_is_there() -> None:
+def test_rich_is_used_if_installed() -> None:
     pytest.importorskip("rich")
     stream = io.StringIO()
     for unit in ("bytes", "records"):
@@ -28,7 +28,7 @@ def test_rich_if_it_is_there() -> None:
             assert progress._progress.tasks[0].completed == 3
 
 
-def test_plain_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plain_progress_is_used_without_rich(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in sys.modules if name == "rich" or name.startswith("rich.")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "rich", None)
@@ -43,7 +43,7 @@ def test_plain_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
     assert stream.getvalue().endswith(" \r"), "the line is wiped at the end"
 
 
-def test_text() -> None:
+def test_progress_text() -> None:
     progress = PlainProgress(io.StringIO(), "reading", None, "records")
     progress.advance(5000)
     assert progress.text(1000) == "reading 5,000 records (5,000/s)"

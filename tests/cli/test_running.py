@@ -1,7 +1,8 @@
-"""From the command line to an exit code."""
+"""Running the command line: entry points, signals and exit codes."""
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import subprocess
@@ -34,7 +35,7 @@ def test_no_command_shows_help_on_stderr(cli: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("raised", "code", "told"),
+    ("raised", "code", "message"),
     [
         (KeyboardInterrupt(), 130, "streamlog: interrupted\n"),
         (BrokenPipeError(), 141, ""),
@@ -42,10 +43,10 @@ def test_no_command_shows_help_on_stderr(cli: Any) -> None:
         (OSError(28, "No space left on device"), 1, "streamlog: No space left on device\n"),
     ],
 )
-def test_whatever_goes_wrong(
-    cli: Any, monkeypatch: pytest.MonkeyPatch, raised: BaseException, code: int, told: str
+def test_exceptions_map_to_exit_codes_and_messages(
+    cli: Any, monkeypatch: pytest.MonkeyPatch, raised: BaseException, code: int, message: str
 ) -> None:
-    from streamlog.cli import verify
+    from streamlog.cli.commands import verify
 
     def run(*_: object) -> int:
         raise raised
@@ -53,14 +54,12 @@ def test_whatever_goes_wrong(
     monkeypatch.setattr(verify, "run", run)
     done = cli("verify")
     assert done.code == code
-    assert done.err.startswith(told) and "Traceback" not in done.err
+    assert done.err.startswith(message) and "Traceback" not in done.err
     assert ("Traceback" in cli("verify", "--debug").err) == (code == 1)
 
 
 def test_sigterm_is_like_ctrl_c(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    import os
-
-    from streamlog.cli import verify
+    from streamlog.cli.commands import verify
 
     closed = []
 
@@ -99,23 +98,27 @@ def test_as_a_module_and_as_a_program(run_process: Any) -> None:
     )
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert (ran.returncode, ran.stdout) == (1, "") and ran.stderr.startswith(
-        "streamlog: there is no directory"
+        "streamlog: directory /nowhere does not exist"
     )
 
 
 @pytest.mark.integration
-def test_a_small_result_into_a_closed_pipe(process: Callable[..., subprocess.Popen[bytes]], cli: Any) -> None:
-    """The very last flush counts too."""
+def test_small_output_to_a_closed_pipe_exits_with_141(
+    process: Callable[..., subprocess.Popen[bytes]], cli: Any
+) -> None:
+    """A broken pipe is detected even in the final flush."""
     cli("topics", "create", "a")
-    started = process("topics", "list")
-    assert started.stdout is not None and started.stderr is not None
-    started.stdout.close()
+    reader, writer = os.pipe()
+    os.close(reader)
+    started = process("topics", "list", stdout=writer)
+    os.close(writer)
+    assert started.stderr is not None
     assert started.stderr.read() == b""
     assert started.wait(60) == 141
     started.stderr.close()
 
 
-def test_nothing_heavy_is_imported_for_the_library() -> None:
+def test_library_import_does_not_load_cli_modules() -> None:
     code = (
         "import streamlog, sys; print(sorted({'argparse', 'rich', 'streamlog.cli', 'json'} & "
         "set(sys.modules)))"
@@ -124,7 +127,7 @@ def test_nothing_heavy_is_imported_for_the_library() -> None:
 
 
 @pytest.mark.integration
-def test_streams_that_the_parent_has_closed(store: str) -> None:
+def test_closed_standard_streams_are_tolerated(store: str) -> None:
     for command in (
         "printf 'one\\n' | {} produce logs --create >&-",
         "{} produce logs <&-",

@@ -1,4 +1,4 @@
-"""What is suggested to who comes from another tool exists here, and hides nothing that does."""
+"""Suggestions for users of other tools name real commands and options, and shadow none."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ import shlex
 import pytest
 
 from streamlog.cli.arguments import build_parser
-from streamlog.cli.suggestions import COMMANDS, OPTIONS, option_here
+from streamlog.cli.suggestions import COMMANDS, OPTIONS, option_hint
 from tests.cli.test_arguments import leaves
 
 PARSERS = {" ".join(words): parser for words, parser in leaves(build_parser())}
 
 
-@pytest.mark.parametrize(("word", "here"), COMMANDS.items())
-def test_commands(word: str, here: str) -> None:
+@pytest.mark.parametrize(("word", "suggestion"), COMMANDS.items())
+def test_suggested_commands_exist(word: str, suggestion: str) -> None:
     parser = build_parser()
     assert word not in parser.subcommands
-    first, *rest = shlex.split(here)
+    first, *rest = shlex.split(suggestion)
     if first.startswith("--"):
         assert first in parser._option_string_actions
         return
@@ -31,13 +31,15 @@ def test_commands(word: str, here: str) -> None:
 @pytest.mark.parametrize(
     ("command", "option"), [(name, option) for name, own in OPTIONS.items() for option in own]
 )
-def test_options(command: str, option: str) -> None:
+def test_suggested_options_exist(command: str, option: str) -> None:
     known = PARSERS[command]._option_string_actions
     assert option not in known
-    here = OPTIONS[command][option]
-    assert not here.startswith("-") or all(word in known for word in here.split() if word.startswith("--"))
-    assert here in (option_here(command, option) or "")
+    suggestion = OPTIONS[command][option]
+    assert not suggestion.startswith("-") or all(
+        word in known for word in suggestion.split() if word.startswith("--")
+    )
+    assert suggestion in (option_hint(command, option) or "")
 
 
-def test_what_nobody_has() -> None:
-    assert option_here("consume", "--colour") is None
+def test_unknown_option_has_no_suggestion() -> None:
+    assert option_hint("consume", "--colour") is None

@@ -1,4 +1,4 @@
-"""Tables, sizes and streams."""
+"""Terminal output: tables, formatted values and messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from streamlog.cli.terminal import Terminal, duration, is_number, show, size, wh
 
 
 class Screen(io.TextIOWrapper):
-    """A stream that says it is a terminal."""
+    """A stream that claims to be a terminal."""
 
     def __init__(self, encoding: str = "utf-8") -> None:
         super().__init__(io.BytesIO(), encoding=encoding)
@@ -61,7 +61,7 @@ def test_a_table_on_a_terminal_uses_rich(screen: Callable[..., tuple[Terminal, S
     assert "[b]not markup[/b]" in out.text and "─" in out.text
 
 
-def test_and_without_rich_plain_text(
+def test_table_is_plain_text_without_rich(
     screen: Callable[..., tuple[Terminal, Screen, Screen]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     without_rich(monkeypatch)
@@ -71,7 +71,7 @@ def test_and_without_rich_plain_text(
     assert out.text == "name  count\na         7\n"
 
 
-def test_documents(
+def test_json_is_indented_on_a_terminal(
     screen: Callable[..., tuple[Terminal, Screen, Screen]], capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     terminal, out, _ = screen()
@@ -89,7 +89,7 @@ def test_notes_and_warnings(screen: Callable[..., tuple[Terminal, Screen, Screen
     assert screen()[0].shows_progress and not screen(json=True)[0].shows_progress
 
 
-def test_cells() -> None:
+def test_cell_formatting() -> None:
     assert [show(cell) for cell in (None, True, 1234567, 1.5, [], [1, 2], "x")] == [
         "-",
         "yes",
@@ -105,7 +105,7 @@ def test_cells() -> None:
     ]
 
 
-def test_words() -> None:
+def test_size_duration_and_time_formatting() -> None:
     assert [size(count) for count in (0, 999, 1000, 171239, 5e6, 7e9, 3e12)] == [
         *("0 B", "999 B", "1.0 kB", "171.2 kB", "5.0 MB", "7.0 GB", "3.0 TB")
     ]

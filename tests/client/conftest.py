@@ -1,4 +1,4 @@
-"""Fixtures of the client tests: clusters in memory, opened in about 3 ms."""
+"""Fixtures for the client tests: in-memory clusters, which open in about 3 ms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ending what the main thread waits for by a signal, while a worker has a record in hand."""
+"""A helper that interrupts the waiting main thread with a signal while a worker processes a record."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from contextlib import contextmanager
 
 import pytest
 
-STAYS_IN_HAND_SECONDS = 0.2
+HANDLING_SECONDS = 0.2
 
 
 @contextmanager
 def ended_by(number: int) -> Iterator[Callable[[], None]]:
-    """Gives what a handler calls to have the main thread struck, and to be at its record for a while after that."""
-    main, is_over = threading.get_ident(), threading.Event()
+    """Yield a function that signals the main thread and then keeps the calling handler busy for a while."""
+    main, finished = threading.get_ident(), threading.Event()
 
     def end() -> None:
         signal.pthread_kill(main, number)
-        assert not is_over.wait(STAYS_IN_HAND_SECONDS), "it did not wait for the record in hand"
+        assert not finished.wait(HANDLING_SECONDS), "it did not wait for the record in hand"
 
     before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit())
     try:
         with pytest.raises(KeyboardInterrupt if number == signal.SIGINT else SystemExit):
             yield end
-        is_over.set()
+        finished.set()
     finally:
         signal.signal(signal.SIGTERM, before)

@@ -1,6 +1,7 @@
-"""Never a hang: every blocking call has a bound, here each against a leader that is silent, or against no leader at all.
+"""Tests that every blocking call returns in bounded time when the leader is unresponsive or missing.
 
-Virtual time: a call that waited for ever would stall the simulation, which says who waits for what.
+The tests use virtual time. A call that waited forever would stall the simulation, which then reports what
+each task is waiting for.
 """
 
 from __future__ import annotations
@@ -11,16 +12,16 @@ from typing import Any, NamedTuple
 import pytest
 
 import streamlog
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import DeliveryError, ElectionNotNeededError, NonEmptyGroupError, StreamlogError
 from streamlog.testing import Simulation
 
 API_S = 5.0
-"""default_api_timeout_ms of the consumers here."""
+"""The `default_api_timeout_ms` of the consumers in these tests, in seconds."""
 DELIVERY_S = 4.0
-"""delivery_timeout_ms of the producers here."""
+"""The `delivery_timeout_ms` of the producers in these tests, in seconds."""
 LONG_S = 60.0
-"""Kafka's default.api.timeout.ms, of calls that are nobody's in particular."""
+"""Kafka's `default.api.timeout.ms`, in seconds, which applies to calls that belong to no client."""
 SLACK_S = 2.0
 
 
@@ -35,7 +36,7 @@ class World(NamedTuple):
     path: Any
 
 
-def send_without_room(world: World) -> None:
+def send_with_full_buffer(world: World) -> None:
     with world.cluster.producer(
         buffer_memory=1_000, max_block_ms=3_000, request_timeout_ms=60_000, linger_ms=0
     ) as producer:
@@ -72,17 +73,17 @@ def iterate(world: World) -> None:
         world.consumer.poll(0.5)
 
 
-REFUSED: dict[str, type[StreamlogError]] = {
+REJECTED: dict[str, type[StreamlogError]] = {
     "group.reset_offsets": NonEmptyGroupError,
     "elect_leaders": ElectionNotNeededError,
     "producer.flush()": DeliveryError,
     "producer.close()": DeliveryError,
 }
-"""What may be raised that is not retriable: asking again would not help."""
+"""The non-retriable errors that these calls may raise."""
 
 CALLS: dict[str, tuple[Callable[[World], object], float]] = {
     # Producers.
-    "send, no room (max_block_ms)": (send_without_room, 3.5),
+    "send, no room (max_block_ms)": (send_with_full_buffer, 3.5),
     "future.result()": (lambda w: w.producer.send("t", b"x").result(), DELIVERY_S),
     "future.result(1)": (lambda w: w.producer.send("t", b"x").result(1), 1),
     "future.exception()": (lambda w: w.producer.send("t", b"x").exception(), DELIVERY_S),
@@ -152,7 +153,7 @@ CALLS: dict[str, tuple[Callable[[World], object], float]] = {
 
 
 def run(name: str, silence: str, seed: int, path: Any) -> tuple[float, StreamlogError | None]:
-    """How long a call took, and what it raised."""
+    """Return how long the call took and the error that it raised, if any."""
     call, _ = CALLS[name]
     simulation = Simulation(seed)
     cluster: Any = streamlog.open(
@@ -161,7 +162,7 @@ def run(name: str, silence: str, seed: int, path: Any) -> tuple[float, Streamlog
         sync="off",
         runtime=simulation,
         offsets_topic_num_partitions=1,
-        broker_session_timeout_ms=36_000_000,  # nobody takes over meanwhile
+        broker_session_timeout_ms=36_000_000,  # prevent failover
     )
     with cluster:
         cluster.create_topic("t", replication_factor=3)
@@ -213,4 +214,4 @@ def test_every_blocking_call_has_a_bound(name: str, silence: str, tmp_path: Any)
     took_s, error = run(name, silence, 1, tmp_path)
     bound_s = CALLS[name][1]
     assert took_s <= bound_s + SLACK_S, f"{name} took {took_s} s, {error!r}"
-    assert error is None or error.retriable or isinstance(error, REFUSED.get(name, ())), repr(error)
+    assert error is None or error.retriable or isinstance(error, REJECTED.get(name, ())), repr(error)

@@ -1,10 +1,8 @@
-"""The whole client against a naive model: a dict of lists.
+"""Model-based tests of the whole client against a naive dict of lists.
 
-Topics of one or two partitions, appends in both body layouts, reads, seeks, retention, compaction,
-delete_records,
-truncation and reopening, in any order Hypothesis thinks of. The model keeps what every offset holds and
-where the batches
-end, since deleting and truncating work on whole batches.
+Hypothesis generates sequences of appends in both body layouts, reads, seeks, retention, compaction,
+`delete_records`, truncation and reopening, on topics with up to three partitions. The model stores the record
+at each offset and the batch boundaries, because deletion and truncation work on whole batches.
 """
 
 from __future__ import annotations
@@ -30,8 +28,8 @@ from hypothesis.stateful import (
 
 import streamlog
 from streamlog import Record, TopicPartition
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.requests import api
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import OffsetOutOfRangeError, PolicyViolationError, UnknownTopicOrPartitionError
 from streamlog.format import batch as batches
 
@@ -40,20 +38,20 @@ ANCIENT_MS = 1_000
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
 VALUES = st.one_of(st.none(), st.binary(max_size=6))
 ITEMS = st.lists(st.tuples(KEYS, VALUES, st.booleans()), min_size=1, max_size=6)
-PLACE = st.integers(0, 60)
+OFFSETS = st.integers(0, 60)
 
 Entry = tuple[bytes | None, bytes | None, int]
 
 
 class Log:
-    """One partition as a naive list: what each offset holds, where it begins and ends, and its batches."""
+    """A naive model of one partition: its records by offset, its start and end, and its batches."""
 
     def __init__(self) -> None:
         self.entries: dict[int, Entry] = {}
         self.start = 0
         self.end = 0
-        self.batches: list[tuple[int, int]] = []  # first and next offset of each
-        self.position = 0  # of the reader
+        self.batches: list[tuple[int, int]] = []  # the first and end offset of each batch
+        self.position = 0  # the reader's position
 
     def append(self, entries: list[Entry]) -> None:
         for number, entry in enumerate(entries):
@@ -64,15 +62,15 @@ class Log:
     def begin_at(self, offset: int) -> None:
         self.start = max(self.start, offset)
         self.entries = {at: entry for at, entry in self.entries.items() if at >= self.start}
-        self.batches = [(first, behind) for first, behind in self.batches if behind > self.start]
+        self.batches = [(first, after) for first, after in self.batches if after > self.start]
 
     def truncate(self, offset: int) -> None:
-        """Whole batches that reach `offset` go; where compaction has left a hole, the log ends inside of it."""
-        reached = [first for first, behind in self.batches if behind > offset]
+        """Remove the batches that extend past `offset`; the log may then end in a compaction gap."""
+        reached = [first for first, after in self.batches if after > offset]
         if reached:
             self.end = max(min(offset, *reached), self.start)
         self.entries = {at: entry for at, entry in self.entries.items() if at < self.end}
-        self.batches = [(first, behind) for first, behind in self.batches if behind <= self.end]
+        self.batches = [(first, after) for first, after in self.batches if after <= self.end]
 
     def visible(self, offset: int) -> list[tuple[int, Entry]]:
         return sorted((at, entry) for at, entry in self.entries.items() if at >= offset)
@@ -93,7 +91,7 @@ class ClusterModel(RuleBasedStateMachine):
         self.cluster = streamlog.open(self.path / "d", sync="off", log_cleaner_enable=False)
         self.logs: dict[TopicPartition, Log] = {}
         self.compacted: set[str] = set()
-        self.made = 0
+        self.created = 0
         self.now_ms = time.time_ns() // 1_000_000
         self.reader = self.cluster.consumer()
 
@@ -106,8 +104,8 @@ class ClusterModel(RuleBasedStateMachine):
 
     @rule(target=topics, partitions=st.integers(1, 2), compacted=st.booleans())
     def create(self, partitions: int, compacted: bool) -> str:
-        name = f"t{self.made}"
-        self.made += 1
+        name = f"t{self.created}"
+        self.created += 1
         config = (
             {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0}
             if compacted
@@ -165,7 +163,7 @@ class ClusterModel(RuleBasedStateMachine):
 
     @rule(topic=topics, items=ITEMS)
     def produce_as_the_wire_does(self, topic: str, items: list[tuple[bytes, bytes | None, bool]]) -> None:
-        """The same in Kafka's own body layout."""
+        """Append a batch in Kafka's own body layout."""
         log = self.logs[TopicPartition(topic, 0)]
         entries = self.entries(items)
         keys, values, timestamps = (list(column) for column in zip(*entries, strict=True))
@@ -176,7 +174,7 @@ class ClusterModel(RuleBasedStateMachine):
 
     # -- reading ---------------------------------------------------------------------------------------------
 
-    @rule(topic=topics, offset=PLACE, most=st.integers(1, 50))
+    @rule(topic=topics, offset=OFFSETS, most=st.integers(1, 50))
     def read(self, topic: str, offset: int, most: int) -> None:
         log = self.logs[TopicPartition(topic, 0)]
         partition = self.cluster.topic(topic)[0]
@@ -186,7 +184,7 @@ class ClusterModel(RuleBasedStateMachine):
             with pytest.raises(OffsetOutOfRangeError):
                 partition.read(offset, most)
 
-    @rule(topic=topics, offset=PLACE)
+    @rule(topic=topics, offset=OFFSETS)
     def seek(self, topic: str, offset: int) -> None:
         tp = TopicPartition(topic, 0)
         self.logs[tp].position = offset
@@ -195,7 +193,7 @@ class ClusterModel(RuleBasedStateMachine):
 
     @rule(topic=topics, most=st.integers(1, 40))
     def poll(self, topic: str, most: int) -> None:
-        """One partition at a time, so that the model knows whose turn it is."""
+        """Poll one partition at a time, so that the model can predict the result."""
         tp = TopicPartition(topic, 0)
         log = self.logs[tp]
         others = [other for other in self.logs if other != tp]
@@ -211,8 +209,8 @@ class ClusterModel(RuleBasedStateMachine):
         else:
             log.position = log.end
         if expected and expected[-1][0] + 1 < log.end and log.position == log.end:
-            # Compaction left nothing behind the last record: the position may stand before the gap or behind
-            # it.
+            # Compaction removed everything after the last record, so the position may be before or after the
+            # gap.
             assert expected[-1][0] < self.reader.position(tp) <= log.end
             log.position = self.reader.position(tp)
         assert self.reader.position(tp) == log.position
@@ -224,9 +222,9 @@ class ClusterModel(RuleBasedStateMachine):
         found = self.reader.offsets_for_times({tp: timestamp})[tp]
         assert (None if found is None else found.offset) == expected
 
-    # -- taking away -----------------------------------------------------------------------------------------
+    # -- deleting --------------------------------------------------------------------------------------------
 
-    @rule(topic=topics, offset=PLACE)
+    @rule(topic=topics, offset=OFFSETS)
     def delete_records(self, topic: str, offset: int) -> None:
         log = self.logs[TopicPartition(topic, 0)]
         partition = self.cluster.topic(topic)[0]
@@ -241,9 +239,9 @@ class ClusterModel(RuleBasedStateMachine):
             assert partition.delete_records(offset) == log.start
             self.assign()
 
-    @rule(topic=topics, offset=PLACE)
+    @rule(topic=topics, offset=OFFSETS)
     def truncate(self, topic: str, offset: int) -> None:
-        """What a follower does; the client's part is to notice."""
+        """Truncate the log as a follower would; the client must detect it."""
         log = self.logs[TopicPartition(topic, 0)]
         if log.start <= offset <= log.end:
             brokers_of(self.cluster).broker.call(api.TruncateTail(topic, 0, offset))
@@ -253,7 +251,7 @@ class ClusterModel(RuleBasedStateMachine):
     @precondition(lambda self: self.logs)
     @rule()
     def clean(self) -> None:
-        """Retention and compaction: what they may take, what they must leave."""
+        """Run retention and compaction, and check what they removed and what they kept."""
         self.cluster.clean()
         for tp, log in self.logs.items():
             partition = self.cluster.topic(tp.topic)[tp.partition]
@@ -261,22 +259,22 @@ class ClusterModel(RuleBasedStateMachine):
             if tp.topic in self.compacted:
                 self.check_compacted(log, left)
                 log.entries = left
-                # Of a batch whose records are all gone nothing is left, but of the last one.
+                # A batch with no remaining records is removed, unless it is the last one.
                 log.batches = [
-                    (first, behind)
-                    for first, behind in log.batches
-                    if behind == log.end or any(first <= at < behind for at in left)
+                    (first, after)
+                    for first, after in log.batches
+                    if after == log.end or any(first <= at < after for at in left)
                 ]
             else:
                 start = partition.log_start_offset
-                gone = [entry for at, entry in log.entries.items() if at < start]
-                assert all(stamp == ANCIENT_MS for _, _, stamp in gone), "retention took what is young"
+                deleted = [entry for at, entry in log.entries.items() if at < start]
+                assert all(stamp == ANCIENT_MS for _, _, stamp in deleted), "retention took what is young"
                 log.begin_at(start)
-                for first, behind in log.batches[:1]:
+                for first, after in log.batches[:1]:
                     if first < start:
-                        continue  # its youngest record may be one that was deleted: the batch keeps that stamp
-                    held = [log.entries[at] for at in range(first, behind)]
-                    assert any(stamp != ANCIENT_MS for _, _, stamp in held) or behind == log.end, (
+                        continue  # the batch keeps the timestamp of its newest record, even if deleted
+                    held = [log.entries[at] for at in range(first, after)]
+                    assert any(stamp != ANCIENT_MS for _, _, stamp in held) or after == log.end, (
                         "retention left what is old"
                     )
         self.assign()
@@ -302,10 +300,10 @@ class ClusterModel(RuleBasedStateMachine):
         self.reader = self.cluster.consumer()
         self.assign()
 
-    # -- always ----------------------------------------------------------------------------------------------
+    # -- invariants ------------------------------------------------------------------------------------------
 
     @invariant()
-    def the_cluster_is_what_the_model_says(self) -> None:
+    def cluster_matches_model(self) -> None:
         if not hasattr(self, "cluster"):
             return
         assert self.cluster.topics == sorted({tp.topic for tp in self.logs})
@@ -320,7 +318,7 @@ class ClusterModel(RuleBasedStateMachine):
 
 
 def run(examples: int, steps: int) -> None:
-    """Derandomized: a failure is a failure for everybody; the long run takes new roads each time."""
+    """Run the model. Short runs are derandomized to be reproducible; long runs try new sequences."""
     run_state_machine_as_test(  # type: ignore[no-untyped-call]
         ClusterModel,
         settings=settings(

@@ -1,5 +1,6 @@
-"""A flipped bit in a stored batch: a named error with the place and the way on; everything else stays
-readable.
+"""Tests for a flipped bit in a stored batch.
+
+The error gives the batch's location and the offset to resume at, and all other batches stay readable.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import TopicPartition
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import HEADER_BYTES
 from streamlog.storage.keys import BATCH_START, pack_key
@@ -41,8 +42,9 @@ def stored_key(cluster: Any, last_offset: int) -> bytes:
 
 
 def flip(cluster: Any, last_offset: int, position: int, bit: int = 0) -> None:
-    """Flip one bit of the stored value of the batch that ends at an offset; `position` counts from the
-    batch's start.
+    """Flip one bit of the stored batch that ends at `last_offset`.
+
+    `position` counts bytes from the start of the batch, or from the end if it is negative.
     """
     environment = brokers_of(cluster).broker.environment
     key = stored_key(cluster, last_offset)
@@ -70,7 +72,7 @@ def check_facts(error: CorruptRecordError, offset: int = 8, next_offset: int = 1
     assert f"next_offset={next_offset}" in str(error) and "t-0" in str(error)
 
 
-def test_poll_hands_out_what_is_before_then_says_where_it_is(cluster: streamlog.Cluster) -> None:
+def test_poll_returns_earlier_records_and_then_reports_the_corrupt_batch(cluster: streamlog.Cluster) -> None:
     flip(cluster, 11, -1)
     with cluster.consumer() as consumer:
         consumer.assign([T0, ("t", 1)])
@@ -90,8 +92,10 @@ def test_poll_hands_out_what_is_before_then_says_where_it_is(cluster: streamlog.
         assert offsets(consumer.poll(1)) == list(range(12, 20))
 
 
-def test_the_rest_stays_readable_while_it_is_not_skipped(cluster: streamlog.Cluster) -> None:
-    """A consumer with several partitions hears of the damage and still gets the others' news."""
+def test_other_partitions_stay_readable_while_a_corrupt_batch_is_not_skipped(
+    cluster: streamlog.Cluster,
+) -> None:
+    """The consumer reports the corruption and still receives new records from its other partitions."""
     flip(cluster, 3, -1)
     with cluster.consumer() as consumer, cluster.producer(linger_ms=0) as producer:
         consumer.assign([T0, ("t", 1)])
@@ -106,7 +110,7 @@ def test_the_rest_stays_readable_while_it_is_not_skipped(cluster: streamlog.Clus
         assert got == [b"other", b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_iterating_raises_behind_the_last_good_record(cluster: streamlog.Cluster) -> None:
+def test_iteration_raises_after_the_last_valid_record(cluster: streamlog.Cluster) -> None:
     flip(cluster, 11, -1)
     consumer = cluster.consumer(stop_at_end=True)
     consumer.assign([T0])
@@ -120,7 +124,7 @@ def test_iterating_raises_behind_the_last_good_record(cluster: streamlog.Cluster
     assert offsets(list(consumer)) == list(range(12, 20))
 
 
-def test_a_group_member_stops_before_it_and_commits_only_what_it_had(cluster: streamlog.Cluster) -> None:
+def test_group_member_stops_and_commits_before_the_corrupt_batch(cluster: streamlog.Cluster) -> None:
     flip(cluster, 11, -1)
     group = cluster.consumer_group("g", ["t"])
     with pytest.raises(CorruptRecordError) as caught, group.consumer() as consumer:
@@ -144,7 +148,7 @@ def test_partition_read(cluster: streamlog.Cluster) -> None:
     assert offsets(partition.read(caught.value.next_offset)) == list(range(12, 20))
 
 
-def test_a_reader_beside_sees_the_same(cluster: streamlog.Cluster) -> None:
+def test_read_only_cluster_reports_the_same_corruption(cluster: streamlog.Cluster) -> None:
     flip(cluster, 11, -1)
     with streamlog.open(cluster.path, mode="r") as reader:
         with pytest.raises(CorruptRecordError) as caught:
@@ -160,7 +164,7 @@ def test_a_reader_beside_sees_the_same(cluster: streamlog.Cluster) -> None:
     )
 
 
-def test_offsets_for_times_over_a_damaged_header(cluster: streamlog.Cluster) -> None:
+def test_offsets_for_times_over_a_corrupt_header(cluster: streamlog.Cluster) -> None:
     flip(cluster, 11, 8, 7)  # the length
     with cluster.consumer() as consumer:
         consumer.assign([T0])
@@ -172,8 +176,8 @@ def test_offsets_for_times_over_a_damaged_header(cluster: streamlog.Cluster) -> 
         assert caught.value.facts["next_offset"] == 12
 
 
-def test_a_bit_that_makes_a_marker_of_a_batch_does_not_hide_it(cluster: streamlog.Cluster) -> None:
-    """Control batches are stepped over, but not unread."""
+def test_flipped_control_bit_does_not_hide_a_batch(cluster: streamlog.Cluster) -> None:
+    """Control batches are skipped, but only after they have been checked."""
     flip(cluster, 11, 22, 5)
     with cluster.consumer() as consumer:
         consumer.assign([T0])
@@ -184,9 +188,10 @@ def test_a_bit_that_makes_a_marker_of_a_batch_does_not_hide_it(cluster: streamlo
 
 
 @pytest.mark.parametrize("codec", ["none", "zstd"])
-def test_no_flipped_bit_is_ever_handed_out(codec: str) -> None:
-    """Every byte of a batch: an error with the way on, or - the leader's epoch lies outside the CRC - the
-    same records.
+def test_no_flipped_bit_is_ever_returned(codec: str) -> None:
+    """A flip in any byte raises an error with the offset to resume at, or returns the same records.
+
+    The second case applies to the leader epoch, which the CRC does not cover.
     """
     with streamlog.open(":memory:") as cluster:
         assert isinstance(cluster, streamlog.Cluster)
@@ -224,8 +229,8 @@ def test_no_flipped_bit_is_ever_handed_out(codec: str) -> None:
         assert size > HEADER_BYTES and partition.read(4, 4) == want
 
 
-def test_compaction_stops_at_damage_and_loses_nothing(cluster: streamlog.Cluster) -> None:
-    """The cleaner must not take a batch it cannot read for empty."""
+def test_compaction_stops_at_a_corrupt_batch_and_loses_nothing(cluster: streamlog.Cluster) -> None:
+    """The cleaner must not treat an unreadable batch as empty."""
     cluster.create_topic("c", config={"cleanup.policy": "compact"})
     with cluster.producer() as producer:
         for number in range(8):
@@ -255,8 +260,8 @@ def test_the_error_survives_pickling(cluster: streamlog.Cluster, tmp_path: Path)
     check_facts(pickle.loads(pickle.dumps(caught.value)), 0, 4)
 
 
-def test_producers_and_retention_go_on_over_a_damaged_oldest_header(cluster: streamlog.Cluster) -> None:
-    """Retention by size rides along with appends: damage at the head must not make every append fail."""
+def test_producing_and_retention_continue_despite_a_corrupt_oldest_header(cluster: streamlog.Cluster) -> None:
+    """Size-based retention runs during appends, so a corrupt first batch must not make every append fail."""
     cluster.topic("t").alter_config({"retention.bytes": 700})
     flip(cluster, 3, 16)  # the magic
     with cluster.producer() as producer:
@@ -266,18 +271,16 @@ def test_producers_and_retention_go_on_over_a_damaged_oldest_header(cluster: str
     assert [record.value for record in cluster.topic("t")[0].read()][-1] == b"v" * 50
 
 
-@pytest.mark.parametrize("damaged", [16, 40])
-def test_a_partition_that_transactions_wrote_to_opens_over_a_damaged_batch(
-    tmp_path: Path, damaged: int
-) -> None:
-    """Its producers are told by its headers: one that cannot be read, or a marker, must not take all others along."""
+@pytest.mark.parametrize("byte_index", [16, 40])
+def test_transactional_partition_opens_despite_a_corrupt_batch(tmp_path: Path, byte_index: int) -> None:
+    """Producer state is rebuilt from batch headers; one corrupt header or marker must not affect the rest."""
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("t")
         with cluster.producer(transactional_id="x") as producer:
             for number in range(4):
                 with producer.transaction():
                     producer.send("t", b"%d" % number).result()
-        flip(cluster, 3, damaged)  # the magic of a marker, or a byte that its CRC covers
+        flip(cluster, 3, byte_index)  # the magic of a marker, or a byte that its CRC covers
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         with cluster.producer(transactional_id="x") as producer, producer.transaction():
             producer.send("t", b"new")

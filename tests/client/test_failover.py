@@ -1,4 +1,4 @@
-"""Producers and groups while leaders and coordinators move: nothing acknowledged is lost, order is kept, groups go on."""
+"""Tests that leader and coordinator failover keeps acknowledged records, ordering and groups intact."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.producing.producer import backend_of as producer_backend_of
@@ -24,7 +24,7 @@ from streamlog.testing import Simulation
 
 
 def pipeline(seed: int, faults: Any, seconds: float) -> tuple[list[tuple[int, int, bytes]], list[bytes], Any]:
-    """A producer and two members of a group, while `faults(cluster, simulation)` does what it does."""
+    """Run a producer and two group members while `faults(cluster, simulation)` injects faults."""
     simulation = Simulation(seed)
     acked: list[tuple[int, int, bytes]] = []
     seen: list[bytes] = []
@@ -96,7 +96,7 @@ def silence(cluster: Any, simulation: Simulation) -> None:
 
 @pytest.mark.parametrize("faults", [crashes, stops, silence])
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
-def test_a_pipeline_through_faults(faults: Any, seed: int) -> None:
+def test_pipeline_survives_faults(faults: Any, seed: int) -> None:
     acked, seen, lag = pipeline(seed, faults, 1.0)
     assert len(acked) > 50
     assert {value for _, _, value in acked} <= set(seen)
@@ -104,7 +104,10 @@ def test_a_pipeline_through_faults(faults: Any, seed: int) -> None:
 
 
 def unclean(simulation: Simulation, **options: Any) -> Any:
-    """A consumer at offset 2 of a log whose second record only the crashed leader had, and a leader that never saw it."""
+    """Return a cluster after an unclean election, and a consumer at offset 2.
+
+    Only the crashed leader had the second record that the consumer read; the new leader never saw it.
+    """
     cluster = streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation)
     cluster.create_topic("t", replication_factor=2, config={"unclean.leader.election.enable": True})
     with cluster.producer() as producer:
@@ -125,7 +128,7 @@ def unclean(simulation: Simulation, **options: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_consumer_goes_back_to_where_an_unclean_election_parted_the_logs(seed: int) -> None:
+def test_consumer_rewinds_to_the_divergence_point_after_an_unclean_election(seed: int) -> None:
     """KIP-320: with a reset policy it seeks to the first diverging offset."""
     cluster, consumer = unclean(Simulation(seed))
     with cluster:
@@ -133,7 +136,7 @@ def test_a_consumer_goes_back_to_where_an_unclean_election_parted_the_logs(seed:
 
 
 @pytest.mark.parametrize("polls", [1, 3])
-def test_stop_at_end_does_not_wait_for_what_an_unclean_election_lost(polls: int) -> None:
+def test_stop_at_end_does_not_wait_for_records_lost_in_an_unclean_election(polls: int) -> None:
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=2, config={"unclean.leader.election.enable": True})
         with cluster.producer() as producer:
@@ -151,7 +154,7 @@ def test_stop_at_end_does_not_wait_for_what_an_unclean_election_lost(polls: int)
         assert consumer.at_end
 
 
-def test_records_decoded_before_a_pause_hide_none_of_the_next_leader() -> None:
+def test_records_buffered_before_a_pause_do_not_hide_the_new_leaders_records() -> None:
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=2, config={"unclean.leader.election.enable": True})
         with cluster.producer() as producer:
@@ -171,7 +174,7 @@ def test_records_decoded_before_a_pause_hide_none_of_the_next_leader() -> None:
         assert [record.value for _ in range(3) for record in consumer.poll(1)] == [b"B", b"C", b"D"]
 
 
-def test_a_paused_partition_stays_paused_when_its_topic_is_made_anew() -> None:
+def test_paused_partition_stays_paused_when_its_topic_is_recreated() -> None:
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=1)
         consumer = cluster.consumer()
@@ -192,7 +195,7 @@ def test_a_paused_partition_stays_paused_when_its_topic_is_made_anew() -> None:
 
 
 def lead_at_0_then_1(cluster: Any, simulation: Simulation) -> None:
-    """A topic that is elected uncleanly, while a third broker keeps the groups going."""
+    """Create a topic on brokers 0 and 1 that allows unclean elections; broker 2 keeps groups available."""
     topic = cluster.create_topic("t", config={"unclean.leader.election.enable": True})
     cluster.reassign("t", {0: [0, 1]})
     simulation.sleep(1)
@@ -200,7 +203,7 @@ def lead_at_0_then_1(cluster: Any, simulation: Simulation) -> None:
     assert topic[0].leader == 0
 
 
-def test_an_abort_goes_back_to_input_that_an_unclean_election_has_left() -> None:
+def test_abort_rewinds_to_the_input_that_survived_an_unclean_election() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         lead_at_0_then_1(cluster, simulation)
@@ -225,8 +228,8 @@ def test_an_abort_goes_back_to_input_that_an_unclean_election_has_left() -> None
 
 
 @pytest.mark.parametrize("policy", ["earliest", "none"])
-def test_a_group_finds_what_replaced_the_records_behind_its_committed_offset(policy: str) -> None:
-    """KIP-320: a commit keeps the leader's epoch, so the next member finds where the logs part."""
+def test_group_reads_records_that_replaced_those_below_its_committed_offset(policy: str) -> None:
+    """KIP-320: a commit stores the leader epoch, so the next member can find where the logs diverge."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         lead_at_0_then_1(cluster, simulation)
@@ -254,8 +257,8 @@ def test_a_group_finds_what_replaced_the_records_behind_its_committed_offset(pol
             assert read == [b"B", b"C", b"D"]
 
 
-def test_or_is_told_until_the_application_seeks() -> None:
-    """KIP-320: with auto_offset_reset="none" it is LogTruncationError; a position error moves nothing."""
+def test_log_truncation_error_is_raised_until_the_application_seeks() -> None:
+    """KIP-320: with `auto_offset_reset="none"`, `poll` raises and does not move the position."""
     cluster, consumer = unclean(Simulation(1), auto_offset_reset="none")
     with cluster:
         for _ in range(2):
@@ -264,7 +267,7 @@ def test_or_is_told_until_the_application_seeks() -> None:
                     consumer.poll(1)
             assert caught.value.next_offset == 1
         with cluster.producer() as producer:
-            producer.send("t", b"d").result(5)  # the new log has passed where the position is
+            producer.send("t", b"d").result(5)  # the new log now extends past the position
         with pytest.raises(LogTruncationError):
             consumer.poll(1)
         consumer.seek(("t", 0), 1)
@@ -274,10 +277,10 @@ def test_or_is_told_until_the_application_seeks() -> None:
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("grouped", [False, True])
 @pytest.mark.parametrize("fetch_min_bytes", [1, 100])
-def test_a_consumer_leaves_a_leader_that_has_fallen_silent(
+def test_consumer_switches_away_from_an_unresponsive_leader(
     fault: str, grouped: bool, fetch_min_bytes: int
 ) -> None:
-    """It is not told by the old leader; the image says who leads now, though the old one stays silent for ever."""
+    """The old leader never responds, so the consumer learns of the new one from the metadata image."""
     simulation = Simulation(4)
     with streamlog.open(
         ":memory:", brokers=3, sync="off", runtime=simulation, offsets_topic_num_partitions=1
@@ -305,8 +308,8 @@ def test_a_consumer_leaves_a_leader_that_has_fallen_silent(
         consumer.close()
 
 
-def test_what_nobody_led_when_it_was_given_up_is_not_read_when_somebody_does() -> None:
-    """Found by the hunt, seed 20: records of a partition that had moved to another member came out of `poll`."""
+def test_partition_unassigned_while_leaderless_is_not_read_after_it_gets_a_leader() -> None:
+    """`poll` must not return records of a partition that has moved to another member."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", partitions=2, replication_factor=1)
@@ -317,7 +320,7 @@ def test_what_nobody_led_when_it_was_given_up_is_not_read_when_somebody_does() -
         consumer = cluster.consumer()
         consumer.assign([("t", 0)])
         cluster.brokers[leader].crash()
-        assert consumer.poll(1) == []  # it is known now that nobody leads it
+        assert consumer.poll(1) == []  # the consumer now knows that it has no leader
         consumer.assign([("t", 1)])
         cluster.brokers[leader].start()
         simulation.sleep(2)
@@ -326,14 +329,14 @@ def test_what_nobody_led_when_it_was_given_up_is_not_read_when_somebody_does() -
         ]
 
 
-def test_answers_do_not_pile_up_on_the_stack() -> None:
-    """An answer sends what waited behind it, in the same thread: that must be a loop, however much there is."""
+def test_response_handling_does_not_recurse() -> None:
+    """A response triggers the next queued request in the same thread, which must loop rather than recurse."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t")
         dispatcher = brokers_of(cluster).peers.dispatcher
         depths: list[int] = []
-        answer = dispatcher._on_answer
+        on_response = dispatcher._on_answer
 
         def answering(request: Any) -> None:
             depth, frame = 0, sys._getframe()
@@ -344,7 +347,7 @@ def test_answers_do_not_pile_up_on_the_stack() -> None:
             if len(depths) < 500:
                 producer.send("t", b"next")
                 producer_backend_of(producer).send_all()
-            answer(request)
+            on_response(request)
 
         dispatcher._on_answer = answering
         with cluster.producer() as producer:
@@ -353,23 +356,23 @@ def test_answers_do_not_pile_up_on_the_stack() -> None:
         assert len(depths) >= 500 and max(depths) <= 2
 
 
-def test_who_joins_while_nobody_leads_reads_nothing_again() -> None:
-    """The only replica that runs is behind, and knows less of former leaders than the one that comes back."""
+def test_member_that_joins_while_there_is_no_leader_rereads_nothing() -> None:
+    """The only running replica lags, and knows fewer leader epochs than the one that restarts."""
     simulation = Simulation(3)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         topic = cluster.create_topic("t", replication_factor=2)
-        behind, ahead = topic[0].replicas
+        lagging, ahead = topic[0].replicas
         with cluster.producer() as producer, cluster.consumer_group("g", ["t"]).consumer() as consumer:
             for value in (b"0", b"1", b"2"):
                 producer.send("t", value).result(10)
-            cluster.brokers[behind].stop()
+            cluster.brokers[lagging].stop()
             for value in (b"3", b"4"):
                 producer.send("t", value).result(10)
             while sum(cluster.consumer_group("g", ["t"]).lag().values()):
                 consumer.poll(1)
                 consumer.commit()
         cluster.brokers[ahead].stop()
-        cluster.brokers[behind].start()
+        cluster.brokers[lagging].start()
         with cluster.consumer_group("g", ["t"]).consumer() as consumer:
             assert consumer.poll(1) == []
             assert topic[0].leader is None and len(consumer.assignment) == 1
@@ -379,8 +382,8 @@ def test_who_joins_while_nobody_leads_reads_nothing_again() -> None:
 
 
 @pytest.mark.parametrize("auto_offset_reset", ["earliest", "latest"])
-def test_who_joins_a_leader_that_was_cut_off_is_not_out_of_range(auto_offset_reset: str) -> None:
-    """It still believes to lead, and its log ends before what the group has committed."""
+def test_stale_leader_does_not_put_a_new_member_out_of_range(auto_offset_reset: str) -> None:
+    """The broker still considers itself the leader, and its log ends before the group's committed offset."""
     simulation = Simulation(3)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         topic = cluster.create_topic("t", replication_factor=2)
@@ -407,8 +410,8 @@ def test_who_joins_a_leader_that_was_cut_off_is_not_out_of_range(auto_offset_res
             assert consumer.position(topic[0]) == 3
 
 
-def test_a_member_that_comes_while_its_group_has_no_coordinator() -> None:
-    """Asking again is the member's business, as it is for one that was there before."""
+def test_member_created_while_its_group_has_no_coordinator_joins_later() -> None:
+    """A new member retries by itself, just as an existing member does."""
     simulation = Simulation(5)
     handled: list[bytes] = []
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
@@ -417,7 +420,7 @@ def test_a_member_that_comes_while_its_group_has_no_coordinator() -> None:
             producer.send("t", b"one")
         group = cluster.consumer_group("g", ["t"], enable_auto_commit=False)
         with group.consumer() as consumer:
-            consumer.poll(0)  # makes __consumer_offsets
+            consumer.poll(0)  # creates __consumer_offsets
         for broker in cluster.brokers:
             broker.crash()
         working = simulation.spawn(
@@ -430,21 +433,23 @@ def test_a_member_that_comes_while_its_group_has_no_coordinator() -> None:
     assert handled == [b"one"]
 
 
-def test_groups_are_asked_for_again_until_each_has_a_coordinator_that_knows_it_is_one() -> None:
+def test_listing_groups_raises_until_every_coordinator_is_ready() -> None:
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
         cluster.create_topic("t", replication_factor=3)
         cluster.consumer_group("g", ["t"]).run(print, stop_at_end=True)
         coordinator: Any = brokers_of(cluster).coordinator.broker("g")
         [number] = {group.partition.number for group in coordinator.coordinators.groups.groups()}
         partition = coordinator.partition(CONSUMER_OFFSETS_TOPIC, number)
-        partition.serves = False  # as a follower's, until its broker has heard of the election
+        partition.serves = False  # as on a follower that has not yet learned of its election
         with pytest.raises(CoordinatorNotAvailableError):
             brokers_of(cluster).coordinator.groups()
         partition.serves = True
         assert cluster.groups == ["g"]
 
 
-def test_a_coordinator_that_stops_while_it_loads_a_group(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_coordinator_that_stops_while_loading_a_group_is_reported_unavailable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def stopped(*ignored: Any) -> Any:
         raise ClosedError("the store is closed")
 
@@ -456,14 +461,14 @@ def test_a_coordinator_that_stops_while_it_loads_a_group(monkeypatch: pytest.Mon
             with monkeypatch.context() as patched:
                 patched.setattr(GroupCoordinator, "get_or_create", stopped)
                 patched.setattr(GroupCoordinator, "committed", stopped)
-                with pytest.raises(CoordinatorNotAvailableError, match="no coordinator at the moment"):
+                with pytest.raises(CoordinatorNotAvailableError, match="currently has no coordinator"):
                     brokers_of(cluster).coordinator.get_or_create("g")
-                with pytest.raises(CoordinatorNotAvailableError, match="no coordinator at the moment"):
+                with pytest.raises(CoordinatorNotAvailableError, match="currently has no coordinator"):
                     brokers_of(cluster).coordinator.committed("g", None)
 
 
 def reading_half(cluster: Any) -> tuple[Any, Any]:
-    """Two members of a group that share ten records, each half: the first has read its own, none is committed."""
+    """Return two members with five records each; the first has read its five, and nothing is committed."""
     cluster.create_topic("t", partitions=2, replication_factor=3)
     group = cluster.consumer_group("g", ["t"])
     first, second = group.consumer(), group.consumer()
@@ -479,12 +484,12 @@ def reading_half(cluster: Any) -> tuple[Any, Any]:
 
 
 @pytest.mark.parametrize("leave", [streamlog.Consumer.close, streamlog.Consumer.unsubscribe])
-def test_who_leaves_while_the_coordinator_moves_commits_and_is_not_waited_for(leave: Any) -> None:
+def test_member_that_leaves_during_coordinator_failover_commits_and_is_removed(leave: Any) -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         first, second = reading_half(cluster)
         metadata = brokers_of(cluster).metadata
-        metadata.paused = True  # the coordinator is gone, and the controller has not found out yet
+        metadata.paused = True  # the controller will not notice the coordinator's crash yet
         crashing = simulation.spawn(cluster.brokers[brokers_of(cluster).coordinator.broker("g").id].crash)
         simulation.sleep(0.1)
 
@@ -503,7 +508,7 @@ def test_who_leaves_while_the_coordinator_moves_commits_and_is_not_waited_for(le
         second.close()
 
 
-def test_a_coordinator_that_falls_silent_is_waited_for_until_there_is_another() -> None:
+def test_commit_waits_until_an_unresponsive_coordinator_is_replaced() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         first, second = reading_half(cluster)
@@ -519,7 +524,7 @@ def test_a_coordinator_that_falls_silent_is_waited_for_until_there_is_another() 
         second.close()
 
 
-def test_who_leaves_a_group_that_nobody_can_coordinate_is_gone_all_the_same(
+def test_member_that_leaves_while_there_is_no_coordinator_is_removed_later(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     simulation = Simulation(1)
@@ -528,9 +533,7 @@ def test_who_leaves_a_group_that_nobody_can_coordinate_is_gone_all_the_same(
         for broker in cluster.brokers:
             broker.crash()
         first.close()
-        assert (
-            "could not be committed" in caplog.text and "does not know that a member has left" in caplog.text
-        )
+        assert "final offset commit failed" in caplog.text and "that a member has left;" in caplog.text
         for broker in cluster.brokers:
             broker.start()
         while len(second.assignment) < 2:
@@ -538,7 +541,7 @@ def test_who_leaves_a_group_that_nobody_can_coordinate_is_gone_all_the_same(
         second.close()
 
 
-def test_groups_that_began_while_brokers_were_down_outlive_those_that_ran() -> None:
+def test_offsets_committed_while_brokers_were_down_are_replicated_later() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=3)
@@ -555,8 +558,8 @@ def test_groups_that_began_while_brokers_were_down_outlive_those_that_ran() -> N
         assert group.offsets() == {("t", 0): 1}
 
 
-def test_a_follower_that_is_behind_does_not_say_where_a_committed_offset_is() -> None:
-    """It lacks what it has not copied yet: that is no truncation, and the group must not go back."""
+def test_lagging_follower_is_not_used_to_validate_a_committed_offset() -> None:
+    """Records that the follower has not yet copied are not a truncation, so the group must not rewind."""
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=2)
         group = cluster.consumer_group("g", ["t"])
@@ -577,7 +580,7 @@ def test_a_follower_that_is_behind_does_not_say_where_a_committed_offset_is() ->
             assert engine_of(consumer).offsets.resolve(assigned) and assigned.position == 3
 
 
-def test_deleting_everything_does_not_take_what_came_while_it_was_tried_again() -> None:
+def test_retried_delete_records_keeps_records_written_in_the_meantime() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         topic = cluster.create_topic("t", replication_factor=3)

@@ -1,8 +1,7 @@
-"""Bad input and faults, line by line of the issue: a named error with code, what was given, what is allowed;
-nothing changes.
+"""Tests for invalid input and faults, as a user of the client sees them.
 
-Seen from a user of the client. What only the store can do to itself (full disk, full map, readers) is in
-tests/storage.
+Each case raises a specific error with a code, the given value and the allowed values, and changes nothing.
+tests/storage covers failures of the store itself (full disk, full map, readers).
 """
 
 from __future__ import annotations
@@ -57,13 +56,13 @@ def stale_commit(cluster: Cluster) -> object:
     consumer.poll(0)
     membership = engine_of(consumer).membership
     assert membership is not None
-    membership.heartbeat(membership.last_poll_ms + 300_001)  # nobody polled: the group goes on without it
+    membership.heartbeat(membership.last_poll_ms + 300_001)  # exceed max_poll_interval_ms to leave the group
     return consumer.commit({T0: 1})
 
 
 FAULTS: list[tuple[str, Call, type[StreamlogError], int, type[Exception], dict[str, object], str]] = [
-    # what is wrong, the call, the error, Kafka's code, its standard-library kin, its facts, what the message
-    # says is allowed
+    # Name, call, error class, Kafka error code, standard-library base class, error attributes, and the
+    # allowed values that the message mentions.
     (
         "invalid topic name",
         lambda c: c.create_topic("a b"),
@@ -292,7 +291,7 @@ def test_every_error_survives_pickling(cluster: Cluster, single: Topic) -> None:
 # -- closed handles ----------------------------------------------------------------------------------------
 
 
-def test_use_after_close_raises_at_once(cluster: Cluster, single: Topic) -> None:
+def test_use_after_close_raises_immediately(cluster: Cluster, single: Topic) -> None:
     producer, consumer = cluster.producer(), cluster.consumer()
     producer.close(), consumer.close()
     for call in (
@@ -388,7 +387,7 @@ with streamlog.open(path, sync="off") as cluster:
 """
 
 
-def test_a_forked_child_is_told_that_it_cannot_open_what_its_parent_has(tmp_path: Path) -> None:
+def test_forked_child_cannot_open_its_parents_directory(tmp_path: Path) -> None:
     ended = run(OPENING_AGAIN, str(tmp_path / "d"))
     assert ended.stdout.splitlines() == ["r StoreForkedError True", "rw ClusterLockedError True", "['t']"]
 
@@ -415,7 +414,7 @@ with streamlog.open(sys.argv[1], sync="off") as cluster:
 """
 
 
-def test_a_forked_child_leaves_its_parents_blocks(tmp_path: Path) -> None:
+def test_forked_child_can_exit_its_parents_with_blocks(tmp_path: Path) -> None:
     ended = run(LEAVING, str(tmp_path / "d"))
     assert (ended.returncode, ended.stdout) == (0, "3\n"), ended.stderr
 
@@ -436,7 +435,7 @@ def test_a_path_that_is_a_file(tmp_path: Path) -> None:
     assert (tmp_path / "f").read_bytes() == b"mine"
 
 
-def test_a_directory_that_is_somebody_elses(tmp_path: Path) -> None:
+def test_directory_with_unrelated_files_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "holiday.jpg").write_bytes(b"mine")
     for mode in ("rw", "r"):
         with pytest.raises(NotAStreamlogDirectoryError):
@@ -456,8 +455,10 @@ def test_a_directory_that_is_not_writable(tmp_path: Path) -> None:
         (tmp_path / "d").chmod(0o700)
 
 
-def test_not_writable_as_the_system_says_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As above, for those who run the tests as root."""
+def test_directory_that_os_access_reports_as_unwritable_is_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This is the previous test in a form that also works as root."""
     streamlog.open(tmp_path / "d").close()
     monkeypatch.setattr(os, "access", lambda *_, **__: False)
     with pytest.raises(ReadOnlyError) as caught:

@@ -1,4 +1,4 @@
-"""A forked child leaves the `with` blocks that it was born in: in silence, at once, and its parent goes on."""
+"""Tests that a forked child exits inherited `with` blocks quickly and silently, sparing its parent."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ sys.exit(main(*sys.argv[1:]))
 
 
 @pytest.mark.parametrize("leaves_by", ["exit", "return"])
-def test_a_child_leaves_in_silence_and_its_parent_goes_on(tmp_path: Path, leaves_by: str) -> None:
+def test_child_exits_silently_and_its_parent_continues(tmp_path: Path, leaves_by: str) -> None:
     program = [sys.executable, "-W", "ignore", "-c", LEAVING, str(tmp_path / "d"), leaves_by]
     ended = subprocess.run(program, capture_output=True, text=True, timeout=60)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "all left\n", "")
@@ -82,11 +82,17 @@ async def main(path):
                 status = os.waitpid(child, 0)[1]
                 os._exit(os.waitstatus_to_exitcode(status))  # the loop is of no use any more: asyncio shares it
 
-asyncio.run(main(sys.argv[1]))
+async def exit_inside_the_task(path):
+    try:
+        await main(path)
+    except SystemExit as exit:
+        os._exit(exit.code)  # From Python 3.14, asyncio cannot finish a task in a forked child.
+
+asyncio.run(exit_inside_the_task(sys.argv[1]))
 """
 
 
-def test_a_child_leaves_the_blocks_of_an_event_loop(tmp_path: Path) -> None:
+def test_child_exits_inherited_async_with_blocks(tmp_path: Path) -> None:
     program = [sys.executable, "-W", "ignore", "-c", LEAVING_IN_A_LOOP, str(tmp_path / "d")]
     ended = subprocess.run(program, capture_output=True, text=True, timeout=60)
     assert (ended.returncode, ended.stderr) == (3, "")

@@ -1,4 +1,4 @@
-"""Time that a test freezes or moves (freezegun) is its own: what waits here goes by the machine's clock."""
+"""Tests that timeouts use the real clock when a test freezes or moves time, for example with freezegun."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import Cluster, Topic
-from streamlog.clock import Clock, SystemClock
+from streamlog.runtime.clock import Clock, SystemClock
 from streamlog.storage.env import WriteTransaction
 from streamlog.testing.moving_clock import MovingClock
 from tests.broker.builders import in_thread
@@ -24,7 +24,7 @@ FROZEN_MS = 1_709_164_800_000
 
 
 @pytest.mark.parametrize("clock", [SystemClock(), MovingClock()], ids=lambda clock: type(clock).__name__)
-def test_clocks_go_on_and_agree(clock: Clock) -> None:
+def test_clocks_keep_running_and_agree_while_time_is_frozen(clock: Clock) -> None:
     before = clock.monotonic_ns(), clock.wall_ns()
     with freezegun.freeze_time(FROZEN):
         for now_ms, now_ns, before_ns in (
@@ -35,7 +35,7 @@ def test_clocks_go_on_and_agree(clock: Clock) -> None:
             assert before_ns // 1_000_000 <= now_ms <= now_ns // 1_000_000 < before_ns // 1_000_000 + 60_000
 
 
-def test_what_lingers_is_sent_and_waits_end_while_time_is_frozen(cluster: Cluster, single: Topic) -> None:
+def test_linger_and_timeouts_expire_while_time_is_frozen(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer, cluster.consumer_group("billing", ["single"]).consumer() as consumer:
         for frozen in (True, False):
             sent = threading.Event()
@@ -48,8 +48,8 @@ def test_what_lingers_is_sent_and_waits_end_while_time_is_frozen(cluster: Cluste
             assert record.timestamp > FROZEN_MS + 86_400_000, "stamped as all others are"
 
 
-def test_years_that_a_test_lets_pass_end_no_wait(cluster: Cluster, single: Topic) -> None:
-    """Not a member's session, not `max_poll_interval_ms`, not a poll that has begun before them."""
+def test_advancing_frozen_time_expires_no_timeout(cluster: Cluster, single: Topic) -> None:
+    """This covers a member's session, `max_poll_interval_ms` and a poll that is already waiting."""
     group = cluster.consumer_group("billing", ["single"])
     with cluster.producer() as producer, group.consumer() as consumer:
         consumer.poll(0.01)
@@ -62,7 +62,7 @@ def test_years_that_a_test_lets_pass_end_no_wait(cluster: Cluster, single: Topic
         assert len(group.members()) == 1 and group.offsets() == {("single", 0): 1}
 
 
-def test_a_loop_whose_clock_jumps_tells_nobody_that_the_time_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_jump_of_the_loop_clock_causes_no_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     gate, commit = threading.Event(), WriteTransaction.commit
 
     async def wait() -> None:
@@ -89,12 +89,12 @@ def test_a_loop_whose_clock_jumps_tells_nobody_that_the_time_is_over(monkeypatch
     asyncio.run(wait())
 
 
-def test_imported_while_time_is_frozen_it_goes_by_the_machines_clock() -> None:
+def test_real_clock_is_used_if_imported_while_time_is_frozen() -> None:
     program = f"""
 import freezegun
 with freezegun.freeze_time("{FROZEN}"):
     import streamlog
-    from streamlog.clock import SystemClock
+    from streamlog.runtime.clock import SystemClock
     assert SystemClock().wall_ms() > {FROZEN_MS} + 86_400_000
     before = SystemClock().monotonic_ns()
     with streamlog.open(":memory:") as cluster:

@@ -1,4 +1,4 @@
-"""Look-ups during a failover wait for a leader, and no longer than they may."""
+"""Tests that lookups during a failover wait for a leader, up to their timeout."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from streamlog.errors import LeaderNotAvailableError
 from streamlog.testing import Simulation
 
 
-class Asked:
-    """An object with a backend that is (not) replicated, and a look-up that fails some times."""
+class Client:
+    """A fake client, replicated or not, whose lookup fails a given number of times."""
 
     def __init__(self, simulation: Simulation, failures: int, is_replicated: bool = True) -> None:
         self.runtime = simulation
@@ -32,30 +32,30 @@ class Asked:
         return what, how
 
 
-def test_again_until_somebody_leads() -> None:
+def test_lookup_is_retried_until_there_is_a_leader() -> None:
     simulation = Simulation()
-    asked = Asked(simulation, 3)
-    assert asked.look_up("a", how="b") == ("a", "b")
-    assert asked.calls == 4 and simulation.now_ms == 10 + 20 + 40
-    assert Asked.look_up.__doc__ == "Its own docstring."
+    client = Client(simulation, 3)
+    assert client.look_up("a", how="b") == ("a", "b")
+    assert client.calls == 4 and simulation.now_ms == 10 + 20 + 40
+    assert Client.look_up.__doc__ == "Its own docstring."
 
 
-def test_no_longer_than_the_default_timeout() -> None:
+def test_retries_stop_after_the_default_timeout() -> None:
     simulation = Simulation()
     with pytest.raises(LeaderNotAvailableError):
-        Asked(simulation, 10**9).look_up("a")
+        Client(simulation, 10**9).look_up("a")
     assert 60_000 <= simulation.now_ms < 61_000
 
 
-def test_one_broker_alone_is_not_waited_for() -> None:
+def test_lookup_is_not_retried_with_a_single_broker() -> None:
     simulation = Simulation()
     with pytest.raises(LeaderNotAvailableError):
-        Asked(simulation, 1, is_replicated=False).look_up("a")
+        Client(simulation, 1, is_replicated=False).look_up("a")
     assert simulation.now_ms == 0
 
 
 @pytest.mark.parametrize(
-    "ask",
+    "lookup",
     [
         lambda cluster, group: cluster.groups,
         lambda cluster, group: group.offsets(),
@@ -69,7 +69,7 @@ def test_one_broker_alone_is_not_waited_for() -> None:
         lambda cluster, group: cluster.consumer().offsets_for_times({("t", 0): 0}),
     ],
 )
-def test_while_nobody_leads(ask: Any) -> None:
+def test_lookups_wait_while_there_is_no_leader(lookup: Any) -> None:
     simulation = Simulation(1)
     with streamlog.open(
         ":memory:", brokers=2, sync="off", runtime=simulation, offsets_topic_num_partitions=1
@@ -80,7 +80,7 @@ def test_while_nobody_leads(ask: Any) -> None:
             producer.send("t", b"a").result(5)
         with group.consumer(stop_at_end=True) as consumer:
             assert len(list(consumer)) == 1
-        expected = ask(cluster, group)
+        expected = lookup(cluster, group)
         for number in (0, 1):
             cluster.brokers[number].crash()
 
@@ -91,11 +91,11 @@ def test_while_nobody_leads(ask: Any) -> None:
 
         simulation.spawn(repair)
         begun_ms = simulation.now_ms
-        assert ask(cluster, group) == expected
+        assert lookup(cluster, group) == expected
         assert 3_000 <= simulation.now_ms - begun_ms < 10_000
 
 
-def test_a_property_waits_for_the_next_leader_and_not_where_nobody_may_lead() -> None:
+def test_property_waits_for_the_next_leader_but_fails_fast_if_none_is_eligible() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         partition = cluster.create_topic("t", replication_factor=2)[0]

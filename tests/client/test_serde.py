@@ -1,4 +1,4 @@
-"""streamlog.client.serde: one row per accepted spec, one per mistake."""
+"""Table-driven tests for `streamlog.client.serde`, with a row for each valid spec and each mistake."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def both(spec: object, option: str = "value") -> tuple[Any, Any]:
 
 
 ROUND_TRIPS = [
-    # spec                      value                              bytes, where they are a contract
+    # spec, value, encoded bytes (None if they are not part of the contract)
     ("str", "", b""),
     ("str", "Zürich", "Zürich".encode()),
     ("int64", 0, bytes(8)),
@@ -69,7 +69,7 @@ ROUND_TRIPS = [
 
 
 def named(item: object) -> str:
-    """The same in every process: an address in a name is another each time."""
+    """Return a test ID that is the same in every process, by removing memory addresses from the repr."""
     return re.sub(r" at 0x[0-9a-f]+", "", repr(item))[:30]
 
 
@@ -93,7 +93,7 @@ def test_none_is_a_tombstone_in_both_directions(spec: object) -> None:
 
 
 @pytest.mark.parametrize("spec", [None, "bytes", serde.BYTES])
-def test_bytes_cost_no_call(spec: object) -> None:
+def test_bytes_need_no_serializer_or_deserializer(spec: object) -> None:
     assert both(spec) == (None, None)
 
 
@@ -120,7 +120,7 @@ def test_without_serializer_only_bytes_are_taken() -> None:
         (object(), "'json'"),
     ],
 )
-def test_a_value_that_is_no_bytes_names_the_serde_it_needs(value: object, named: str) -> None:
+def test_non_bytes_value_error_suggests_a_serializer(value: object, named: str) -> None:
     with pytest.raises(SerializationError, match=f"value_serializer={named}") as caught:
         to_bytes(value, "value_serializer")
     assert caught.value.facts["given_type"] == type(value).__name__
@@ -146,7 +146,7 @@ CANNOT_SERIALIZE = [
 
 
 @pytest.mark.parametrize(("spec", "value", "text"), CANNOT_SERIALIZE, ids=named)
-def test_serialization_error_carries_what_was_given(spec: object, value: object, text: str) -> None:
+def test_serialization_error_includes_the_given_type(spec: object, value: object, text: str) -> None:
     serialize, _ = both(spec)
     with pytest.raises(SerializationError, match=text) as caught:
         serialize(value)
@@ -172,7 +172,7 @@ CANNOT_DESERIALIZE = [
 
 
 @pytest.mark.parametrize(("spec", "data", "text"), CANNOT_DESERIALIZE, ids=named)
-def test_deserialization_error_carries_what_was_read(spec: object, data: bytes, text: str) -> None:
+def test_deserialization_error_includes_the_data(spec: object, data: bytes, text: str) -> None:
     _, deserialize = both(spec)
     with pytest.raises(DeserializationError, match=text) as caught:
         deserialize(data)
@@ -212,7 +212,7 @@ def test_any_callable_serializes(spec: object, value: object, data: bytes | None
     assert type(result) is type(data)
 
 
-def test_any_callable_deserializes_a_class_too() -> None:
+def test_any_callable_or_class_can_be_a_deserializer() -> None:
     deserialize = resolve_deserializer(lambda data: uuid.UUID(bytes=data), "key_deserializer")
     assert deserialize is not None
     assert deserialize(bytes(16)) == uuid.UUID(int=0)
@@ -225,7 +225,7 @@ def test_any_callable_deserializes_a_class_too() -> None:
     "spec", ["json", "msgpack", serde.json(dict[str, int]), serde.msgpack(dict[str, int])]
 )
 def test_equal_dicts_are_equal_keys(spec: object) -> None:
-    """Else two spellings of one key would land in two partitions."""
+    """Otherwise equal keys with a different item order could go to different partitions."""
     forward, backward = {"a": 1, "b": 2}, {"b": 2, "a": 1}
     key = resolve_serializer(spec, "key_serializer")
     value = resolve_serializer(spec, "value_serializer")
@@ -270,8 +270,8 @@ def test_a_wrong_spec_is_a_config_error_with_a_hint(
     assert ("did you mean" in str(caught.value)) == (suggestion is not None)
 
 
-def test_a_type_that_cannot_be_checked_is_refused_at_once() -> None:
-    with pytest.raises(ConfigError, match="cannot be checked"):
+def test_unsupported_type_is_rejected_immediately() -> None:
+    with pytest.raises(ConfigError, match="unsupported type"):
         serde.json(int | list[int] | tuple[int, int])  # type: ignore[arg-type]
 
 
@@ -289,7 +289,7 @@ json_values = st.recursive(
 
 
 @given(json_values, st.sampled_from(["json", "msgpack"]), st.sampled_from(["key", "value"]))
-def test_every_json_value_comes_back(value: object, name: str, option: str) -> None:
+def test_every_json_value_round_trips(value: object, name: str, option: str) -> None:
     serialize, deserialize = both(name, option)
     data = serialize(value)
     assert (data is None) == (value is None)

@@ -1,4 +1,4 @@
-"""State stores: ordered, atomic, one process's at a time, and nothing a cluster minds."""
+"""Tests that state stores are ordered, atomic, exclusive to one process and independent of the cluster."""
 
 from __future__ import annotations
 
@@ -33,22 +33,22 @@ def store(cluster: Cluster) -> Iterator[StateStore]:
         yield store
 
 
-def test_it_does_what_a_sorted_dict_does(store: StateStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_behaves_like_a_sorted_dict(store: StateStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_store, "BLOCK_ENTRIES", 7)
-    chance, model = random.Random(7), dict[bytes, bytes]()
+    rng, model = random.Random(7), dict[bytes, bytes]()
 
     def key() -> bytes:
-        return bytes(chance.choice(b"\0ab\xff") for _ in range(chance.choice([1, 2, 3, 511])))
+        return bytes(rng.choice(b"\0ab\xff") for _ in range(rng.choice([1, 2, 3, 511])))
 
     for _ in range(300):
-        puts = [(key(), b"%d" % number) for number in range(chance.randrange(5))]
-        deletes = [key() for _ in range(chance.randrange(3))]
+        puts = [(key(), b"%d" % number) for number in range(rng.randrange(5))]
+        deletes = [key() for _ in range(rng.randrange(3))]
         store.write(iter(puts), deletes)
         for one in deletes:
             model.pop(one, None)
         model.update(puts)
-        start, end = chance.choice([b"", key()]), chance.choice([None, key()])
-        if chance.random() < 0.05:
+        start, end = rng.choice([b"", key()]), rng.choice([None, key()])
+        if rng.random() < 0.05:
             store.delete_range(start, end)
             for one in [one for one in model if one >= start and (end is None or one < end)]:
                 del model[one]
@@ -79,7 +79,7 @@ def test_a_write_that_fails_writes_nothing(store: StateStore) -> None:
     assert list(store.items()) == [(b"a", b"1")]
 
 
-def test_who_iterates_may_write_and_who_writes_may_read(store: StateStore) -> None:
+def test_store_can_be_written_while_iterating_and_read_while_writing(store: StateStore) -> None:
     store.write((b"%04d" % number, b"x") for number in range(3_000))
     for key, _ in store.items():
         if key.endswith(b"000"):
@@ -90,7 +90,7 @@ def test_who_iterates_may_write_and_who_writes_may_read(store: StateStore) -> No
         store.write((store.write([(b"a", b"")]), b"") for _ in range(1))  # type: ignore[misc]
 
 
-def test_threads_share_it(store: StateStore) -> None:
+def test_store_can_be_shared_between_threads(store: StateStore) -> None:
     def write(name: bytes) -> None:
         for number in range(100):
             store.write([(name, b"%d" % number), (name + b"'", b"%d" % number)])
@@ -106,11 +106,13 @@ def test_threads_share_it(store: StateStore) -> None:
     assert len(list(store.items())) == 8
 
 
-def test_it_is_there_again_and_belongs_to_one_at_a_time(tmp_path: Path) -> None:
+def test_store_persists_and_can_be_open_only_once_at_a_time(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         store = cluster.state_store("shop")
         store.write([(b"a", b"1")])
-        with pytest.raises(ClusterLockedError, match=f"'shop' is open already, in process {os.getpid()}"):
+        with pytest.raises(
+            ClusterLockedError, match=f"'shop' at .* is already open in process {os.getpid()}"
+        ):
             cluster.state_store("shop")
         with cluster.state_store("other") as other:
             assert list(other.items()) == []
@@ -136,7 +138,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_a_killed_process_loses_nothing_and_a_machine_that_went_down_all(
+def test_store_survives_a_killed_process_but_is_cleared_after_a_machine_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     subprocess.run([sys.executable, "-c", KILLED, str(tmp_path / "data")], check=False, timeout=120)
@@ -157,7 +159,7 @@ def test_a_killed_process_loses_nothing_and_a_machine_that_went_down_all(
             assert list(store.items()) == [], "nobody can tell"
 
 
-def test_a_damaged_store_begins_anew(tmp_path: Path) -> None:
+def test_corrupt_store_is_recreated_empty(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         with cluster.state_store("shop") as store:
             store.write((b"%d" % number, b"x" * 1_000) for number in range(100))
@@ -167,7 +169,7 @@ def test_a_damaged_store_begins_anew(tmp_path: Path) -> None:
             assert list(store.items()) == []
 
 
-def test_a_child_leaves_the_parents_store_alone(cluster: Cluster, store: StateStore) -> None:
+def test_forked_child_cannot_modify_the_parents_store(cluster: Cluster, store: StateStore) -> None:
     store.write([(b"a", b"1")])
     pid = os.fork()
     if not pid:
@@ -183,7 +185,7 @@ def test_a_child_leaves_the_parents_store_alone(cluster: Cluster, store: StateSt
         cluster.state_store("shop")
 
 
-def test_names_become_files_of_their_own(cluster: Cluster) -> None:
+def test_distinct_store_names_map_to_distinct_safe_file_names(cluster: Cluster) -> None:
     names = ["a/b", "a%2fb", "..", ".", "a b", "ä", "CON", "x" * 300, "x" * 301, "a\0", "\udcff", "a-b_c9"]
     files = [file_name(name) for name in names]
     assert len(set(files)) == len(names) and all(len(file) <= 255 and "/" not in file for file in files)
@@ -192,19 +194,19 @@ def test_names_become_files_of_their_own(cluster: Cluster) -> None:
     assert sorted(os.listdir(cluster.path / "streams")) == sorted(files)
     assert len(stores) == len(names)
     for wrong in ("", None, 7):
-        with pytest.raises(ConfigError, match="a str that is not empty"):
+        with pytest.raises(ConfigError, match="expected a non-empty string"):
             cluster.state_store(wrong)  # type: ignore[arg-type]
 
 
-def test_a_store_in_memory_goes_with_its_cluster(tmp_path: Path) -> None:
+def test_in_memory_store_is_deleted_with_its_cluster(tmp_path: Path) -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.state_store("shop").write([(b"a", b"1")])
-        place = cluster.path
+        location = cluster.path
         cluster.state_store("kept", directory=tmp_path).write([(b"a", b"1")])
-    assert not place.exists() and (tmp_path / "kept/data.mdb").exists()
+    assert not location.exists() and (tmp_path / "kept/data.mdb").exists()
 
 
-def test_the_cluster_does_not_mind_it(tmp_path: Path) -> None:
+def test_store_does_not_affect_backup_readers_or_verify(tmp_path: Path) -> None:
     data, copy = tmp_path / "data", tmp_path / "copy"
     with streamlog.open(data) as cluster:
         cluster.create_topic("t")
@@ -223,10 +225,10 @@ def test_the_cluster_does_not_mind_it(tmp_path: Path) -> None:
 
 
 def verified(path: Path) -> Any:
-    answer = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-m", "streamlog", "verify", "--dir", str(path)],
         capture_output=True,
         timeout=120,
         check=False,
     )
-    return answer.returncode == 0
+    return process.returncode == 0

@@ -1,4 +1,4 @@
-"""Names from elsewhere get a did-you-mean, and cost nothing otherwise."""
+"""Tests that names from other libraries get a "did you mean" suggestion, at no cost to normal calls."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 import streamlog.aio
 from streamlog import Cluster, Consumer, Producer
-from streamlog.client.suggestions import ARGUMENTS, DONE_OTHERWISE, OTHER_NAMES, OtherName
+from streamlog.client.suggestions import ARGUMENTS, NAMES_WITHOUT_EQUIVALENT, OTHER_NAMES, OtherName
 from streamlog.errors import ConfigError, StreamlogError, UnknownNameError
 
 OWNERS = {"Producer": Producer, "Consumer": Consumer, "Cluster": Cluster}
@@ -45,7 +45,9 @@ def owners(cluster: Cluster) -> dict[str, object]:
         ("Cluster", "list_consumer_groups", "groups"),
     ],
 )
-def test_the_name_here_is_suggested(owners: dict[str, object], kind: str, name: str, suggestion: str) -> None:
+def test_equivalent_method_is_suggested(
+    owners: dict[str, object], kind: str, name: str, suggestion: str
+) -> None:
     with pytest.raises(UnknownNameError) as caught:
         getattr(owners[kind], name)
     error = caught.value
@@ -61,39 +63,43 @@ CLASSES = (*OWNERS.values(), streamlog.aio.Producer, streamlog.aio.Consumer, str
 
 
 @pytest.mark.parametrize("kind", CLASSES)
-def test_no_habit_hides_or_repeats_a_real_name(kind: type) -> None:
-    habits = {*OTHER_NAMES[kind.__name__], *DONE_OTHERWISE.get(kind.__name__, ())}
+def test_no_alias_shadows_or_duplicates_a_real_name(kind: type) -> None:
+    aliases = {*OTHER_NAMES[kind.__name__], *NAMES_WITHOUT_EQUIVALENT.get(kind.__name__, ())}
     for base in kind.__mro__:
-        assert not [name for name in vars(base) if name in habits and type(vars(base)[name]) is not OtherName]
-    assert not habits.intersection(dir(kind)) and not [name for name in habits if hasattr(kind, name)]
+        assert not [
+            name for name in vars(base) if name in aliases and type(vars(base)[name]) is not OtherName
+        ]
+    assert not aliases.intersection(dir(kind)) and not [name for name in aliases if hasattr(kind, name)]
 
 
 @pytest.mark.parametrize("kind", CLASSES)
-def test_no_class_of_the_hot_path_looks_for_missing_names(kind: type) -> None:
+def test_no_hot_path_class_defines_getattr(kind: type) -> None:
     """`__getattr__` makes each read of *any* attribute four times slower (CPython 3.11 to 3.13)."""
     assert not [base for base in kind.__mro__ if "__getattr__" in vars(base)]
 
 
 @pytest.mark.parametrize(
-    ("kind", "name", "told"),
+    ("kind", "name", "expected"),
     [
         ("Producer", "begin_transaction", r"cluster\.producer\(transactional_id="),
         ("Producer", "initTransactions", r"cluster\.producer\(transactional_id="),
     ],
 )
-def test_what_is_still_to_come_says_so(owners: dict[str, object], kind: str, name: str, told: str) -> None:
-    with pytest.raises(UnknownNameError, match=told):
+def test_transaction_methods_of_other_clients_point_to_transactional_id(
+    owners: dict[str, object], kind: str, name: str, expected: str
+) -> None:
+    with pytest.raises(UnknownNameError, match=expected):
         getattr(owners[kind], name)
 
 
-def test_help_and_completion_show_only_what_there_is(owners: dict[str, object]) -> None:
+def test_help_and_completion_hide_aliases(owners: dict[str, object]) -> None:
     assert "produce" not in dir(owners["Producer"]) and "send" in dir(owners["Producer"])
     assert "send_and_wait" not in pydoc.render_doc(Producer)
 
 
-def test_what_is_suggested_by_name_exists() -> None:
-    for kind, habits in OTHER_NAMES.items():
-        for name, suggestion in habits.items():
+def test_suggested_methods_exist() -> None:
+    for kind, aliases in OTHER_NAMES.items():
+        for name, suggestion in aliases.items():
             first = suggestion.split("(")[0].split(" ")[0]
             if "." not in first and first.isidentifier() and first not in ("leaving", "raising"):
                 assert hasattr(OWNERS[kind], first), (kind, name, suggestion)
@@ -101,18 +107,28 @@ def test_what_is_suggested_by_name_exists() -> None:
 
 @pytest.mark.parametrize("kind", CLASSES)
 @pytest.mark.parametrize("given", [({"bootstrap.servers": "localhost"},), ("orders",), ()])
-def test_clients_are_made_by_their_cluster(kind: Any, given: tuple[object, ...]) -> None:
+def test_constructing_a_client_directly_suggests_the_factory(kind: Any, given: tuple[object, ...]) -> None:
     with pytest.raises(ConfigError, match=r"did you mean `(cluster\.|streamlog\.open\()"):
         kind(*given)
 
 
 @pytest.mark.parametrize(
-    ("kind", "call", "given", "told"),
+    ("kind", "call", "given", "expected"),
     [
-        ("Cluster", "create_topic", {"num_partitions": 3}, "(given 3); did you mean `partitions`?"),
+        (
+            "Cluster",
+            "create_topic",
+            {"num_partitions": 3},
+            "=3 for create_topic(); did you mean `partitions`?",
+        ),
         ("Cluster", "create_topic", {"retention_mss": 1}, "did you mean `retention_ms`?"),
         ("Cluster", "create_topic", {"exists_ok": True}, "did you mean `exist_ok`?"),
-        ("Cluster", "create_topic", {"colour": 1}, "it takes name, partitions, replication_factor, config, "),
+        (
+            "Cluster",
+            "create_topic",
+            {"colour": 1},
+            "valid arguments: name, partitions, replication_factor, config, ",
+        ),
         ("Consumer", "poll", {"timeout_ms": 100}, "did you mean `timeout, in seconds`?"),
         ("Consumer", "poll", {"max_record": 1}, "did you mean `max_records`?"),
         ("Consumer", "commit", {"asynchronous": True}, "it waits until the offsets are stored"),
@@ -122,26 +138,27 @@ def test_clients_are_made_by_their_cluster(kind: Any, given: tuple[object, ...])
         ("Producer", "close", {"timeout_ms": 100}, "did you mean `timeout, in seconds`?"),
     ],
 )
-def test_the_argument_here_is_suggested(
-    owners: dict[str, object], kind: str, call: str, given: dict[str, Any], told: str
+def test_equivalent_argument_is_suggested(
+    owners: dict[str, object], kind: str, call: str, given: dict[str, Any], expected: str
 ) -> None:
     first = {"create_topic": ["fresh"], "subscribe": [["orders"]], "send": ["orders"]}.get(call, [])
     [(name, value)] = given.items()
     with pytest.raises(ConfigError) as caught:
         getattr(owners[kind], call)(*first, **given)
     error = caught.value
-    assert str(error).startswith(f"{call}() has no argument {name!r}") and told in str(error)
+    assert str(error).startswith(f"unknown argument {name}=")
+    assert f" for {call}(); " in str(error) and expected in str(error)
     assert (error.option, error.value) == (name, value) and not {"self", name} & set(error.allowed)
-    assert (error.suggestion is None) == told.startswith("it takes")
+    assert (error.suggestion is None) == expected.startswith("valid arguments")
 
 
 @pytest.mark.parametrize("kind", CLASSES)
-def test_what_is_suggested_by_argument_exists(kind: type) -> None:
-    for call, habits in ARGUMENTS.items():
+def test_suggested_arguments_exist(kind: type) -> None:
+    for call, aliases in ARGUMENTS.items():
         parameters = inspect.signature(getattr(kind, call)).parameters if hasattr(kind, call) else {}
         if parameters.keys() & {"others", "options"}:
-            assert not habits.keys() & parameters.keys()
-            for here in habits.values():
+            assert not aliases.keys() & parameters.keys()
+            for here in aliases.values():
                 first = re.split(r"\W", here)[0]
                 assert first in parameters or first == call, (call, here)
 

@@ -1,4 +1,4 @@
-"""Seconds in, milliseconds out."""
+"""Tests for converting timeouts from seconds to milliseconds."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def test_infinity_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("wrong", [-1, True, "1", float("nan"), b"1", [1]])
-def test_what_is_no_duration_is_refused(wrong: object) -> None:
+def test_invalid_durations_are_rejected(wrong: object) -> None:
     with pytest.raises(ConfigError) as caught:
         milliseconds("poll", wrong, 0)  # type: ignore[arg-type]
     assert (caught.value.option, caught.value.value) == ("timeout", wrong) or wrong != wrong
-    assert "a number >= 0" in str(caught.value)
+    assert "a number of seconds >= 0" in str(caught.value)

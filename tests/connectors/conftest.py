@@ -45,8 +45,9 @@ def run_and_kill(program: str, *arguments: object, kills: int, may_kill: Callabl
             [*words, *last], env={**os.environ, "PYTHONPATH": str(ROOT)}, stderr=subprocess.PIPE
         )
         if count < kills:
+            # Call `may_kill` first: callers record a baseline for each kill, even if the program has exited.
             due = partial(
-                lambda process, count: process.poll() is not None or may_kill(count), process, count
+                lambda process, count: may_kill(count) or process.poll() is not None, process, count
             )
             try:
                 waiting.until(due, "it did nothing", 3 if count else 60)

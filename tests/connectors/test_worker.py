@@ -7,13 +7,16 @@ import signal
 import threading
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 import streamlog
 from streamlog import Record, TopicPartition, connectors
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
+from streamlog.testing import Simulation
 from tests import waiting
 from tests.connectors.conftest import run_and_kill, values
 
@@ -105,6 +108,28 @@ def test_changed_offsets(cluster) -> None:
         assert got == [b"%d" % number for number in [*range(5, 30), *range(20, 30)]]
         worker.alter_offsets("numbers")
         assert worker.offsets("numbers") is None
+
+
+def test_restarted_sink_waits_for_a_restarted_source() -> None:
+    def slow(position):
+        simulation.sleep(5)
+        number = position["next"] if position else 0
+        yield [Record(value=b"%d" % number)], {"next": number + 1}
+
+    got: list[bytes] = []
+    simulation = Simulation(seed=1)
+    with (
+        streamlog.open(":memory:", sync="off", runtime=simulation) as cluster,
+        connectors.Worker(cluster) as worker,
+    ):
+        worker.source("slow", slow, to="t")
+        worker.sink("list", lambda records: got.extend(record.value for record in records), "t")
+        worker.run(stop_at_end=True)
+        worker.restart("slow")
+        worker.restart("list")
+        simulation.sleep(2)
+        worker.run(stop_at_end=True)
+    assert got == [b"0", b"1"]
 
 
 def test_transform_and_predicate(cluster) -> None:
@@ -276,7 +301,27 @@ def test_refused_records_are_kept_before_their_offsets_are_committed(cluster) ->
         letters.alter_config({"max.message.bytes": 10_000})
         worker.run(stop_at_end=True)
         assert worker.offsets("s") == {TopicPartition("t", 0): 10}
-    assert values(cluster, "letters") == [b"7", b"9"]
+    # The limit can change between the two letters of one attempt, in which case 9 is written first.
+    assert sorted(values(cluster, "letters")) == [b"7", b"9"]
+
+
+def test_retry_resends_only_the_dead_letters_that_failed(cluster) -> None:
+    large, attempts = b"x" * 100_000, []
+
+    def sink(records) -> None:
+        attempts.append(values(cluster, "letters"))
+        if len(attempts) == 3:
+            letters.alter_config({"max.message.bytes": 200_000})
+        raise connectors.Refused([(record, ValueError("invalid")) for record in records])
+
+    send(cluster, "t", b"first", large, b"last")
+    letters = cluster.create_topic("letters", config={"max.message.bytes": 10_000})
+    with connectors.Worker(cluster) as worker:
+        worker.sink("s", sink, "t", errors_deadletterqueue_topic_name="letters", **FAST)
+        worker.run(stop_at_end=True)
+        assert worker.status()[0].refused == 3
+    assert attempts == [[], [b"first", b"last"], [b"first", b"last"]]
+    assert values(cluster, "letters") == [b"first", b"last", large]
 
 
 def test_without_dead_letters_a_refused_record_stops_the_connector(cluster) -> None:
@@ -450,6 +495,35 @@ def test_over_kafkas_protocol(cluster) -> None:
                 worker.sink("list", lambda records: got.extend(record.value for record in records), "numbers")
                 worker.run(stop_at_end=True)
     assert got == [b"%d" % number for number in range(30)]
+
+
+@pytest.mark.parametrize("kind", ["sink", "source"])
+def test_connector_does_not_finish_before_it_has_received_its_assignment(cluster, monkeypatch, kind) -> None:
+    """librdkafka joins in the background, so the group can become Stable between two polls."""
+    pytest.importorskip("confluent_kafka")
+    poll, group = streamlog.Consumer.poll, cluster.consumer_group("connect-s")
+    late_polls = count()
+
+    def poll_late(consumer, timeout, **options):
+        if not consumer.subscription or next(late_polls) >= 2:
+            return poll(consumer, timeout, **options)
+        engine_of(consumer).membership._update_subscription()  # without running the callbacks
+        waiting.until(lambda: worker._connectors["s"].is_ending and group.state == "Stable")
+        return []
+
+    monkeypatch.setattr(streamlog.Consumer, "poll", poll_late)
+    send(cluster, "t", *[b"x"] * 30)
+    with (
+        cluster.listen() as listener,
+        streamlog.connect(f"kafka://{listener.bootstrap_servers}") as client,
+        connectors.Worker(client) as worker,
+    ):
+        if kind == "sink":
+            worker.sink("s", len, "t")
+        else:
+            worker.source("s", SimpleNamespace(partitions=lambda: {"a": numbers}), to="numbers")
+        worker.run(stop_at_end=True)
+        assert worker.status()[0].records == 30
 
 
 def test_a_connector_that_kafka_connect_runs_too(cluster) -> None:

@@ -1,4 +1,4 @@
-"""Cluster images for tests, written short: brokers are digits, so "012" is the replicas (0, 1, 2)."""
+"""Shorthand for cluster images in tests. Each digit is a broker, so "012" means the replicas (0, 1, 2)."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from streamlog.core.cluster.cluster_image import (
 )
 
 EPOCHS = (5, 9)
-"""Leader and partition epoch of every partition made by `partition`."""
+"""The leader epoch and partition epoch of every partition that `partition` creates."""
 
 _decode = msgspec.msgpack.Decoder(list[MetadataRecord]).decode
 
 
 def ids(text: str) -> tuple[int, ...]:
-    """`"201"` is (2, 0, 1); "-" is nobody."""
+    """Parse broker IDs: "201" is (2, 0, 1) and "-" is the empty tuple."""
     return () if text == "-" else tuple(int(digit) for digit in text)
 
 
@@ -58,7 +58,7 @@ def cluster(
     topic: str = "t",
     config: dict[str, str] | None = None,
 ) -> ClusterImage:
-    """One topic of these partitions; every broker is in its first life, those in `leaving` shut down."""
+    """Return an image with one topic. All broker epochs are 1, and those in `leaving` are shutting down."""
     image = ClusterImage()
     for broker_id in ids(brokers):
         image.apply(BrokerRegistered(broker_id, "i", 1))
@@ -81,7 +81,7 @@ def add_topic(
 
 
 def take(image: ClusterImage, records: Sequence[MetadataRecord]) -> list[MetadataRecord]:
-    """Apply what was decided as the log would: through bytes, and once more, as after an interrupt."""
+    """Apply the records through their stored encoding, twice, as happens after an interrupt."""
     before = {(topic.topic_id, number): (topic, p) for topic, number, p in image.partitions()}
     for _ in range(2):
         for record in _decode(msgspec.msgpack.encode(list(records))):
@@ -94,7 +94,7 @@ def take(image: ClusterImage, records: Sequence[MetadataRecord]) -> list[Metadat
 
 
 def check_epochs(before: PartitionImage, after: PartitionImage) -> None:
-    """What holds between a partition and what one decision makes of it."""
+    """Assert that one decision changed the partition's epochs correctly."""
     assert after.log_id == before.log_id
     changed = after != before
     assert after.partition_epoch == before.partition_epoch + changed, (before, after)
@@ -105,7 +105,7 @@ def check_epochs(before: PartitionImage, after: PartitionImage) -> None:
 
 
 def changed_topics(records: Sequence[MetadataRecord]) -> list[tuple[str, int]]:
-    """Which partitions a decision changes."""
+    """Return the (topic, partition) pairs that a decision changes."""
     return [
         (change.name, change.number)
         for record in records
@@ -115,5 +115,5 @@ def changed_topics(records: Sequence[MetadataRecord]) -> list[tuple[str, int]]:
 
 
 def allow(topic: TopicImage) -> bool:
-    """Every topic allows unclean elections."""
+    """Allow unclean elections for every topic."""
     return True

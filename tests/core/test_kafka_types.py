@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from streamlog.config.option_rules import NAME_BYTES_MAX
 from streamlog.core.kafka_types import TypesReader, TypesWriter
-from streamlog.options.option_rules import NAME_BYTES_MAX
 
 
 def test_bytes() -> None:
@@ -49,19 +49,19 @@ def test_nulls() -> None:
     [b"", b"\x00", b"\x00\x05abc", b"\xff\xfe", b"\x00\x01\xff"],
     ids=["none", "half", "cut", "negative", "utf8"],
 )
-def test_torn_string(data: bytes) -> None:
+def test_malformed_string_raises(data: bytes) -> None:
     with pytest.raises(ValueError, match=r".+"):
         TypesReader(data).string()
 
 
-def test_an_array_count_is_believed_only_if_it_fits() -> None:
+def test_array_count_must_fit_the_remaining_bytes() -> None:
     assert TypesReader(b"\x00\x00\x00\x02abcd").array_count(2) == 2
     for data in (b"\x7f\xff\xff\xffabcd", b"\xff\xff\xff\xfeabcd", b"\x00\x00\x00\x03abcd"):
         with pytest.raises(ValueError, match="array"):
             TypesReader(data).array_count(2)
 
 
-def test_a_string_has_its_limit() -> None:
+def test_string_longer_than_the_limit_raises() -> None:
     writer = TypesWriter()
     writer.string("x" * NAME_BYTES_MAX)
     with pytest.raises(ValueError, match="32768"):

@@ -1,4 +1,4 @@
-"""The shape of machines."""
+"""The building blocks of state machines: transition tables and decisions."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ class Light(Enum):
 VALID_PREVIOUS = {Light.RED: frozenset({Light.GREEN}), Light.GREEN: frozenset({Light.RED})}
 
 
-def test_transitions_stand_in_a_table() -> None:
+def test_transition_that_is_not_in_the_table_fails_an_assertion() -> None:
     check_transition(VALID_PREVIOUS, Light.RED, Light.GREEN)
     with pytest.raises(AssertionError, match="RED -> RED is not a transition of Light"):
         check_transition(VALID_PREVIOUS, Light.RED, Light.RED)
 
 
-def test_an_empty_decision_says_so() -> None:
+def test_decision_is_empty_only_without_records_changes_and_replies() -> None:
     assert Decision([], [], []).is_empty
     assert not Decision([(b"k", None)], [], []).is_empty
     assert not Decision([], ["change"], []).is_empty

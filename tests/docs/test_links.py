@@ -1,4 +1,4 @@
-"""Links between documents resolve, files they name exist, and every page can be reached from the README."""
+"""Check that links resolve, that files named in the docs exist, and that the README leads to every page."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def without_code(text: str) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """What `#...` may name: GitHub's slugs of the headings, and explicit ids."""
+    """Return the page's anchors: GitHub's slugs for its headings, and explicit IDs."""
     text = page.read_text()
     headings = re.findall(r"^#+ (.*)$", without_code(text), re.MULTILINE)
     slugs = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
@@ -59,22 +59,22 @@ def test_links_resolve(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=[str(page.relative_to(ROOT)) for page in PAGES])
 def test_files_named_in_code_exist(page: Path) -> None:
-    """`broker/turns/turn.py`, `tests/spec/`, `examples/news_feed.py`: a folder and an ending, or a slash behind."""
+    """Check paths in inline code, such as `examples/news_feed.py` and `tests/spec/`."""
     missing = []
     for code in CODE.findall(without_code(page.read_text())):
         if re.fullmatch(
             r"(\w+/)+[\w*]+\.(py|md|toml)|((tests|docs|examples|streamlog|core|storage|broker|client|cli)/)(\w+/)*",
             code,
         ):
-            places = [ROOT / code, ROOT / "streamlog" / code]
-            if not any(list(place.parent.glob(place.name)) for place in places):
+            candidates = [ROOT / code, ROOT / "streamlog" / code]
+            if not any(list(candidate.parent.glob(candidate.name)) for candidate in candidates):
                 missing.append(code)
     assert missing == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=[str(page.relative_to(ROOT)) for page in PAGES])
 def test_files_named_without_their_folder_exist(page: Path) -> None:
-    """`turn.py`: anywhere in the project."""
+    """Check that a bare file name such as `turn.py` exists somewhere in the project."""
     named = set(re.findall(r"`(\w+\.py)`", without_code(page.read_text())))
     assert sorted(named - file_names()) == []
 
@@ -95,7 +95,7 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
 
 
 def test_pages_named_in_the_code_exist() -> None:
-    """Messages and docstrings send readers there."""
+    """Check the pages that error messages and docstrings refer to."""
     folders = ("streamlog", "tests", "examples", "benchmarks")
     sources = [
         ROOT / "pytest_streamlog.py",
@@ -110,7 +110,7 @@ def test_pages_named_in_the_code_exist() -> None:
     assert [(page, str(source)) for page, source in named.items() if not (ROOT / page).is_file()] == []
 
 
-def test_a_broken_link_is_found(tmp_path: Path) -> None:
+def test_broken_link_is_detected(tmp_path: Path) -> None:
     (tmp_path / "other.md").write_text("# A heading, with `code`\n")
     page = tmp_path / "page.md"
     page.write_text(
@@ -120,16 +120,16 @@ def test_a_broken_link_is_found(tmp_path: Path) -> None:
     assert broken_links(page) == ["other.md#nothing: no such heading", "gone.md: no such file"]
 
 
-# -- the two commands of the README ------------------------------------------------------------------------
+# -- the README's two commands -----------------------------------------------------------------------------
 
 
-def test_nobody_is_told_to_install_somebody_elses_package() -> None:
+def test_no_page_installs_the_unrelated_pypi_package() -> None:
     for page in PAGES:
         assert not re.search(r"pip install (-\S+ )*['\"]?streamlog(?![-\w])", page.read_text()), page
 
 
-def test_the_two_commands() -> None:
-    """Command one is fixed; command two is what CI runs."""
+def test_readme_has_the_demo_and_test_commands() -> None:
+    """Check that the demo command is unchanged and that CI runs the test command."""
     readme = (ROOT / "README.md").read_text()
     blocks = re.findall(r"^```bash\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL)
     assert (
@@ -139,4 +139,4 @@ def test_the_two_commands() -> None:
     assert blocks[1] == "pip install '.[cli,test]' && pytest\n"
     ci = (ROOT / ".ci" / "run").read_text()
     assert re.search(r"^pip install .*'\.\[cli,test\]'$", ci, re.MULTILINE)
-    assert re.search(r"^tests \d+$", ci, re.MULTILINE)
+    assert re.search(r"^bounded \d+ pytest$", ci, re.MULTILINE)

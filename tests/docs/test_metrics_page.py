@@ -1,4 +1,4 @@
-"""docs/metrics.md against the code: the same metrics, with the same attributes, in both directions."""
+"""Check that docs/metrics.md lists exactly the metrics and attributes that the code reports."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ OPEN_TAGS = {
     "clientId",
     "user",
     "thread-id",
-}  # their values are data
+}  # tags whose values vary at run time
 ROW = re.compile(r"^\| `([^`]+)` \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
 
 
 def shape(name: str) -> str:
-    """An MBean name without the values of its open tags."""
+    """Return an MBean name without the values of the tags in OPEN_TAGS."""
     domain, properties = parse_name(name)
     return (
         domain
@@ -46,7 +46,7 @@ def on_page() -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for name, kind, meaning in ROW.findall(PAGE.read_text(encoding="utf-8")):
         attributes = KINDS[kind] if kind in KINDS else set(re.findall(r"`([^`]+)`", kind))
-        assert attributes, f"{name}: what is a {kind}?"
+        assert attributes, f"{name}: unknown metric type {kind}"
         tags = re.findall(r"also with `([a-z]+)=\{", meaning)
         names = [name, *(f"{name},{tag}=x" for tag in tags)]
         for each in names:

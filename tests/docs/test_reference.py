@@ -1,4 +1,4 @@
-"""The tables of docs/ say what the code says: options, errors, commands, states, differences from Kafka."""
+"""Check that the tables in docs/ match the code: options, errors, commands, states and defaults."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ reference = load()
 
 @pytest.mark.parametrize("name", reference.PARTS)
 def test_generated_parts_are_up_to_date(name: str) -> None:
-    # Not an assert on the texts: pytest would spend minutes on a diff of pages that differ in every line.
+    # Assert on a boolean, because pytest would spend minutes diffing pages that differ in every line.
     is_current = reference.rendered(name) == (DOCS / name).read_text()
     assert is_current, "run: python docs/reference.py"
 
 
 def rows(name: str) -> Iterator[list[str]]:
-    """The table rows of a page, as cells."""
+    """Yield the cells of each table row in a page."""
     for line in (DOCS / name).read_text().splitlines():
         if line.startswith("| ") and not line.startswith("|---"):
             yield [cell.strip() for cell in re.split(r"(?<!\\)\|", line.strip("|"))]
@@ -53,16 +53,16 @@ def test_every_option_has_its_row(role: str) -> None:
         ), option.name
 
 
-def test_the_table_of_asyncio_tells_what_is_awaited() -> None:
+def test_asyncio_table_lists_the_awaited_members() -> None:
     text = (DOCS / "asyncio.md").read_text()
     part = text[text.index("<!-- generated: aio -->") : text.index("<!-- end: aio -->")]
-    told: dict[str, str] = {}
-    for row in part.splitlines()[5:-1]:  # behind `with` and `for`
+    forms: dict[str, str] = {}
+    for row in part.splitlines()[5:-1]:  # skip the header and the rows for `with` and `for`
         _, form, names = row.strip("| ").split(" | ")
         for owner, members in re.findall(r"(\w+): ([^;]+)", names):
             for member in re.findall(r"`(\w+)`", members):
-                assert told.setdefault(f"{owner}.{member}", form) == form, "each once"
-    awaited = {name for name, form in told.items() if "`await" in form} - {"Cluster.sql"}
+                assert forms.setdefault(f"{owner}.{member}", form) == form, "each name must be listed once"
+    awaited = {name for name, form in forms.items() if "`await" in form} - {"Cluster.sql"}
     coroutines = {
         f"{owner}.{member}"
         for owner in ("Cluster", "Topic", "Partition", "Producer", "Consumer", "ConsumerGroup")
@@ -70,23 +70,23 @@ def test_the_table_of_asyncio_tells_what_is_awaited() -> None:
         if inspect.iscoroutinefunction(value) and not member.startswith("_")
     }
     assert awaited == coroutines | {"Producer.send", "Producer.send_columns", "Producer.send_many"}
-    assert told["Consumer.at_end"].startswith("**a method to await") == ("Consumer.at_end" in coroutines)
-    assert told["Consumer.assignment"].startswith("`x.name`, as it is")
-    assert told["Cluster.topic"].startswith("`x.name(...)`, as it is")
+    assert forms["Consumer.at_end"].startswith("**a method to await") == ("Consumer.at_end" in coroutines)
+    assert forms["Consumer.assignment"].startswith("`x.name`, unchanged")
+    assert forms["Cluster.topic"].startswith("`x.name(...)`, unchanged")
 
 
 def test_every_error_has_its_row() -> None:
     named = re.findall(r'<a id="(\w+)">', (DOCS / "errors.md").read_text())
-    there = {getattr(errors, name).__name__ for name in errors.__all__ if name != "error_class"}
-    assert sorted(named) == sorted(there), "each once"
+    exported = {getattr(errors, name).__name__ for name in errors.__all__ if name != "error_class"}
+    assert sorted(named) == sorted(exported), "each name must be listed once"
     found = {cells[0].split("`")[1]: cells for cells in rows("errors.md") if "<a id" in cells[0]}
     assert found["OffsetOutOfRangeError"][1:4] == ["`LookupError`", "1", ""]
     assert found["StreamlogTimeoutError"][1:4] == ["`TimeoutError`", "7", "retriable, indefinite"]
 
 
-def test_what_is_raised_is_told_from_what_is_not() -> None:
+def test_raised_errors_are_listed_apart_from_kafka_only_errors() -> None:
     text = (DOCS / "errors.md").read_text()
-    raised, reserved = text.split("## Declared, but raised by nothing in this process")
+    raised, reserved = text.split("## Errors raised only on Apache Kafka")
     for name in (
         "ConfigError",
         "OffsetOutOfRangeError",
@@ -103,7 +103,7 @@ def test_every_error_that_is_raised_has_its_advice() -> None:
     assert set(reference.ADVICE) == raised
 
 
-def test_states_of_a_group() -> None:
+def test_group_state_diagram_matches_the_code() -> None:
     text = (DOCS / "internals" / "groups.md").read_text()
     arrows = set(re.findall(r"^    (\w+) --> (\w+)$", text, re.MULTILINE))
     table = {(previous.value, state.value) for state, before in VALID_PREVIOUS.items() for previous in before}
@@ -113,8 +113,8 @@ def test_states_of_a_group() -> None:
     }
 
 
-def test_states_of_brokers_and_partitions() -> None:
-    """What the exploration of the rules finds, against the documented states."""
+def test_broker_and_partition_state_diagrams() -> None:
+    """The generated diagrams and table contain the expected states and transitions."""
     text = (DOCS / "internals" / "replication.md").read_text()
     arrows = set(re.findall(r"^    (\w+) --> (\w+): ", text, re.MULTILINE))
     assert arrows == {
@@ -130,24 +130,24 @@ def test_states_of_brokers_and_partitions() -> None:
         ("Offline", "UnderReplicated"),
     }
     table = {cells[0]: cells[1:] for cells in rows("internals/replication.md") if len(cells) == 4}
-    assert table["the last in sync is back"] == ["stays", "another", "rises"]
-    assert table["the leader finds one too slow"] == ["shrinks", "stays", "stays"], "KAFKA-15021"
-    assert table["the leader is lost"] == ["shrinks or stays", "another or none", "rises"]
+    assert table["last in-sync replica returns"] == ["unchanged", "new leader", "increases"]
+    assert table["follower lags"] == ["shrinks", "unchanged", "unchanged"], "KAFKA-15021"
+    assert table["leader fails"] == ["shrinks or unchanged", "new leader or no leader", "increases"]
 
 
-def test_every_changed_default_stands_in_the_table_of_differences() -> None:
-    options = {option.name: option for role in reference.OWN for option in config.describe(role)}
+def test_every_changed_default_is_in_the_table_of_differences() -> None:
+    options = {option.name: option for role in reference.STREAMLOG_ONLY for option in config.describe(role)}
     table = {cells[0].strip("`"): cells for cells in rows("differences-from-kafka.md") if len(cells) == 4}
-    for name, kafkas in reference.KAFKA_DEFAULTS.items():
-        assert options[name].default != kafkas, f"{name} is Kafka's default again"
-        assert name in table, f"{name} differs from Kafka; say so"
+    for name, kafka_default in reference.KAFKA_DEFAULTS.items():
+        assert options[name].default != kafka_default, f"{name} no longer differs from Kafka's default"
+        assert name in table, f"{name} is missing from differences-from-kafka.md"
         shown = table[name][2].strip("`").strip('"')
         assert shown.replace("_", "") == str(options[name].default).replace("_", ""), name
     described = {name for name in table if name in options}
     assert described == set(reference.KAFKA_DEFAULTS)
 
 
-def test_options_without_effect_are_those_nothing_reads() -> None:
+def test_options_that_are_never_read_are_marked_as_having_no_effect() -> None:
     assert "max_in_flight_requests_per_connection" in reference.without_effect("producer")
     assert "linger_ms" not in reference.without_effect("producer")
     assert "log_retention_ms" not in reference.without_effect("cluster"), "read as retention.ms of topics"

@@ -1,11 +1,11 @@
-"""Every snippet of README.md and docs/ runs, and prints what the page says it prints.
+"""Run every example in README.md and docs/, and check that it prints the output shown.
 
-    ```python     the blocks under one heading run in order, in one namespace and one directory
-    ```console    lines beginning with `$ ` are run by bash, with `streamlog` on the PATH; the rest is all they print
-    ```text       directly behind a python block: what it prints; `...` stands for anything
-    <!-- not run: REASON -->     directly before a block leaves it out
+    ```python     Blocks under the same heading run in order and share a namespace and a directory.
+    ```console    Bash runs each line that starts with `$ `, with `streamlog` on the PATH. Other lines are output.
+    ```text       Directly after a python block, this is its expected output. `...` matches anything.
+    <!-- not run: REASON -->     Skips the next block.
 
-A python block that defines `test_` functions is given to pytest as well.
+A python block that defines `test_` functions is also run with pytest.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from streamlog.client.cluster.opening import close_all
+from streamlog.backends.local.opening import close_all
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -34,13 +34,13 @@ NOT_RUN = re.compile(r"^<!-- not run:(.*)-->$")
 
 
 class Block(NamedTuple):
-    """A fenced block and where its first line of text is."""
+    """A fenced block and the number of its first line of content."""
 
     language: str
     line: int
     text: str
     shown: str | None = None
-    """The text block directly behind it."""
+    """The expected output, from the text block that directly follows."""
 
 
 class Section(NamedTuple):
@@ -56,25 +56,25 @@ class Section(NamedTuple):
 
 
 def sections(page: str, text: str) -> list[Section]:
-    """The sections of a page that have something to run. Raises ValueError where a rule above is broken."""
+    """Return the sections that have runnable blocks. Raise ValueError for an invalid fence or marker."""
     found = [Section(page, "", [])]
     lines = text.splitlines()
     at, skip = 0, False
-    behind = -1  # the line behind the last python block, as long as only empty lines follow
+    python_end = -1  # the closing line of the last python block, or -1 once other content has followed it
     while at < len(lines):
         line = lines[at]
         marker, fence = NOT_RUN.match(line), FENCE.match(line)
         if line.startswith("```") and fence is None:
-            raise ValueError(f"{page}:{at + 1}: a fence with more than a language: {line}")
+            raise ValueError(f"{page}:{at + 1}: unexpected text after the fence's language: {line}")
         if fence is None:
             if marker:
                 if not marker[1].strip():
-                    raise ValueError(f"{page}:{at + 1}: say why it is not run")
+                    raise ValueError(f"{page}:{at + 1}: the 'not run' marker needs a reason")
                 skip = True
             elif line.startswith("#"):
                 found.append(Section(page, line.lstrip("# "), []))
             if line and not marker:
-                behind = -1
+                python_end = -1
             at += 1
             continue
         end = lines.index("```", at + 1)
@@ -84,23 +84,23 @@ def sections(page: str, text: str) -> list[Section]:
         blocks = found[-1].blocks
         if skip:
             skip = False
-        elif block.language == "text" and behind >= 0:
+        elif block.language == "text" and python_end >= 0:
             blocks[-1] = blocks[-1]._replace(shown=block.text)
         elif block.language in ("python", "console"):
             blocks.append(block)
-        behind = end if block.language == "python" and blocks and blocks[-1] is block else -1
+        python_end = end if block.language == "python" and blocks and blocks[-1] is block else -1
         at = end + 1
     return [section for section in found if section.blocks]
 
 
 def matches(shown: str, printed: str) -> bool:
-    """Whether the output is what the page shows, `...` with the spaces around it standing for anything."""
+    """Return whether the output matches the page. `...` and the spaces around it match anything."""
     pattern = ".*?".join(re.escape(part) for part in re.split(r" *\.\.\. *", shown.rstrip("\n")))
     return re.fullmatch(pattern, printed.rstrip("\n"), re.DOTALL) is not None
 
 
 def check_output(where: str, shown: str, printed: str) -> None:
-    assert matches(shown, printed), f"{where} shows\n{shown}\nbut it is\n{printed}"
+    assert matches(shown, printed), f"{where} shows\n{shown}\nbut the actual output is\n{printed}"
 
 
 def run_python(section: Section, block: Block, namespace: dict[str, Any]) -> None:
@@ -110,8 +110,8 @@ def run_python(section: Section, block: Block, namespace: dict[str, Any]) -> Non
     with contextlib.redirect_stdout(printed):
         try:
             exec(code, namespace)
-        except SystemExit as end:  # the program's own
-            assert not end.code, f"{where} ends with {end.code!r}"
+        except SystemExit as end:  # the example called sys.exit()
+            assert not end.code, f"{where} exited with {end.code!r}"
     if block.shown is not None:
         check_output(where, block.shown, printed.getvalue())
     if re.search(r"^def test_", block.text, re.MULTILINE):
@@ -124,7 +124,7 @@ def run_python(section: Section, block: Block, namespace: dict[str, Any]) -> Non
 
 
 def commands(block: Block) -> Iterator[tuple[int, str, str]]:
-    """(line, command, what the page shows of its output)."""
+    """Yield the line number, text and expected output of each command."""
     line, command, shown = 0, "", ""
     for number, text in enumerate(block.text.splitlines(), block.line):
         if text.startswith("$ "):
@@ -152,16 +152,16 @@ def run_console(section: Section, block: Block, path: str) -> None:
 
 
 def run_section(section: Section, directory: Path) -> None:
-    """Run the blocks of a section, in a directory of its own."""
+    """Run a section's blocks in a new directory."""
     tools = directory / "tools"
     tools.mkdir()
     shim = tools / "streamlog"
     shim.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m streamlog "$@"\n')
     shim.chmod(0o755)
-    place = directory / "place"
-    place.mkdir()
+    workdir = directory / "place"
+    workdir.mkdir()
     before = Path.cwd()
-    os.chdir(place)
+    os.chdir(workdir)
     name = f"snippet_{re.sub(r'[^a-z]+', '_', section.name.lower())}"
     module = type(sys)(name)
     sys.modules[name] = module  # dataclasses and msgspec look up annotations there
@@ -212,7 +212,7 @@ def test_there_are_snippets() -> None:
         "```python\nx = 1\n```\n# Other\n```python\nx\n```\n",
     ],
 )
-def test_a_wrong_snippet_is_found(text: str, tmp_path: Path) -> None:
+def test_incorrect_snippet_fails(text: str, tmp_path: Path) -> None:
     with pytest.raises((AssertionError, RuntimeError, NameError, OSError)):
         for number, section in enumerate(sections("page.md", text)):
             (tmp_path / str(number)).mkdir()
@@ -228,14 +228,14 @@ def test_a_wrong_snippet_is_found(text: str, tmp_path: Path) -> None:
         "```python\nprint(1)\n```\nbut never\n```text\n2\n```\n",
     ],
 )
-def test_a_right_snippet_passes(text: str, tmp_path: Path) -> None:
+def test_correct_snippet_passes(text: str, tmp_path: Path) -> None:
     [section] = sections("page.md", text)
     run_section(section, tmp_path)
 
 
-def test_what_is_not_run_says_why() -> None:
+def test_skipped_snippet_needs_a_reason() -> None:
     assert sections("page.md", "<!-- not run: needs a network -->\n```python\n1/0\n```\n") == []
-    with pytest.raises(ValueError, match="say why"):
+    with pytest.raises(ValueError, match="needs a reason"):
         sections("page.md", "<!-- not run: -->\n```python\n1/0\n```\n")
     with pytest.raises(ValueError, match="unknown language"):
         sections("page.md", "```py\n1/0\n```\n")

@@ -1,4 +1,4 @@
-"""Examples as a user has them: files outside the package, loaded by their path."""
+"""Fixtures that load the examples by path, as standalone files outside the package."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ REAL_DATA = ROOT.parent / "shared" / "data"
 
 @pytest.fixture
 def real() -> Callable[..., list[Path]]:
-    """Real input, where this machine has it; skips the test elsewhere."""
+    """Return a function that finds real data files, and skips the test if they are missing."""
 
     def find(*names: str) -> list[Path]:
         paths = [REAL_DATA / name for name in names]
@@ -30,10 +30,8 @@ def real() -> Callable[..., list[Path]]:
 
 @pytest.fixture
 def example(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
-    """The example named like the test module: test_news_feed.py -> examples/news_feed.py."""
-    monkeypatch.syspath_prepend(
-        ROOT / "examples"
-    )  # as for a program there: it may import what lies beside it
+    """The example that matches the test module, such as examples/news_feed.py for test_news_feed.py."""
+    monkeypatch.syspath_prepend(ROOT / "examples")  # like a script, an example may import its sibling files
     name = request.module.__name__.rpartition(".")[2].removeprefix("test_")
     spec = importlib.util.spec_from_file_location(name, ROOT / "examples" / f"{name}.py")
     assert spec is not None and spec.loader is not None

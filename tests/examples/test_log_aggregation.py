@@ -1,4 +1,4 @@
-"""examples/log_aggregation.py: counts what is in the files, once, whatever is killed in between."""
+"""examples/log_aggregation.py counts each line exactly once, even after a crash."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def levels(rows) -> Counter[str]:
 
 def test_sample(example: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
     assert example.main([]) == 0
-    shown = capsys.readouterr().out.splitlines()
-    assert shown[0] == "copied 1200 new lines"
-    assert shown[1].split() == ["file", "lines", "info", "notice", "warn", "error"]
-    assert shown[2].split()[1:] == ["400", "0", "267", "133", "0"]
-    assert shown[-1] == "1200 lines in all"
+    output = capsys.readouterr().out.splitlines()
+    assert output[0] == "copied 1200 new lines"
+    assert output[1].split() == ["file", "lines", "info", "notice", "warn", "error"]
+    assert output[2].split()[1:] == ["400", "0", "267", "133", "0"]
+    assert output[-1] == "1200 lines in total"
 
 
-def test_only_what_a_file_has_grown_by_is_copied(
+def test_only_new_lines_are_copied(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     log, data = tmp_path / "app.log", str(tmp_path / "data")
@@ -43,20 +43,24 @@ def test_only_what_a_file_has_grown_by_is_copied(
     log.write_text("nothing\n")
     found = example.aggregate([tmp_path / "app.log", tmp_path / "app.log.1"], data)
     assert levels(found) == {"info": 1, "warn": 1, "error": 1, "other": 1}
-    told = capsys.readouterr().out.splitlines()
-    assert told == [
+    output = capsys.readouterr().out.splitlines()
+    assert output == [
         "copied 2 new lines",
-        f"{log} ends without a newline: its last line waits for it (--complete takes it as it is)",
+        f"{log} does not end with a newline, so its last line was not copied; use --complete to copy it",
         "copied 2 new lines",
     ]
 
 
 @pytest.mark.parametrize("lines", [1, 401, 1000])
-def test_killed_while_it_copies(example: ModuleType, tmp_path: Path, lines: int) -> None:
-    files, data = example.sample(tmp_path), str(tmp_path / "data")
+def test_counts_are_correct_after_a_crash_during_copying(
+    example: ModuleType, tmp_path: Path, lines: int
+) -> None:
+    files, data = example.write_sample_logs(tmp_path), str(tmp_path / "data")
     command = [sys.executable, EXAMPLE, *files, "--data", data, "--workers", "2", "--crash-after", str(lines)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert (done.returncode, done.stdout) == (9, f"crashing after {lines} lines, as asked\n"), done.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert (result.returncode, result.stdout) == (9, f"crashing after {lines} lines (--crash-after)\n"), (
+        result.stderr
+    )
     assert levels(example.aggregate(files, data)) == levels(example.aggregate(files, str(tmp_path / "quiet")))
 
 
@@ -71,9 +75,11 @@ def test_real_logs(example: ModuleType, tmp_path: Path, real: RealData) -> None:
     assert errors == [files[0].read_bytes().count(b"[error]")]
 
 
-def test_a_file_that_is_not_there(
+def test_missing_file_is_a_usage_error(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as raised:
         example.main([str(tmp_path / "nowhere")])
-    assert ended.value.code == 2 and f"there is no {tmp_path}/nowhere" in capsys.readouterr().err
+    assert (
+        raised.value.code == 2 and f"no such file or directory: {tmp_path}/nowhere" in capsys.readouterr().err
+    )

@@ -1,4 +1,4 @@
-"""examples/market_data.py: the right alerts, the newest prices, also when the run is split in two."""
+"""examples/market_data.py computes alerts and latest prices, also when the input is split over two runs."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ def run(
 
 def test_sample(example: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
     assert example.main([]) == 0
-    shown = capsys.readouterr().out.splitlines()
-    assert shown[0].startswith("400 ticks of 2 symbols came in; ")
-    assert [line.split()[:3] for line in shown[1:]] == [["STEP", "latest", "9"], ["WAVE", "latest", "109.5"]]
+    output = capsys.readouterr().out.splitlines()
+    assert output[0].startswith("published 400 ticks; 2 symbols and ")
+    assert [line.split()[:3] for line in output[1:]] == [["STEP", "latest", "9"], ["WAVE", "latest", "109.5"]]
 
 
 def test_alerts(example: ModuleType, tmp_path: Path) -> None:
@@ -45,22 +45,28 @@ def test_alerts(example: ModuleType, tmp_path: Path) -> None:
     assert {symbol: tick.price for symbol, tick in latest.items()} == {"UP": 11, "JUMP": 20, "FLAT": 5}
 
 
+def test_price_that_touches_the_average_on_its_way_through_is_a_crossing(example, tmp_path) -> None:
+    rows = [("A", price) for price in (20, 12, 10, 11, 15)]  # 11 is the mean of 12, 10 and 11
+    _, alerts = run(example, [ticks(tmp_path / "t.csv", rows)], tmp_path / "data", window=3, jump=90)
+    assert [(alert.kind, alert.price, alert.average) for alert in alerts] == [("crossed up", 15, 12)]
+
+
 def test_windows_are_rebuilt_from_the_log(example: ModuleType, tmp_path: Path) -> None:
-    """Two runs over halves give the alerts of one run over the whole."""
+    """Two runs over half of the input each give the same alerts as one run over all of it."""
     rows = [("A" if n % 3 else "B", 10 + (n * 7) % 11) for n in range(200)]
     whole = run(example, [ticks(tmp_path / "whole.csv", rows)], tmp_path / "one")
     for half in (rows[:117], rows[117:]):
         parts = run(example, [ticks(tmp_path / "half.csv", half)], tmp_path / "two")
 
-    def essence(alerts: list[Any]) -> list[Any]:
+    def comparable(alerts: list[Any]) -> list[Any]:
         return sorted((a.partition, a.offset, a.symbol, a.kind, a.price, a.average) for a in alerts)
 
     assert len(whole[1]) > 20
-    assert essence(parts[1]) == essence(whole[1])
+    assert comparable(parts[1]) == comparable(whole[1])
 
 
-def test_another_window_is_full_from_the_first_tick_on(example: ModuleType, tmp_path: Path) -> None:
-    """As if it had been the window of the earlier ticks, too."""
+def test_changed_window_size_is_filled_from_earlier_ticks(example: ModuleType, tmp_path: Path) -> None:
+    """The alerts are the same as if the earlier run had used the new size."""
     rows = [("A" if n % 3 else "B", 10 + (n * 7) % 11) for n in range(200)]
     whole = run(example, [ticks(tmp_path / "whole.csv", rows)], tmp_path / "one", window=9)
     run(example, [ticks(tmp_path / "first.csv", rows[:117])], tmp_path / "two")
@@ -81,11 +87,11 @@ def test_latest_is_compacted(example: ModuleType, tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         kept = cluster.topic(example.LATEST)[0].read()
     assert {symbol: tick.price for symbol, tick in latest.items()} == {"A": 4, "B": 4}
-    # The newest batch is never looked at, so a key may stand there and once before. Which ticks share one is chance.
+    # The newest batch is never compacted, so a key can appear twice. How ticks are batched varies.
     assert 2 <= len(kept) <= 4
 
 
-def test_files_without_a_symbol_are_told_apart_by_path(example: ModuleType, tmp_path: Path) -> None:
+def test_files_without_a_symbol_are_distinguished_by_path(example: ModuleType, tmp_path: Path) -> None:
     files = [tmp_path / name for name in ("a/day.csv", "b/day.csv", "index.csv")]
     for price, file in enumerate(files):
         file.parent.mkdir(exist_ok=True)
@@ -99,19 +105,19 @@ def test_files_without_a_symbol_are_told_apart_by_path(example: ModuleType, tmp_
 
 
 @pytest.mark.parametrize(
-    ("content", "told"),
-    [(b"\x1f\x8b\x08\x00", "is cut off"), (b"price\n" + b"x" * 200_000, "field larger than")],
+    ("content", "message"),
+    [(b"\x1f\x8b\x08\x00", "is truncated"), (b"price\n" + b"x" * 200_000, "field larger than")],
 )
-def test_a_file_that_cannot_be_read(
-    example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str], content: bytes, told: str
+def test_unreadable_file_is_reported(
+    example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str], content: bytes, message: str
 ) -> None:
     (tmp_path / "t.csv").write_bytes(content)
     assert example.main([str(tmp_path / "t.csv")]) == 1
-    assert told in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 def test_unknown_column(example: ModuleType, tmp_path: Path) -> None:
-    with pytest.raises(SystemExit, match="no column last, it has symbol, date, price"):
+    with pytest.raises(SystemExit, match=r"no column named last \(columns: symbol, date, price\)"):
         example.main([str(ticks(tmp_path / "t.csv", [("A", 1)])), "--price-column", "last"])
 
 
@@ -131,9 +137,11 @@ def test_real_prices(example: ModuleType, tmp_path: Path, real: RealData) -> Non
     assert {alert.symbol for alert in alerts} == set(last)
 
 
-def test_a_file_that_is_not_there(
+def test_missing_file_is_a_usage_error(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as raised:
         example.main([str(tmp_path / "nowhere")])
-    assert ended.value.code == 2 and f"there is no {tmp_path}/nowhere" in capsys.readouterr().err
+    assert (
+        raised.value.code == 2 and f"no such file or directory: {tmp_path}/nowhere" in capsys.readouterr().err
+    )

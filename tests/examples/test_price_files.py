@@ -1,4 +1,4 @@
-"""examples/price_files.py: the same prices, whatever program has saved them."""
+"""examples/price_files.py reads the same prices from files saved by different programs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ PLAIN = "symbol,date,price\nAAA,2024-01-31,1234.5\nBBB,2024-02-01,500\n"
 def read(example: ModuleType, path: Path, content: str | bytes, **layout: str) -> list[Any]:
     path.write_bytes(content.encode() if isinstance(content, str) else content)
     return [
-        (row.symbol, row.price, row.timestamp_ms) for row in example.prices_of(path, example.Layout(**layout))
+        (row.symbol, row.price, row.timestamp_ms)
+        for row in example.read_prices(path, example.Layout(**layout))
     ]
 
 
@@ -42,7 +43,7 @@ def read(example: ModuleType, path: Path, content: str | bytes, **layout: str) -
         "Details,,Price\nsymbol,date,price\nAAA,2024-01-31T00:00:00Z,1234.5\nBBB,2024-02-01T00:00:00+00:00,500\n",
     ],
 )
-def test_however_it_was_saved(
+def test_all_file_formats_give_the_same_rows(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str], content: str | bytes
 ) -> None:
     assert read(example, tmp_path / "ticks.csv", content) == ROWS
@@ -58,13 +59,13 @@ def test_rows_without_a_price_are_skipped_and_counted(
 ) -> None:
     path = tmp_path / "ticks.csv"
     assert read(example, path, f"{PLAIN}{row}\n\n") == ROWS
-    assert capsys.readouterr().err == f"{path}: skipped 1 row without a symbol or a price or a time\n"
+    assert capsys.readouterr().err == f"{path}: skipped 1 row with a missing symbol or price or time\n"
     assert read(example, path, PLAIN.replace("AAA", f"{row}\n{row}\nAAA")) == ROWS
     assert "skipped 2 rows" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("content", "option", "ways"),
+    ("content", "option", "formats"),
     [
         ("symbol;price\nA;1.234\nB;2.345\n", "decimal", {".": [1.234, 2.345], ",": [1234, 2345]}),
         ("symbol\tprice\nA\t1,234\n", "decimal", {".": [1234], ",": [1.234]}),
@@ -75,36 +76,37 @@ def test_rows_without_a_price_are_skipped_and_counted(
         ),
     ],
 )
-def test_what_can_be_read_in_two_ways_is_asked(
-    example: ModuleType, tmp_path: Path, content: str, option: str, ways: dict[str, list[float]]
+def test_ambiguous_format_requires_an_option(
+    example: ModuleType, tmp_path: Path, content: str, option: str, formats: dict[str, list[float]]
 ) -> None:
     path = tmp_path / "ticks.csv"
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as raised:
         read(example, path, content)
-    for way, values in ways.items():
-        assert f"--{option.replace('_', '-')} '{way}'" in str(ended.value)
-        rows = read(example, path, content, **{option: way})
+    for choice, values in formats.items():
+        assert f"--{option.replace('_', '-')} '{choice}'" in str(raised.value)
+        rows = read(example, path, content, **{option: choice})
         assert [row[1 if option == "decimal" else 2] for row in rows] == values
 
 
-def test_commas_between_columns_are_not_in_numbers(example: ModuleType, tmp_path: Path) -> None:
+def test_comma_separated_file_uses_a_decimal_point(example: ModuleType, tmp_path: Path) -> None:
     assert [row[1] for row in read(example, tmp_path / "t.csv", 'price\n1.234\n"43,250"\n')] == [
         1.234,
         43_250,
     ]
 
 
-def test_times_that_nobody_understands(
+def test_unparseable_times_are_reported(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "ticks.csv"
     assert read(example, path, "price,date\n1,45322\n") == [("", 1, None)]
-    assert capsys.readouterr().err == f"{path}: cannot read the time of 1 row; --time-format says how\n"
+    assert capsys.readouterr().err == f"{path}: cannot parse the time in 1 row; set --time-format\n"
 
 
 @pytest.mark.parametrize("content", ["", "a,b\n1,2\n"])
-def test_no_column_of_prices(example: ModuleType, tmp_path: Path, content: str) -> None:
+def test_missing_price_column_is_reported(example: ModuleType, tmp_path: Path, content: str) -> None:
     with pytest.raises(
-        SystemExit, match=r"has no column price or close, it has (nothing|a, b); --price-column"
+        SystemExit,
+        match=r"has no column named price or close \(columns: (none|a, b)\); select one with --price-column",
     ):
         read(example, tmp_path / "ticks.csv", content)

@@ -1,4 +1,4 @@
-"""examples/test_orders_survive.py: a user's test of a user's service. It holds, and it can fail."""
+"""examples/test_orders_survive.py passes, and fails for an unsafe configuration."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "test_orders_surviv
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
-def test_it_holds(example: ModuleType, seed: int) -> None:
-    example.test_a_crashed_leader_loses_no_acknowledged_order(seed)
+def test_example_passes(example: ModuleType, seed: int) -> None:
+    example.test_leader_crash_loses_no_acknowledged_order(seed)
 
 
-def test_a_user_needs_nothing_but_pytest_to_run_it() -> None:
-    """Within a checkout, too: the project's own options want pytest-xdist."""
+def test_example_runs_with_plain_pytest() -> None:
+    """This must also work inside a checkout, where pytest-xdist is normally used."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:xdist", str(EXAMPLE)]
-    done = subprocess.run(command, cwd=EXAMPLE.parents[1], capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "2 passed" in done.stdout
+    result = subprocess.run(command, cwd=EXAMPLE.parents[1], capture_output=True, text=True, timeout=120)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "2 passed" in result.stdout
 
 
-def test_it_is_short() -> None:
+def test_example_is_short() -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 40
 
 
-def careless(*arguments: Any, **options: Any) -> Any:
-    """A cluster as a careless deployment has it: followers are slow, and producers do not wait for them."""
-    cluster: Any = opened(*arguments, **options)
+def open_unsafe_cluster(*arguments: Any, **options: Any) -> Any:
+    """Open an unsafe cluster, whose followers are slow and whose producers do not wait for them."""
+    cluster: Any = original_open(*arguments, **options)
     for one, other in ((0, 1), (0, 2), (1, 2)):
         cluster.network.delay(one, other, ms=40)
     producer = cluster.producer
@@ -42,10 +42,12 @@ def careless(*arguments: Any, **options: Any) -> Any:
     return cluster
 
 
-opened = streamlog.open
+original_open = streamlog.open
 
 
-def test_it_can_fail(example: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streamlog, "open", careless)
+def test_example_fails_with_acks_1_and_slow_followers(
+    example: ModuleType, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(streamlog, "open", open_unsafe_cluster)
     with pytest.raises(AssertionError):
-        example.test_a_crashed_leader_loses_no_acknowledged_order(1)
+        example.test_leader_crash_loses_no_acknowledged_order(1)

@@ -1,11 +1,12 @@
-"""Feeds both readers of batches, the compiled one and Python's, bytes that a coverage-guided fuzzer makes up.
+"""Fuzz the C and Python batch readers against each other with a coverage-guided fuzzer.
 
-    python -m tests.format.fuzz_batches [libFuzzer's options] [CORPUS ...]
+    python -m tests.format.fuzz_batches [libFuzzer options] [CORPUS ...]
 
-Whatever they find, records or the named error, must be the same; else the process ends with the input that did it,
-written to the working directory. The first four bytes are what a header would say: layout, records, last offset, where to
-begin.
-Needs `atheris` (pip install atheris; Linux and macOS) and the compiled part.
+Both must return the same records or raise the same expected error. Otherwise the process ends and saves the
+input in the working directory. The first four bytes of an input are the layout, the record count, the last
+offset and the offset to start reading from.
+
+Requires `atheris` (pip install atheris; Linux and macOS) and the C extension.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ PAYLOAD_HEADER = bytes(batch_sealed.BODY_START)
 
 
 def outcome(data: bytes) -> Any:
-    """The records, or which named error."""
+    """Return the decoded records, or the type and message of the expected error."""
     layout, count, last_offset, start = data[:4]
     magic = MAGIC_V2 if layout & 1 else MAGIC_COLUMNAR
     payload = PAYLOAD_HEADER + data[4:]
@@ -39,7 +40,7 @@ def outcome(data: bytes) -> Any:
 
 
 def read(data: bytes) -> None:
-    """One input, both ways."""
+    """Decode one input with both readers and compare the results."""
     if len(data) < 4:
         return
     quick = outcome(data)
@@ -53,7 +54,7 @@ def read(data: bytes) -> None:
 
 
 def write_corpus(folder: Path) -> None:
-    """A few batches of each layout to begin with."""
+    """Write the seed corpus: a few batches in each layout."""
     for name, seal in ((b"\0", batch.seal_columnar), (b"\1", batch.seal_v2_columns)):
         for count in (1, 3, 100):
             for headers in (None, [(("trace", b"1"),)] * count):
@@ -65,7 +66,7 @@ def write_corpus(folder: Path) -> None:
 
 
 def main() -> None:
-    """Fuzz until libFuzzer's options say that it is enough."""
+    """Run the fuzzer until it reaches a limit set by the libFuzzer options."""
     assert compiled is not None, "the compiled part is not built: make speedups"
     folders = [Path(argument) for argument in sys.argv[1:] if not argument.startswith("-")]
     if folders and not any(folders[0].iterdir()):

@@ -1,4 +1,4 @@
-"""Sealing, parsing and reading batches in both layouts, and what damage does to them."""
+"""Sealing, parsing and reading batches in both layouts, including corrupt batches."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_round_trip(layout: str, count: int, codec: Codec) -> None:
 @both_layouts
 @pytest.mark.parametrize("count", [1, 2])
 def test_record_types(layout: str, count: int) -> None:
-    """What comes out is exactly bytes, str and tuples, through every path."""
+    """Every read path returns exactly `bytes`, `str` and `tuple` objects."""
     headers = [(("h", b"1"), ("h", None))] * count
     batch = seal(layout, [b"k"] * count, [b"v"] * count, headers=headers, timestamps=T)
     for record in (*batch.records("t", 0), *records_of(batch.encode(), "t", 0)):
@@ -84,7 +84,7 @@ def test_record_types(layout: str, count: int) -> None:
 
 @both_layouts
 @pytest.mark.parametrize("first", [0, 3])
-def test_offset_holes(layout: str, first: int) -> None:
+def test_offset_gaps_are_preserved(layout: str, first: int) -> None:
     batch = seal(layout, None, [b"a", b"b", b"c"], timestamps=T, offsets=[first, first + 1, first + 9])
     batch = batch.with_offsets(100, 0)
     assert batch.last_offset == 109 + first
@@ -113,7 +113,7 @@ def test_zero_records(layout: str) -> None:
 
 
 @both_layouts
-def test_out_of_range_fields(layout: str) -> None:
+def test_out_of_range_fields_are_rejected(layout: str) -> None:
     for options in (
         {"timestamps": 2**63},
         {"timestamps": T, "producer_id": 2**63},
@@ -156,7 +156,7 @@ def test_seal_v2_takes_records() -> None:
 @counts
 @pytest.mark.parametrize("codec", [Codec.NONE, Codec.ZSTD])
 def test_every_flipped_byte_is_found(layout: str, count: int, codec: Codec) -> None:
-    """All but base offset and leader epoch, which the CRC does not cover."""
+    """The base offset and leader epoch are excluded because the CRC does not cover them."""
     data = sample(layout, min(count, 10), codec=codec).encode()
     for position in (*range(8, 12), *range(16, len(data))):
         broken = bytearray(data)
@@ -187,7 +187,7 @@ def test_every_truncation_is_found(layout: str) -> None:
         {"body": b""},
     ],
 )
-def test_body_and_header_disagree(layout: str, fields: dict[str, Any]) -> None:
+def test_body_that_contradicts_the_header_is_rejected(layout: str, fields: dict[str, Any]) -> None:
     data = forge(sample(layout, 3), **fields)
     batch = parse_batch(data)
     for read in (batch.columns, lambda: batch.records("t", 0), lambda: records_of(data, "t", 0)):
@@ -196,7 +196,7 @@ def test_body_and_header_disagree(layout: str, fields: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("layout", SEALERS)
-def test_a_compressed_bomb(layout: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decompression_bomb_is_rejected(layout: str, monkeypatch: pytest.MonkeyPatch) -> None:
     batch = seal(layout, None, [bytes(3_000_000)], timestamps=T, codec=Codec.ZSTD)
     assert batch.size_bytes < 1000
     assert len(batch.records("t", 0)[0].value) == 3_000_000
@@ -206,7 +206,7 @@ def test_a_compressed_bomb(layout: str, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @given(st.binary(max_size=300), st.booleans())
-def test_random_bytes(data: bytes, check_crc: bool) -> None:
+def test_random_bytes_raise_only_expected_errors(data: bytes, check_crc: bool) -> None:
     for read in (
         lambda: parse_batch(data, check_crc=check_crc).records("t", 0),
         lambda: records_of(data, "t", 0, 0, check_crc),
@@ -221,17 +221,19 @@ def test_random_bytes(data: bytes, check_crc: bool) -> None:
 @given(
     st.binary(max_size=100), st.sampled_from([MAGIC_V2, MAGIC_COLUMNAR]), st.integers(0, 4), st.integers(0, 5)
 )
-def test_random_body_with_a_right_crc(body: bytes, magic: int, codec: int, count: int) -> None:
+def test_random_body_with_a_valid_crc_raises_only_expected_errors(
+    body: bytes, magic: int, codec: int, count: int
+) -> None:
     data = forge(
         sample("v2", 1), body=body, magic=magic, attributes=codec, record_count=count, last_offset_delta=5
     )
     try:
         assert len(records_of(data, "t", 0)) == count
     except (InvalidRecordError, UnsupportedCompressionTypeError):
-        pass  # the second: snappy and lz4 where the extra is not installed
+        pass  # the latter for snappy and lz4 if the extra is not installed
 
 
-def test_import_is_light() -> None:
+def test_heavy_modules_are_not_imported_at_module_level() -> None:
     for module in ("batch", "batch_header", "batch_sealed", "batch_columnar", "batch_v2", "compression"):
         source = Path(batch_module.__file__).with_name(module + ".py").read_text()
         for node in ast.parse(source).body:

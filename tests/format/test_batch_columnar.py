@@ -1,4 +1,4 @@
-"""The columnar body: its bytes, what constant columns cost, what cannot be."""
+"""The columnar batch body: its encoding, the size of constant columns and invalid input."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from streamlog.format.batch_columnar import CONSTANT_RECORDS_MAX, encode_columns
 from tests.batch_samples import T, forge, sample
 
 
-def test_columnar_layout_table_is_the_docstrings() -> None:
+def test_module_docstring_matches_the_columnar_layout() -> None:
     for index, column in enumerate(batch_columnar.COLUMNAR_LAYOUT):
         doc = batch_columnar.__doc__ or ""
         assert f"{index} | {column.name:10} | {column.msgpack:44} | {column.constant}" in doc
 
 
 def test_golden_columnar_bytes() -> None:
-    """The format on disk: changing these bytes is a format change."""
+    """These bytes are the on-disk format, so changing them is a format change."""
     one = seal_columnar([b"k"], [b"v"], timestamps=T)
     assert one.payload[40:].hex() == "9500c4016bc40176c000"
     assert (
@@ -37,7 +37,7 @@ def test_golden_columnar_bytes() -> None:
     assert two.payload[40:].hex() == "9592000192c4016bc0c4017692909192a168c40131920109"
 
 
-def test_constant_columns_cost_nothing() -> None:
+def test_constant_columns_are_stored_once() -> None:
     def body_bytes(**options: Any) -> int:
         columns = {"keys": None, "values": [b"v%02d" % n for n in range(50)], "timestamps": T} | options
         return len(seal_columnar(columns.pop("keys"), columns.pop("values"), **columns).payload) - 40
@@ -76,7 +76,7 @@ def test_constant_columns_cost_nothing() -> None:
         (0, b"k", b"v", None, None),
     ],
 )
-def test_impossible_columns(body: Any, count: int) -> None:
+def test_invalid_columns_are_rejected(body: Any, count: int) -> None:
     data = forge(sample("columnar", count), body=encode_columns(body), last_offset_delta=2)
     with pytest.raises(InvalidRecordError):
         parse_batch(data).records("t", 0)
@@ -85,7 +85,7 @@ def test_impossible_columns(body: Any, count: int) -> None:
 
 
 @pytest.mark.parametrize("offsets", [[0, 0, 1], [0, 2, 1], [-1, 0, 1], [0, 1, 3]])
-def test_impossible_offsets(offsets: list[int]) -> None:
+def test_invalid_offsets_are_rejected(offsets: list[int]) -> None:
     data = forge(sample("columnar", 3), body=encode_columns((0, None, None, None, offsets)))
     with pytest.raises(InvalidRecordError):
         records_of(data, "t", 0)
@@ -94,13 +94,13 @@ def test_impossible_offsets(offsets: list[int]) -> None:
 @pytest.mark.parametrize(
     "wrapper", [b"\x81\xc0", b"\x91", b"\xdd\xff\xff\xff\xff", b"\x95\xdd\x7f\xff\xff\xff"]
 )
-def test_nested_and_oversized_msgpack(wrapper: bytes) -> None:
+def test_deeply_nested_and_oversized_msgpack_is_rejected(wrapper: bytes) -> None:
     data = forge(sample("columnar", 1), body=wrapper * 5000)
     with pytest.raises(InvalidRecordError):
         records_of(data, "t", 0)
 
 
-def test_header_name_that_is_not_utf8() -> None:
+def test_non_utf8_header_name_is_rejected() -> None:
     body = encode_columns((0, b"k", b"v", [(("ab", b"1"),)], 0)).replace(b"ab", b"a\xff")
     with pytest.raises(InvalidRecordError):
         records_of(forge(sample("columnar", 1), body=body), "t", 0)

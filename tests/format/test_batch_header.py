@@ -1,4 +1,4 @@
-"""The header of a batch: its layout, its flags, what cannot be."""
+"""The batch header: its layout, its flags and invalid values."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from streamlog.format.batch import (
 from tests.batch_samples import T, both_layouts, counts, forge, sample
 
 
-def test_header_layout_is_kafkas() -> None:
+def test_header_layout_matches_kafka() -> None:
     sizes = {field.name: struct.calcsize(">" + field.code) for field in HEADER_LAYOUT}
     assert list(sizes.values()) == [8, 4, 4, 1, 4, 2, 4, 8, 8, 8, 2, 4, 4]
     assert HEADER_BYTES == sum(sizes.values()) == 61
@@ -61,7 +61,9 @@ def test_parse_header_walks_batches(layout: str) -> None:
         ({"crc": 1}, CorruptRecordError),
     ],
 )
-def test_impossible_headers(layout: str, count: int, fields: dict[str, int], error: type[Exception]) -> None:
+def test_invalid_headers_are_rejected(
+    layout: str, count: int, fields: dict[str, int], error: type[Exception]
+) -> None:
     data = forge(sample(layout, count), **fields)
     for read in (parse_batch, lambda damaged: records_of(damaged, "t", 0)):
         with pytest.raises(error):
@@ -71,7 +73,7 @@ def test_impossible_headers(layout: str, count: int, fields: dict[str, int], err
             parse_header(data)
 
 
-def test_every_field_combination_of_flags() -> None:
+def test_every_flag_combination_is_parsed() -> None:
     for bits in product([0, 1], repeat=4):
         attributes = sum(bit << shift for bit, shift in zip(bits, (3, 4, 5, 6), strict=True))
         batch = parse_batch(forge(sample("v2", 1), attributes=attributes))
@@ -88,7 +90,7 @@ def test_repr_is_short() -> None:
     assert "transactional control" in repr(marker)
 
 
-def test_errors_carry_facts() -> None:
+def test_errors_carry_diagnostic_attributes() -> None:
     data = sample("columnar", 3).with_offsets(77, 0).encode()
     with pytest.raises(CorruptRecordError) as caught:
         parse_batch(data[:-1] + b"\xff")

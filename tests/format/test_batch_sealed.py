@@ -1,4 +1,4 @@
-"""A batch in memory: conversion between layouts, compaction, restamping."""
+"""Sealed batches in memory: layout conversion, compaction and header changes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_records_without_a_key(seal: Any, keys: list[bytes | None] | None, missi
 
 @st.composite
 def batches(draw: st.DrawFn) -> Batch:
-    """A batch of Kafka's layout in any state that the log may hold it in."""
+    """Generate a batch in Kafka's layout, in any state in which a log can store it."""
     count = draw(st.integers(0, 12))
 
     def column(strategy: st.SearchStrategy[Any]) -> list[Any]:
@@ -117,7 +117,7 @@ def test_v2_to_columnar_to_v2(batch: Batch) -> None:
 
 @given(batches(), st.data())
 def test_retain(batch: Batch, data: st.DataObject) -> None:
-    """Compaction keeps the chosen records as they are, and the range and producer of the batch."""
+    """Compaction keeps the selected records unchanged, along with the batch's offset range and producer."""
     kept = [index for index in range(batch.record_count) if data.draw(st.booleans())]
     horizon = data.draw(st.none() | st.integers(0, 2**45))
     before = batch.records("t", 0)
@@ -145,8 +145,8 @@ def test_retain(batch: Batch, data: st.DataObject) -> None:
             assert after.max_timestamp == source.max_timestamp
 
 
-def test_retain_keeps_the_delete_horizon_of_timestamps() -> None:
-    """KIP-534: the base timestamp becomes the horizon; what consumers see does not change."""
+def test_delete_horizon_does_not_change_record_timestamps() -> None:
+    """KIP-534: the base timestamp becomes the delete horizon, which consumers do not see."""
     batch = sample("v2", 6).retain([1, 2, 5], delete_horizon_ms=T + 86_400_000)
     assert batch.has_delete_horizon and batch.base_timestamp == batch.delete_horizon_ms == T + 86_400_000
     assert [record.timestamp for record in batch.records("t", 0)] == [T + 2, T + 4, T]
@@ -156,7 +156,7 @@ def test_retain_keeps_the_delete_horizon_of_timestamps() -> None:
     assert [record.timestamp for record in again.records("t", 0)] == [T + 4]
 
 
-def test_control_batch_stays_kafkas() -> None:
+def test_control_batch_stays_in_kafka_layout() -> None:
     marker = control_batch(ControlType.COMMIT, producer_id=1, producer_epoch=0, timestamp=T)
     assert marker.to_columnar() is marker
     assert sample("v2", 1).control_record().kind == ControlType.UNKNOWN
@@ -197,9 +197,13 @@ def test_with_producer_and_with_codec(layout: str) -> None:
 
 @settings(max_examples=100)
 @given(batches(), st.booleans(), st.data())
-def test_damaged_without_crc_check(batch: Batch, columnar: bool, data: st.DataObject) -> None:
-    """With the CRC check waived, damage gives records or an error of ours, whatever one does with it. A flipped bit may
-    name a codec whose library is not installed: nobody can tell that this is not what was written."""
+def test_corruption_without_crc_check_raises_only_expected_errors(
+    batch: Batch, columnar: bool, data: st.DataObject
+) -> None:
+    """Without the CRC check, any operation on a corrupt batch succeeds or raises a streamlog error.
+
+    A flipped bit can select a codec that is not installed, which is indistinguishable from valid data.
+    """
     broken = bytearray((batch.to_columnar() if columnar else batch).encode())
     for _ in range(data.draw(st.integers(1, 4))):
         broken[data.draw(st.integers(0, len(broken) - 1))] = data.draw(st.integers(0, 255))
@@ -222,8 +226,8 @@ def test_damaged_without_crc_check(batch: Batch, columnar: bool, data: st.DataOb
 
 
 @pytest.mark.parametrize("magic", [MAGIC_COLUMNAR, MAGIC_V2])
-def test_timestamps_too_far_from_a_new_base(magic: int) -> None:
-    """A delta of 64 bits is possible in a body; against another base it may need more."""
+def test_timestamp_delta_overflow_is_rejected(magic: int) -> None:
+    """A body can hold a 64-bit delta, which may overflow relative to a different base timestamp."""
     body = encode_body(magic, ([2**63 - 1, 0], [b"k", b"k"], [b"v", b"v"], None, 0), 2)
     batch = assemble(body, magic, 0, 2, 2**63 - 1, 2**63 - 1, -1, -1, -1, last_offset_delta=1)
     assert batch.columns().timestamps[0] == 2**64 - 2

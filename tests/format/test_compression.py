@@ -1,4 +1,4 @@
-"""Every codec round-trips, is bounded, and answers garbage with an error of ours."""
+"""Every codec round-trips, limits its output size and raises a streamlog error for garbage."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _needs(codec: Codec) -> None:
         pytest.importorskip("cramjam")
 
 
-def test_numbers_are_kafkas() -> None:
+def test_codec_ids_match_kafka() -> None:
     assert {codec.name: codec.value for codec in Codec} == {
         "NONE": 0,
         "GZIP": 1,
@@ -62,7 +62,7 @@ def test_level_is_used(codec: Codec, low: int, high: int) -> None:
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.ZSTD, Codec.SNAPPY, Codec.LZ4])
-def test_a_bomb_is_refused(codec: Codec) -> None:
+def test_decompression_bomb_is_rejected(codec: Codec) -> None:
     _needs(codec)
     bomb = compress(codec, bytes(4_000_000))
     with pytest.raises(InvalidRecordError) as caught:
@@ -72,7 +72,7 @@ def test_a_bomb_is_refused(codec: Codec) -> None:
     assert len(decompress(codec, bomb, bytes_max=4_000_000)) == 4_000_000
 
 
-def test_a_zstd_bomb_that_states_no_size_is_refused() -> None:
+def test_zstd_bomb_without_a_declared_size_is_rejected() -> None:
     import zstandard
 
     writer = zstandard.ZstdCompressor().compressobj()
@@ -83,9 +83,9 @@ def test_a_zstd_bomb_that_states_no_size_is_refused() -> None:
     assert decompress(Codec.ZSTD, bomb) == bytes(4_000_000)
 
 
-def test_a_zstd_frame_that_lies_about_its_size_is_refused() -> None:
+def test_zstd_frame_with_a_wrong_declared_size_is_rejected() -> None:
     compressed = bytearray(compress(Codec.ZSTD, b"a" * 200))
-    position = compressed.index(200 - 0, 4)  # one byte of content size: 200
+    position = compressed.index(200 - 0, 4)  # the one-byte content size, 200
     compressed[position] = 255
     with pytest.raises(InvalidRecordError):
         decompress(Codec.ZSTD, bytes(compressed))
@@ -93,12 +93,12 @@ def test_a_zstd_frame_that_lies_about_its_size_is_refused() -> None:
 
 @pytest.mark.parametrize("first", [b"", b"one, "])
 def test_zstd_frames_are_joined(first: bytes) -> None:
-    """Writers with several threads make several, each with its size; Java clients read them."""
+    """Multithreaded writers produce several frames, each with its own size, and Java clients read them."""
     frames = compress(Codec.ZSTD, first) + compress(Codec.ZSTD, b"two")
     assert decompress(Codec.ZSTD, frames) == first + b"two"
     with pytest.raises(InvalidRecordError, match="more than 4 bytes"):
         decompress(Codec.ZSTD, compress(Codec.ZSTD, b"one") + frames, bytes_max=4)
-    with pytest.raises(InvalidRecordError, match="not zstd"):
+    with pytest.raises(InvalidRecordError, match="not valid zstd"):
         decompress(Codec.ZSTD, frames + b"and something else")
 
 
@@ -107,7 +107,7 @@ def test_gzip_members_are_joined() -> None:
     assert gzip.decompress(compress(Codec.GZIP, b"abcd")) == b"abcd"
 
 
-def test_gzip_truncated() -> None:
+def test_truncated_gzip_is_rejected() -> None:
     with pytest.raises(InvalidRecordError):
         decompress(Codec.GZIP, gzip.compress(b"abcd" * 1000)[:-9])
 
@@ -128,7 +128,7 @@ def test_snappy_both_framings() -> None:
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.ZSTD, Codec.SNAPPY, Codec.LZ4])
 @given(data=st.binary(max_size=200))
-def test_garbage(codec: Codec, data: bytes) -> None:
+def test_garbage_raises_only_invalid_record_error(codec: Codec, data: bytes) -> None:
     _needs(codec)
     try:
         assert len(decompress(codec, data, bytes_max=100_000)) <= 100_000

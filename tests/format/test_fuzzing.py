@@ -1,4 +1,4 @@
-"""Some seconds of `fuzz_batches`: made-up bytes are the same to both readers of batches."""
+"""Run `fuzz_batches` for a few seconds: the C and Python batch readers must agree on every input."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from streamlog.speedups import speedups
+from streamlog._native import speedups
 
 RUNS = 30_000
 
@@ -19,7 +19,7 @@ RUNS = 30_000
     find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (pip install atheris)"
 )
 @pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
-def test_made_up_batches_are_read_alike(tmp_path: Path) -> None:
+def test_c_and_python_readers_agree_on_fuzzed_batches(tmp_path: Path) -> None:
     corpus = tmp_path / "corpus"
     corpus.mkdir()
     options = ["-seed=1", f"-runs={RUNS}", f"-artifact_prefix={tmp_path}/", str(corpus)]

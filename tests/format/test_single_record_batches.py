@@ -1,4 +1,4 @@
-"""Runs of single-record batches: the records their batches give one by one, or None for whatever is not such a run."""
+"""Bulk decoding of runs of single-record batches: it matches batch-by-batch decoding or returns None."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from streamlog.format.single_record_batches import RUN_RECORDS
 from streamlog.record import Record
 from tests.batch_samples import SEALERS, T, both_layouts, forge, seal
 
-PREFIX = b"12345678"  # what the store puts before a batch; of no interest here
-FIRST = 65_536 - 100  # so that a run crosses a byte of the offset
+PREFIX = b"12345678"  # the store's prefix before each batch; its value is irrelevant here
+FIRST = 65_536 - 100  # so that offsets in a run carry into a higher byte
 counts = pytest.mark.parametrize("count", [1, 2, 100, RUN_RECORDS])
 
 
@@ -26,7 +26,7 @@ def single(number: int, layout: str = "columnar", **options: Any) -> Batch:
 
 
 def stored(batches: Sequence[Batch | bytes], first: int = FIRST) -> list[bytes]:
-    """As they stand in the store, one offset each."""
+    """Encode the batches as they are stored, with consecutive offsets."""
     return [
         PREFIX + (batch if isinstance(batch, bytes) else batch.with_offsets(first + index, 5).encode())
         for index, batch in enumerate(batches)
@@ -44,15 +44,15 @@ def one_by_one(values: Sequence[bytes]) -> list[Record]:
 
 
 def alike(values: Sequence[bytes]) -> bool:
-    """Whether the quick way takes them."""
+    """Return whether the values qualify for the fast path for uniform batches."""
     joined, size = b"".join(values), len(values[0])
-    places = single_record_batches._places(joined[24], joined[69:size])
+    places = single_record_batches._field_positions(joined[24], joined[69:size])
     return places is not None and single_record_batches._are_alike(joined, size, len(PREFIX), places)
 
 
 @counts
 @both_layouts
-def test_a_run_alike_gives_the_records_of_its_batches(layout: str, count: int) -> None:
+def test_uniform_run_matches_its_batches(layout: str, count: int) -> None:
     values = stored([single(number, layout) for number in range(count)])
     assert alike(values)
     assert found(values) == one_by_one(values)
@@ -85,7 +85,7 @@ SHAPES: dict[str, Callable[[int], dict[str, Any]]] = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 @both_layouts
-def test_a_run_of_any_shape_gives_the_records_of_its_batches_or_none(layout: str, shape: str) -> None:
+def test_run_of_any_shape_matches_its_batches_or_returns_none(layout: str, shape: str) -> None:
     batches = []
     for number in range(40):
         options = {"keys": [b"k%05d" % number], "values": [b"v%05d" % number], "timestamps": [T + number]}
@@ -98,7 +98,7 @@ def test_a_run_of_any_shape_gives_the_records_of_its_batches_or_none(layout: str
 
 @both_layouts
 @pytest.mark.parametrize("width", [1, 40], ids=["alike", "general"])
-def test_with_log_append_time_the_time_is_the_brokers(layout: str, width: int) -> None:
+def test_log_append_time_uses_the_broker_timestamp(layout: str, width: int) -> None:
     batches = [
         seal(layout, [b"k"], [b"v" * (1 + n % width)], timestamps=T).with_log_append_time(T + 9 * n)
         for n in range(40)
@@ -110,11 +110,12 @@ def test_with_log_append_time_the_time_is_the_brokers(layout: str, width: int) -
         assert [record.timestamp for record in records] == [T + 9 * n for n in range(40)]
     else:
         assert records is None
-    mixed = stored([*batches, single(40, layout)])  # times of two kinds: Python goes on one by one
+    # With mixed timestamp types, Python falls back to one by one.
+    mixed = stored([*batches, single(40, layout)])
     assert found(mixed) in (None, one_by_one(mixed))
 
 
-def test_deltas_of_a_foreign_writer_are_added() -> None:
+def test_timestamp_deltas_from_other_writers_are_applied() -> None:
     values = stored(
         [
             forge(
@@ -153,7 +154,7 @@ ODD: dict[str, Callable[[], Batch | bytes]] = {
 
 @pytest.mark.parametrize("odd", ODD)
 @pytest.mark.parametrize("width", [1, 40], ids=["alike", "general"])
-def test_one_odd_batch_makes_it_no_run(odd: str, width: int) -> None:
+def test_one_irregular_batch_disqualifies_the_run(odd: str, width: int) -> None:
     batches: list[Batch | bytes] = [
         seal("columnar", [b"k%05d" % n], [b"value" * (1 + n % width)], timestamps=T) for n in range(40)
     ]
@@ -170,7 +171,7 @@ def test_any_flipped_bit_of_any_batch_is_found(width: int, count: int) -> None:
     values = stored([seal("columnar", [b"k"], [b"v" * (n % width)], timestamps=T) for n in range(count)])
     assert found(values) is not None
     chance = random.Random(count)
-    epoch = range(20, 24)  # nobody checks it: the leader stamps it, and neither a CRC nor an offset tells
+    epoch = range(20, 24)  # set by the leader, and not covered by the CRC or the offset check
     for at in range(count):
         for position in {*chance.sample(range(8, len(values[at])), 5), 69 if at % 2 else 25} - {*epoch}:
             damaged = bytearray(values[at])
@@ -178,7 +179,7 @@ def test_any_flipped_bit_of_any_batch_is_found(width: int, count: int) -> None:
             assert found([*values[:at], bytes(damaged), *values[at + 1 :]]) is None, (at, position)
 
 
-def test_damage_in_many_batches_at_once_does_not_cancel_out() -> None:
+def test_corruption_in_several_batches_does_not_cancel_out() -> None:
     values = stored([single(number) for number in range(RUN_RECORDS)])
     chance = random.Random(5)
     for _ in range(200):
@@ -190,7 +191,7 @@ def test_damage_in_many_batches_at_once_does_not_cancel_out() -> None:
 
 
 @pytest.mark.parametrize("width", [1, 40], ids=["alike", "general"])
-def test_without_the_check_a_wrong_crc_is_let_through(width: int) -> None:
+def test_wrong_crc_is_accepted_when_checking_is_disabled(width: int) -> None:
     values = stored([seal("columnar", [b"k"], [b"v" * (1 + n % width)], timestamps=T) for n in range(30)])
     values[9] = values[9][:-3] + b"!" + values[9][-2:]
     assert found(values) is None
@@ -199,7 +200,7 @@ def test_without_the_check_a_wrong_crc_is_let_through(width: int) -> None:
     assert records[9].value == b"v" * (9 % width) + b"!"
 
 
-def test_another_first_offset_is_not_this_run() -> None:
+def test_unexpected_offsets_disqualify_the_run() -> None:
     values = stored([single(number) for number in range(30)])
     assert found(values, first=FIRST + 1) is None
     assert found([*values[:10], *values[11:]]) is None

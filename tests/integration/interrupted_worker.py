@@ -1,10 +1,12 @@
-"""A process whose main thread works while its parent sends it SIGINT again and again.
+"""A process that keeps working while its parent repeatedly sends it SIGINT.
 
-    python interrupted_worker.py DIRECTORY      "ready", then works until standard input ends; then one line of JSON
-    python interrupted_worker.py DIRECTORY tell           the same, with an empty line for each interrupt that it has met
+    python interrupted_worker.py DIRECTORY [tell]
 
-It produces, makes topics, polls and commits as a member of a group. After each KeyboardInterrupt it goes on, perhaps with
-another consumer.
+It prints "ready", works until standard input is closed, and then prints one line of JSON. With `tell`, it
+also prints an empty line for each interrupt that it has handled.
+
+It produces, creates topics, and polls and commits as a group member. It continues after each
+KeyboardInterrupt, with a new consumer if necessary.
 """
 
 from __future__ import annotations
@@ -76,7 +78,7 @@ class Worker:
                     os.write(1, b"\n")
 
     def struck(self, number: int, frame: Any) -> None:
-        """Nothing may strike between one KeyboardInterrupt and the work that goes on."""
+        """Raise KeyboardInterrupt, unless the worker is still recovering from the previous one."""
         if self.is_working:
             signal.default_int_handler(number, frame)
 
@@ -98,7 +100,7 @@ def main(path: str, tells: bool) -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         worker.producer.close()
         worker.consumer.close()
-        while worker.group.members():  # who was struck while it left has perhaps not said so
+        while worker.group.members():  # a member interrupted while leaving may have to time out
             time.sleep(0.1)
     facts = {
         "acked": worker.acked,

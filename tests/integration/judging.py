@@ -1,4 +1,4 @@
-"""Comparing what a killed writer said with what its directory holds."""
+"""Compare the output of a killed writer with the contents of its directory."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from typing import Any
 
 import streamlog
 from streamlog import TopicPartition
-from streamlog.broker.readonly.verification import verify_directory
+from streamlog.cluster.readonly.verification import verify_directory
 from tests.integration.replicas import assert_alike
 from tests.integration.writer import PARTITIONS, PRODUCERS
 
 
 class Said:
-    """What writers have said, round after round."""
+    """The accumulated output of the writers of all rounds."""
 
     def __init__(self) -> None:
         self.acked: dict[tuple[int, int], tuple[int, int]] = {}  # thread, sequence -> partition, offset
         self.short: dict[int, int] = {}  # sequence -> offset
-        self.topics: dict[str, str] = {}  # name -> the last letter said of it
+        self.topics: dict[str, str] = {}  # name -> its last status letter
         self.commit_wanted = self.commit_acked = -1
         self.errors: list[str] = []
         self.lines = 0
 
     def hear(self, text: str) -> None:
-        """Complete lines only: the last may be cut by the kill."""
+        """Parse a writer's output. Only complete lines count, because the kill may truncate the last one."""
         for line in text.split("\n")[:-1]:
             self.lines += 1
             letter, _, rest = line.partition(" ")
@@ -47,9 +47,9 @@ class Said:
 
 
 def judge(path: Path, said: Said, reopen_seconds: float = 1.0, alike: bool = False) -> int:
-    """Open what a killed writer left. Returns how many records it holds.
+    """Open and check the directory of a killed writer, and return the number of records in it.
 
-    alike:  compare the replicas of several brokers, too.
+    With `alike`, also compare the replicas on different brokers.
     """
     assert not said.errors, said.errors
     check_sound(path)
@@ -57,7 +57,7 @@ def judge(path: Path, said: Said, reopen_seconds: float = 1.0, alike: bool = Fal
     with streamlog.open(path) as cluster:
         opened_seconds = time.process_time() - began
         assert opened_seconds < reopen_seconds, f"reopening took {opened_seconds:.2f} s"
-        if alike:  # what was on its way to the followers gets there first
+        if alike:  # waits for the followers to catch up first
             for topic in cluster.topics:
                 assert_alike(cluster, topic)
         count = check_data(cluster, said)
@@ -76,7 +76,7 @@ def check_sound(path: Path) -> None:
 
 
 def read_dense(partition: Any) -> list[Any]:
-    """All records of a partition; asserts that offsets have no gap."""
+    """Return all records of a partition, asserting that the offsets have no gaps."""
     records: list[Any] = []
     offset = start = partition.log_start_offset
     while offset < partition.high_watermark:
@@ -89,7 +89,7 @@ def read_dense(partition: Any) -> list[Any]:
 
 
 def check_data(cluster: Any, said: Said) -> int:
-    """Every acknowledged record there once, at its offset, in order."""
+    """Check that each acknowledged record is stored once, at its offset and in order."""
     if "data" not in cluster.topics:
         assert not said.acked
         cluster.create_topic("data", partitions=PARTITIONS)

@@ -1,4 +1,4 @@
-"""What tests of mirrors share: a source that has seen everything, what a topic holds, a mirror that is killed."""
+"""Helpers for mirror tests: filling a source, reading a topic and repeatedly killing a mirror."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ SEED = 20_382
 
 
 def fill(cluster: Cluster, name: str, count: int = 300, partitions: int = 3) -> None:
-    """Records of all kinds, in committed and aborted transactions and outside of any: offsets with gaps."""
+    """Write varied records in committed, aborted and no transactions, so that the offsets have gaps."""
     chance = random.Random(count)
     if name not in cluster.topics:
-        cluster.create_topic(name, partitions=partitions, config={"retention.ms": -1})  # its records are old
+        cluster.create_topic(name, partitions=partitions, config={"retention.ms": -1})  # old timestamps
     with cluster.producer() as plain, cluster.producer(transactional_id=f"fill-{name}") as transactional:
         sent = 0
         while sent < count:
@@ -57,7 +57,7 @@ def record(topic: str, number: int, partitions: int) -> Record:
 
 
 def await_markers(cluster: Cluster, name: str) -> None:
-    """Kafka writes the markers of a transaction after its answer to the commit; until then nobody reads its records."""
+    """Wait for the transaction markers, which Kafka writes only after responding to the commit."""
     places = [TopicPartition(name, number) for number in range(len(cluster.topic(name)))]
     with cluster.consumer(**READING) as consumer:
         topic = cluster.topic(name)
@@ -71,7 +71,7 @@ def await_markers(cluster: Cluster, name: str) -> None:
 
 
 def contents(cluster: Cluster, name: str) -> list[list[tuple[object, ...]]]:
-    """What readers of committed records see, by partition; all but the offsets."""
+    """Return the committed records of each partition, without their offsets."""
     await_markers(cluster, name)
     parts: list[list[tuple[object, ...]]] = [[] for _ in cluster.topic(name)]
     with cluster.consumer(**READING) as consumer:
@@ -84,7 +84,10 @@ def contents(cluster: Cluster, name: str) -> list[list[tuple[object, ...]]]:
 def killed_again_and_again(
     source: str, target: str, watched: Cluster, name: str, count: int, kills: int
 ) -> int:
-    """Mirror a topic, with SIGKILL at random moments, then to the end. Returns how many kills struck a mirror at work."""
+    """Mirror a topic with SIGKILL at random times, and then to the end.
+
+    Return the number of kills that hit a running mirror.
+    """
     chance = random.Random(SEED)
     struck = 0
     for number in range(kills):
@@ -111,5 +114,5 @@ def written(cluster: Cluster, name: str) -> int:
     try:
         return sum(partition.log_end_offset for partition in cluster.topic(name))
     except StreamlogError as error:
-        assert error.retriable, error  # the mirror is making it right now
+        assert error.retriable, error  # the mirror is still creating the topic
         return 0

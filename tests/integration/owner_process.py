@@ -1,8 +1,8 @@
-"""A real process that owns a cluster and does what it is told, line by line.
+"""A subprocess that owns a cluster and evaluates the expressions that it receives, one per line.
 
 owner = OwnerProcess(path)
-owner("cluster.create_topic('t')")         # returns what the expression's repr evaluates to
-owner.start("write_forever('t')")          # goes on in the background of that process
+owner("cluster.create_topic('t')")         # returns the value, if it has a literal repr
+owner.start("write_forever('t')")          # runs in a background thread of the subprocess
 owner.kill()                               # SIGKILL
 """
 
@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 
 class OwnerProcess:
-    """The parent's side."""
+    """The parent's handle on the subprocess."""
 
     def __init__(self, path: Path, **options: Any) -> None:
         self.process = subprocess.Popen(
@@ -34,22 +34,22 @@ class OwnerProcess:
         assert self._answer() == "open"
 
     def __call__(self, expression: str) -> Any:
-        """Evaluate in the owner; its value must have a literal repr."""
+        """Evaluate an expression in the owner and return its value, which must have a literal repr."""
         self._say(expression)
         return self._answer()
 
     def start(self, expression: str) -> None:
-        """Evaluate in a thread of the owner."""
+        """Evaluate an expression in a background thread of the owner."""
         self._say("start " + expression)
         assert self._answer() == "started"
 
     def kill(self) -> None:
-        """SIGKILL: no goodbye, no flush."""
+        """Send SIGKILL, so that nothing is closed or flushed."""
         self.process.send_signal(signal.SIGKILL)
         self._reap()
 
     def close(self) -> None:
-        """Close the cluster and leave."""
+        """Make the owner close its cluster and exit."""
         if self.process.poll() is None and self.process.stdin is not None:
             self.process.stdin.close()
             self.process.stdin = None
@@ -82,7 +82,7 @@ class OwnerProcess:
 
 
 def main() -> None:
-    """The child's side."""
+    """Run the subprocess."""
     import threading
 
     sys.path.insert(0, str(ROOT))
@@ -107,7 +107,7 @@ def main() -> None:
             number += 10
 
     def churn(topic: str) -> None:
-        """Delete and make a topic anew, again and again: the values say which one it is."""
+        """Create and delete a topic repeatedly. The values identify each generation of the topic."""
         generation = 0
         while not stopping.is_set():
             cluster.create_topic(topic)

@@ -1,6 +1,6 @@
-"""A read-process-write pipeline in a process of its own, to be killed: `python pipeline.py DIRECTORY [to-end]`.
+"""A read-process-write pipeline for crash tests: `python pipeline.py DIRECTORY [to-end]`.
 
-Says `ready MS` (from its start to the first record it was given) once it works.
+After its first record it prints `ready MS`, where MS is the time since it started.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A data file as it may look after a power loss: recorded writes and syncs, cut anywhere.
+"""Reconstruct data files after a simulated power loss from recorded writes and syncs.
 
-    strace of a writer --> Recording: writes, syncs and acknowledgements in order --> cut(k) --> a directory to open
+    strace of a writer --> Recording (writes, syncs, acknowledgements) --> cut(k) --> a directory
 
-What a completed sync covered is there. Every page written since the last one that covered it is there or not, each on its
-own: the disk may keep them in any order. A write through a descriptor opened with O_DSYNC is there once it returned.
+Writes covered by a completed sync survive. Each page written later survives or not independently, because the
+disk may reorder writes. A write through a descriptor opened with O_DSYNC survives once it has returned.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Write(NamedTuple):
 class Sync(NamedTuple):
     file: str
     began: int
-    """Index of the event before which it began: it covers the writes before that."""
+    """The index of the first event after the sync began. The sync covers the writes before it."""
 
 
 class Ack(NamedTuple):
@@ -45,7 +45,7 @@ Event = Write | Sync | Ack
 
 
 def strace_works() -> str:
-    """Why not; empty if it does."""
+    """Return the reason why strace is unusable, or an empty string if it works."""
     if shutil.which("strace") is None:
         return "strace is not installed (apt install strace)"
     tried = subprocess.run(["strace", "-f", "-o", "/dev/null", "true"], capture_output=True, text=True)
@@ -53,7 +53,7 @@ def strace_works() -> str:
 
 
 def record(command: list[str], trace: Path, acks: Path, **options: object) -> None:
-    """Run a command under strace, its standard output in the file `acks`."""
+    """Run a command under strace, redirecting its standard output to the file `acks`."""
     tracing = [
         "strace",
         "-f",
@@ -75,7 +75,7 @@ def record(command: list[str], trace: Path, acks: Path, **options: object) -> No
 
 
 class Recording:
-    """What happened to the files below a directory, in order."""
+    """The ordered writes and syncs of the data files in a directory, and the acknowledgements."""
 
     def __init__(self, trace: Path, directory: Path, acks: Path) -> None:
         self.directory = str(directory)
@@ -93,7 +93,7 @@ class Recording:
             if text.endswith(" <unfinished ...>"):
                 begun = text[: -len(" <unfinished ...>")]
                 if begun.startswith("write("):
-                    self._note_ack(begun)  # said when the call begins
+                    self._note_ack(begun)  # an acknowledgement counts when the call begins
                 unfinished[thread] = (begun, began)
                 continue
             if text.startswith("<..."):
@@ -123,6 +123,7 @@ class Recording:
         number, path = int(descriptor[1]), _unescape(descriptor[2])
         if path == self.acks:
             return self._note_ack(text) if name == "write" else None
+        path = path.removesuffix(".new")  # a new file is renamed before the first cut
         if not path.startswith(self.directory) or not path.endswith("data.mdb"):
             return None
         if name in ("fdatasync", "fsync"):
@@ -147,7 +148,7 @@ class Recording:
         return None
 
     def cut(self, index: int, chance: random.Random, target: Path, template: Path) -> None:
-        """The directory after a power loss before event `index`. template: where the other files are taken from."""
+        """Build the directory after a power loss before event `index`, with other files from `template`."""
         if target.exists():
             shutil.rmtree(target)
         shutil.copytree(template, target, ignore=shutil.ignore_patterns("data.mdb", "lock.mdb"))
@@ -167,7 +168,7 @@ class Recording:
             (event.began for event in self.events[:index] if isinstance(event, Sync) and event.file == file),
             default=0,
         )
-        # How much of the unsynced is there differs from cut to cut: all, nothing, any part.
+        # The share of unsynced pages that survive varies between cuts, from none to all.
         share = chance.choice((0.0, 0.2, 0.5, 0.8, 1.0))
         pages: dict[int, bytes] = {}
         for place, event in enumerate(self.events[:index]):
@@ -188,14 +189,14 @@ class Recording:
         return "".join(event.text for event in self.events[:index] if isinstance(event, Ack))
 
     def last_sync_began(self, index: int, name: str) -> int:
-        """Before which event the last completed sync of a file began."""
+        """Return the event index at which the last completed sync of a file began."""
         return max(
             (event.began for event in self.events[:index] if isinstance(event, Sync) and name in event.file),
             default=0,
         )
 
     def first_open_index(self) -> int:
-        """The first event at which a reader could know of the cluster."""
+        """Return the index of the first event at which a reader could know that the cluster exists."""
         return next(i for i, event in enumerate(self.events) if isinstance(event, Ack))
 
 

@@ -1,4 +1,4 @@
-"""Comparing what the brokers of one cluster hold of the same partition, byte for byte."""
+"""Compare the replicas of a partition byte for byte."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Stored = tuple[int, int, bytes]
 
 
 def stored(broker: Any, topic: str, number: int) -> list[Stored]:
-    """What a broker holds of a partition: (base offset, leader epoch, payload) of each batch."""
+    """Return the base offset, leader epoch and payload of each batch in a broker's replica."""
     partition = broker.partition(topic, number)
     state = partition.state
     with broker.environment.snapshot() as snapshot:
@@ -24,7 +24,7 @@ def stored(broker: Any, topic: str, number: int) -> list[Stored]:
 
 
 def is_settled(cluster: Any, topic: str) -> bool:
-    """Whether each partition has a leader, all replicas in sync, and all of them at one end that is replicated."""
+    """Return whether each partition has a leader and is fully replicated to all of its replicas."""
     running = {broker.id: broker for broker in cluster._backend.brokers}
     for number, image in enumerate(cluster._backend.metadata.image.topic(topic).partitions):
         if image.leader < 0 or set(image.isr) != set(image.replicas) or image.adding or image.removing:
@@ -52,7 +52,7 @@ def wait_until_settled(cluster: Any, topic: str) -> None:
 
 
 def assert_alike(cluster: Any, topic: str) -> None:
-    """Every replica of every partition holds the same batches."""
+    """Assert that all replicas of each partition hold the same batches."""
     wait_until_settled(cluster, topic)
     running = {broker.id: broker for broker in cluster._backend.brokers}
     for number, image in enumerate(cluster._backend.metadata.image.topic(topic).partitions):

@@ -1,7 +1,7 @@
-"""Three brokers, eight producers with acks=all, real threads, and everything that may happen to brokers, in turn.
+"""A soak test with three brokers, eight `acks="all"` producers, real threads and a cycle of broker faults.
 
-Nothing acknowledged is lost, each producer's records are in order, readers never see what is lost later, all replicas
-are alike in the end; the longest time without any acknowledgement is printed.
+No acknowledged record is lost, each producer's records stay in order, consumers never see a record that is
+later lost, and all replicas end up identical. The test prints the longest time without an acknowledgement.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.clock import SystemClock
 from streamlog.errors import DiskFullError, PreferredLeaderNotAvailableError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import SystemClock
 from tests.integration.replicas import assert_alike
 
 pytestmark = pytest.mark.storm
@@ -30,7 +30,7 @@ SEED = 20_264
 
 
 class JumpingClock(SystemClock):
-    """The machine's clocks, which jump forward: a laptop that slept, a debugger that stopped everybody."""
+    """A system clock that can jump forward, as after a laptop sleeps or a debugger pauses the process."""
 
     __slots__ = ("ahead_ms",)
 
@@ -54,7 +54,7 @@ class JumpingClock(SystemClock):
 
 
 class Soak:
-    """A cluster under load, what was acknowledged, and what readers saw."""
+    """A cluster under load, with the records that were acknowledged and consumed."""
 
     def __init__(self, cluster: Any, clock: JumpingClock) -> None:
         self.cluster = cluster
@@ -72,7 +72,7 @@ class Soak:
     # -- load --------------------------------------------------------------------------------------------------------
 
     def produce(self, number: int) -> None:
-        """Half of the producers wait for each record, the others keep up to 64 on their way."""
+        """Produce until stopped. Half of the producers wait for each record; the rest keep 64 in flight."""
         on_way: list[tuple[int, Any]] = []
         most = 1 if number % 2 else 64
         with self.cluster.producer(acks="all", linger_ms=0 if number % 2 else 2) as producer:
@@ -89,7 +89,7 @@ class Soak:
         for sequence, future in on_way:
             try:
                 metadata = future.result(60)
-            except DiskFullError:  # told at once, as with one broker: it is for people to mend
+            except DiskFullError:  # raised immediately, as with one broker: it needs an operator
                 self.refused += 1
                 self.stopping.wait(0.002)
                 continue
@@ -112,10 +112,10 @@ class Soak:
             self.failures.append(error)
             self.stopping.set()
 
-    # -- what happens ------------------------------------------------------------------------------------------------
+    # -- faults ----------------------------------------------------------------------------------------------
 
     def leader(self) -> int:
-        """Some partition's leader; where there is none just now, any broker that runs."""
+        """Return the leader of a random partition, or any running broker if it has none."""
         number = self.chance.randrange(PARTITIONS)
         leader = self.cluster.topic("t")[number].leader
         running = [broker.id for broker in self.cluster.brokers if broker.state == "running"]
@@ -147,10 +147,10 @@ class Soak:
         try:
             self.cluster.elect_leaders()
         except PreferredLeaderNotAvailableError:
-            pass  # one that was killed has not caught up yet; the others are elected
+            pass  # a crashed broker has not caught up yet; the other elections succeed
 
     def broker_added_and_used(self) -> None:
-        """A fourth broker takes a replica of each partition; the next time it is taken away again."""
+        """Move one replica of each partition to a fourth broker, or back on the next call."""
         if self.left_broker is None:
             self.left_broker = self.cluster.add_broker().id
         new = self.left_broker
@@ -179,7 +179,7 @@ class Soak:
         self.cluster.network.heal()
 
     def torment(self, seconds: float) -> None:
-        """Each kind of fault, in turn, and a leader killed in each second."""
+        """Cycle through all kinds of faults, with additional leader crashes."""
         kinds = [
             self.leader_killed,
             self.controller_killed,
@@ -205,7 +205,7 @@ class Soak:
                 self.faults[kind.__name__] += 1
                 self.pause(pause)
 
-    # -- the whole ---------------------------------------------------------------------------------------------------
+    # -- running and checking --------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
         work: list[Callable[[], None]] = [self.consume]
@@ -222,7 +222,7 @@ class Soak:
             raise self.failures[0]
 
     def check(self) -> dict[str, float]:
-        """Compare what was promised with what is there; how much there was of it."""
+        """Compare the acknowledged and consumed records with the logs, and return statistics."""
         assert_alike(self.cluster, "t")
         logs = {}
         for partition in self.cluster.topic("t"):
@@ -260,13 +260,13 @@ class Soak:
             there: dict[int, dict[int, None]] = defaultdict(dict)
             for value in values:
                 number, sequence = map(int, value.split(b"-")[:2])
-                there[number].setdefault(sequence)  # a second time: sent again, because the answer was lost
+                there[number].setdefault(sequence)  # a duplicate is a retry after a lost response
             for number, sequences in there.items():
                 assert list(sequences) == sorted(sequences), f"producer {number}: readers see it out of order"
 
 
 def soak(seconds: float) -> None:
-    """In memory: a disk that others keep busy stops every broker, for longer than anything here may take."""
+    """Run in memory, because a busy disk can stall all brokers for longer than the test's time limits."""
     clock = JumpingClock()
     config = {
         "broker.session.timeout.ms": 2_000,
@@ -289,11 +289,11 @@ def soak(seconds: float) -> None:
 
 
 @pytest.mark.integration
-def test_nothing_acknowledged_is_lost_while_brokers_come_and_go() -> None:
+def test_no_acknowledged_record_is_lost_under_broker_faults() -> None:
     soak(5)
 
 
 @pytest.mark.long
 @pytest.mark.integration
-def test_nothing_acknowledged_is_lost_in_a_minute_of_it() -> None:
+def test_no_acknowledged_record_is_lost_under_broker_faults_long() -> None:
     soak(60)

@@ -1,4 +1,4 @@
-"""Log files through a topic into a database, killed again and again while they are written and rotated."""
+"""Copy log files through a topic to a database, with repeated kills while the files grow and rotate."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_every_line_is_one_row(tmp_path: Path, url: str, kills: int) -> None:
     count = left = 0
 
     def write(_: int) -> bool:
-        """A few lines more, and now and then a new log. Whether to kill: some moments after the sign."""
+        """Append lines, occasionally rotate the log, and return True shortly after `sign` appears."""
         nonlocal count, left
         with log.open("a") as file:
             for _ in range(chance.randrange(3)):

@@ -1,4 +1,4 @@
-"""Threads: many producers, consumers that wait, nobody missed, and closing in the middle of it all."""
+"""Thread contention: many producers, waiting consumers, lost wake-ups and closing under load."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from tests.broker.builders import in_thread
 from tests.integration.judging import read_dense
 
 LOST_SECONDS = 60.0
-"""A wait this long was not woken: each hand-off takes microseconds, and nobody looks up in between."""
+"""A wait this long means a lost wake-up, because a hand-off takes microseconds and nothing polls."""
 
 
 def hand_over(count: int) -> None:
-    """Two threads throw a ball through two sources; each waits without a time limit."""
+    """Pass a counter between two threads through two sources, relying only on wake-ups."""
     runtime = ThreadedRuntime()
     lock = runtime.lock()
     sources, boxes = (Watched(), Watched()), (deque[int](), deque[int]())
@@ -61,7 +61,7 @@ def test_no_wake_up_is_lost_in_a_million_hand_offs() -> None:
 
 
 def ping_pong(cluster: Any, rounds: int) -> None:
-    """The same through the log: each record is sent when the one before has been received."""
+    """Pass a counter through the log, sending each record when the previous one has been received."""
     cluster.create_topic("t", partitions=2)
 
     def play(own: int, starts: bool) -> float:
@@ -83,19 +83,19 @@ def ping_pong(cluster: Any, rounds: int) -> None:
         assert player.result(LOST_SECONDS + rounds / 5) < LOST_SECONDS / 2
 
 
-def test_no_record_waits_for_another_to_be_noticed() -> None:
+def test_every_record_wakes_its_consumer() -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         ping_pong(cluster, 3_000)
 
 
 @pytest.mark.long
-def test_no_record_waits_for_another_to_be_noticed_long() -> None:
+def test_every_record_wakes_its_consumer_long() -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         ping_pong(cluster, 200_000)
 
 
 def contend(path: Path | str, producers: int, each: int, sync: str) -> None:
-    """Producers with single sends over four partitions, two members of a group that read along."""
+    """Run producers that send single records to four partitions, and a group of two consumers."""
     with streamlog.open(path, sync=sync) as cluster:
         cluster.create_topic("t", partitions=4)
         group = cluster.consumer_group("g", ["t"])
@@ -142,7 +142,7 @@ def test_sixteen_producers_and_two_consumers_long(tmp_path: Path, sync: str) -> 
 
 
 def close_in_the_middle(path: Path, seconds: float) -> None:
-    """Everybody learns it, nobody hangs, and what was acknowledged is there."""
+    """Close a busy cluster. Every thread must get `ClosedError`, and acknowledged records must survive."""
     cluster: Any = streamlog.open(path, sync="off")
     cluster.create_topic("t", partitions=4)
     acked: list[tuple[int, int, bytes]] = []
@@ -190,12 +190,12 @@ def close_in_the_middle(path: Path, seconds: float) -> None:
     assert acked and all(there[partition, offset] == value for partition, offset, value in acked)
 
 
-def test_closing_in_the_middle(tmp_path: Path) -> None:
+def test_closing_under_load(tmp_path: Path) -> None:
     for attempt in range(3):
         close_in_the_middle(tmp_path / str(attempt), 0.05)
 
 
 @pytest.mark.long
-def test_closing_in_the_middle_long(tmp_path: Path) -> None:
+def test_closing_under_load_long(tmp_path: Path) -> None:
     for attempt in range(60):
         close_in_the_middle(tmp_path / str(attempt), 0.02 + 0.005 * attempt)

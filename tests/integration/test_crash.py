@@ -1,8 +1,8 @@
-"""SIGKILL at random moments, in each sync mode, the same directory again and again (issue 2, "Crash").
+"""Repeatedly kill a writer of the same directory with SIGKILL at random times, in each sync mode.
 
-Every acknowledged record is there once, at its offset, in order; offsets have no gaps; nothing is
-half-written; topics and
-committed offsets are as acknowledged; reopening takes less than a second; leftovers of deletions are cleared away.
+Each acknowledged record must be stored once, at its offset and in order, with no offset gaps or partial
+writes. Topics and committed offsets must match their acknowledgements. Reopening must take less than a second
+and clean up unfinished deletions.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ LINES_BEFORE_KILL_MAX = 400
 def run_and_kill(
     path: Path, sync: str, number: int, chance: random.Random, said: Said, brokers: int = 1
 ) -> None:
-    """One round: start a writer, hear it for a while, kill it at any moment."""
+    """Start a writer, read its output for a while, and kill it at a random time."""
     command = [sys.executable, str(WRITER), str(path), sync, str(SEED + number), str(number)]
     if brokers > 1:
         command.append(json.dumps({"brokers": brokers}))
@@ -51,7 +51,7 @@ def run_and_kill(
                 if not some:
                     break
                 heard += some
-        # Somewhere inside whatever it does now, not right behind a line.
+        # Kill it at an arbitrary point in its work, not right after it printed a line.
         pause = time.perf_counter() + chance.random() * 0.004
         while time.perf_counter() < pause:
             pass
@@ -68,7 +68,7 @@ def rounds(path: Path, sync: str, count: int, brokers: int = 1) -> None:
     chance = random.Random(f"{SEED} {sync}")
     said, records = Said(), 0
     number = 0
-    # Until every kind of acknowledgement was heard of: a round may be killed before its first commit or topic.
+    # Continue until each kind of acknowledgement was seen. A round may end before its first commit or topic.
     while number < count or (number < 3 * count and not (said.commit_acked > 0 and said.topics)):
         run_and_kill(path, sync, number, chance, said, brokers)
         records = judge(path, said, alike=brokers > 1)

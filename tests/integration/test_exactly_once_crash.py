@@ -1,4 +1,4 @@
-"""A read-process-write pipeline, killed with SIGKILL at random moments: its output is its input, each record once."""
+"""A read-process-write pipeline copies each record exactly once despite SIGKILL at random times."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.storm
 SEED = 20_271
 RECORDS_A_ROUND = 400
 HANG_SECONDS = 300
-"""Thousands of transactions are left to the last run; a minute can be too short where others use the processor, too."""
+"""The last run executes thousands of transactions, which can take over a minute on a shared CPU."""
 PIPELINE = Path(__file__).with_name("pipeline.py")
 
 
@@ -43,7 +43,7 @@ def run(path: Path, *arguments: str) -> subprocess.Popen[str]:
 
 
 def committed(path: Path) -> list[tuple[bytes | None, int]]:
-    """Key and number of what readers of committed records see, partition by partition."""
+    """Return the key and number of each committed output record, partition by partition."""
     with streamlog.open(path, mode="r") as cluster:
         consumer = cluster.consumer(isolation_level="read_committed", stop_at_end=True)
         consumer.assign([("out", 0), ("out", 1)])
@@ -59,7 +59,7 @@ def killed_again_and_again(path: Path, rounds: int, brokers: int) -> None:
         with run(path) as process:
             assert process.stdout is not None
             ready_ms.append(int(process.stdout.readline().split()[1]))
-            time.sleep(chance.uniform(0, 0.12))  # when it is killed is what varies, nothing waits for it
+            time.sleep(chance.uniform(0, 0.12))  # varies the time of the kill
             process.kill()
         counts = Counter(value for _, value in committed(path))
         assert max(counts.values(), default=1) == 1, f"round {number}: something is there twice"
@@ -78,11 +78,11 @@ def killed_again_and_again(path: Path, rounds: int, brokers: int) -> None:
 
 
 @pytest.mark.parametrize(("brokers", "rounds"), [(1, 10), (3, 4)])
-def test_output_is_input_after_some_kills(tmp_path: Path, brokers: int, rounds: int) -> None:
+def test_output_equals_input_after_some_kills(tmp_path: Path, brokers: int, rounds: int) -> None:
     killed_again_and_again(tmp_path / "c", rounds, brokers)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_output_is_input_after_a_hundred_kills(tmp_path: Path, brokers: int) -> None:
+def test_output_equals_input_after_a_hundred_kills(tmp_path: Path, brokers: int) -> None:
     killed_again_and_again(tmp_path / "c", 100, brokers)

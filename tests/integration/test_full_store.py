@@ -1,5 +1,6 @@
-"""A full disk, a full map, disk_bytes_max, too many readers: a named error, nothing lost, works again when
-there is room.
+"""Resource limits: a full disk, a full map, `disk_bytes_max` and too many readers.
+
+Each raises a specific error and loses no data, and the cluster recovers when the resource is freed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ VALUE_BYTES = 3_000
 
 
 def fill(cluster: Any, error: type[StorageError], topic: str = "t") -> list[tuple[int, bytes]]:
-    """Produce until the store refuses: (offset, value) of what was acknowledged."""
+    """Produce until the store is full, and return the offset and value of each acknowledged record."""
     acked: list[tuple[int, bytes]] = []
     with cluster.producer(linger_ms=0, batch_size=1) as producer:
         for number in range(100_000):
@@ -38,7 +39,7 @@ def fill(cluster: Any, error: type[StorageError], topic: str = "t") -> list[tupl
 
 
 def check(cluster: Any, acked: list[tuple[int, bytes]], topic: str = "t") -> None:
-    """Everything acknowledged is there, nothing else."""
+    """Check that the log holds exactly the acknowledged records from its start offset."""
     records = read_dense(cluster.topic(topic)[0])
     start = cluster.topic(topic)[0].log_start_offset
     assert [(record.offset, record.value) for record in records] == [
@@ -52,13 +53,16 @@ def wait_until_deleted(cluster: Any) -> None:
 
 
 def nothing() -> None:
-    """The store has kept room for deleting."""
+    """Free no space, because the store has reserved enough for deletions."""
 
 
 def fills_and_recovers(
     path: Path, error: type[StorageError], make_room: Callable[[], object] = nothing, **options: Any
 ) -> None:
-    """make_room: what somebody else does for a full disk; deleting from a full file needs a few pages, too."""
+    """Fill a store and check that it recovers after deletions.
+
+    `make_room` frees space on a full disk, because even deleting needs a few new pages.
+    """
     with streamlog.open(path, sync="normal", **options) as cluster:
         cluster.create_topic("t", partitions=1)
         cluster.create_topic("other", partitions=1)
@@ -69,11 +73,11 @@ def fills_and_recovers(
         reader = cluster.consumer(stop_at_end=True)
         reader.assign([("t", 0)])
         assert len(list(reader)) == len(acked), "reading does not need room"
-        # A producer whose futures nobody reads is told at the flush.
+        # A producer whose futures are not read gets the error when it flushes.
         with pytest.raises(DeliveryError) as told, cluster.producer(linger_ms=0) as producer:
             producer.send("t", b"y" * VALUE_BYTES * 10)
         assert isinstance(told.value.__cause__, StorageError) and told.value.count == 1
-        # Room is made by deleting records ...
+        # Deleting records frees space.
         make_room()
         half = acked[len(acked) // 2][0]
         assert cluster.topic("t")[0].delete_records(half) == half
@@ -82,7 +86,7 @@ def fills_and_recovers(
             assert producer.send("t", b"again").result().offset == len(acked)
         acked.append((len(acked), b"again"))
         check(cluster, acked)
-        # ... or topics.
+        # Deleting a topic also frees space.
         if make_room is nothing:
             acked += fill(cluster, error)
             check(cluster, acked)
@@ -95,19 +99,19 @@ def fills_and_recovers(
         assert len(read_dense(cluster.topic("other")[0])) > 20
 
 
-def test_disk_bytes_max(tmp_path: Path) -> None:
+def test_cluster_recovers_after_reaching_disk_bytes_max(tmp_path: Path) -> None:
     path = tmp_path / "c"
     fills_and_recovers(path, StoreFullError, config={"disk_bytes_max": 2 * 1024 * 1024})
     assert (path / "broker-0" / "data.mdb").stat().st_size <= 2 * 1024 * 1024
 
 
-def test_a_full_map(tmp_path: Path) -> None:
+def test_cluster_recovers_from_a_full_map(tmp_path: Path) -> None:
     fills_and_recovers(tmp_path / "c", StoreFullError, config={"map_bytes": 1024 * 1024})
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 3 MB, where we may mount one."""
+    """A 3 MB file system. Skips the test if it cannot be mounted."""
     mounted = tmp_path / "small"
     mounted.mkdir()
     done = subprocess.run(
@@ -120,15 +124,15 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.integration
-def test_a_full_disk(small_disk: Path) -> None:
+def test_cluster_recovers_from_a_full_disk(small_disk: Path) -> None:
     ballast = small_disk / "somebody's file"
     ballast.write_bytes(bytes(512 * 1024))
     fills_and_recovers(small_disk / "c", DiskFullError, ballast.unlink)
 
 
 @pytest.mark.integration
-def test_a_limit_of_the_file_size(tmp_path: Path) -> None:
-    """RLIMIT_FSIZE works without privileges; the engine sees EFBIG."""
+def test_cluster_recovers_from_a_file_size_limit(tmp_path: Path) -> None:
+    """RLIMIT_FSIZE needs no privileges. The storage engine gets EFBIG."""
     program = (
         "import resource, signal, sys; from pathlib import Path\n"
         "signal.signal(signal.SIGXFSZ, signal.SIG_IGN)\n"
@@ -145,8 +149,8 @@ def test_a_limit_of_the_file_size(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr[-3000:]
 
 
-def test_groups_on_a_full_store(tmp_path: Path) -> None:
-    """A commit that finds no room is refused by name; the member stays, and commits when there is room."""
+def test_offset_commit_fails_on_a_full_store_and_succeeds_later(tmp_path: Path) -> None:
+    """The commit raises `StoreFullError`, and the member stays in its group."""
     with streamlog.open(tmp_path / "c", sync="off", config={"disk_bytes_max": 2 * 1024 * 1024}) as cluster:
         cluster.create_topic("t", partitions=1)
         group = cluster.consumer_group("g", ["t"], enable_auto_commit=False)
@@ -165,7 +169,7 @@ def test_groups_on_a_full_store(tmp_path: Path) -> None:
             assert group.offsets() == {TopicPartition("t", 0): 8}
 
 
-def test_retention_makes_room_by_itself(tmp_path: Path) -> None:
+def test_retention_frees_space_in_a_full_store(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off", config={"disk_bytes_max": 2 * 1024 * 1024}) as cluster:
         topic = cluster.create_topic("t", partitions=1)
         fill(cluster, StoreFullError)
@@ -176,7 +180,7 @@ def test_retention_makes_room_by_itself(tmp_path: Path) -> None:
             producer.send("t", b"again").result()
 
 
-def test_too_many_readers(tmp_path: Path) -> None:
+def test_too_many_readers_blocks_reads_but_not_writes(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off", config={"max_readers": 8}) as cluster:
         cluster.create_topic("t", partitions=1)
         with cluster.producer(linger_ms=0) as producer:

@@ -1,11 +1,11 @@
-"""Interrupts (Ctrl-C, PyThreadState_SetAsyncExc) into clients: no loss, no duplicate, no eviction, no hang.
+"""Interrupts (Ctrl-C, PyThreadState_SetAsyncExc) cause no loss, duplicates, evictions or hangs in clients.
 
-    sweep    one operation, interrupted at every place CPython looks for interrupts (default: a seeded sample)
-    storm    threads that produce, consume, commit and create topics, struck at random moments all the time
-    sigint   a process that works and gets SIGINT again and again
+    sweep    one operation, interrupted wherever CPython checks for interrupts (default: a seeded sample)
+    storm    threads that produce, consume, commit and create topics, interrupted at random times
+    sigint   a working process that repeatedly receives SIGINT
 
-What an interrupted call may leave behind is what it would have done, or nothing; what everybody else did is untouched. A
-consumer that was struck in the middle of its work says so, and another one reads what was not committed.
+An interrupted call either takes effect or does not, and never affects other calls. A consumer that was
+interrupted while working raises on its next call, and a new consumer reads the uncommitted records.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ SAMPLE = 15
 
 
 SHORT_SESSION: Any = {"session_timeout_ms": 6_000, "heartbeat_interval_ms": 500}
-"""Who is struck while it leaves has perhaps not said so: its group finds out."""
+"""Options that quickly expire a member that was interrupted before it could leave its group."""
 
 
 def read_all(cluster: Any, topic: str = "t") -> list[tuple[int, int, bytes, Any]]:
-    """(partition, offset, value, headers) of everything; offsets are dense."""
+    """Return (partition, offset, value, headers) for all records, asserting that offsets have no gaps."""
     found = []
     for partition in cluster.topic(topic).partitions:
         records = partition.read(max_records=10_000_000)
@@ -63,7 +63,7 @@ def read_all(cluster: Any, topic: str = "t") -> list[tuple[int, int, bytes, Any]
 
 
 class Case:
-    """One operation on a warm cluster, and what must hold when it was interrupted anywhere."""
+    """One operation on a warmed-up cluster, and the checks that must pass after any interrupt."""
 
     BROKERS = 1
     STRIKES: tuple[type[BaseException], ...] = (Interrupt,)
@@ -81,7 +81,7 @@ class Case:
         raise NotImplementedError
 
     def check(self, where: str | None) -> None:
-        """Runs in another thread, which must not hang."""
+        """Check the cluster after the interrupt. This runs in another thread and must not hang."""
         for number in (0, 1):
             self.producer.send("t", b"after", partition=number)
         self.producer.flush()
@@ -101,7 +101,7 @@ class SendAndWait(Case):
 
 
 class SendReplicated(SendAndWait):
-    """Who waits for acks=all does the followers' work; no follower may be left behind by it, no answer lost."""
+    """A send with `acks="all"`, which does the followers' work and must not stall them or lose a reply."""
 
     BROKERS = 3
 
@@ -137,7 +137,7 @@ class SendMany(Case):
 
 
 class Flush(Case):
-    """What was gathered before is not lost."""
+    """A flush, which must not lose the buffered records."""
 
     STRIKES = KINDS
 
@@ -174,7 +174,7 @@ class DeleteTopic(Case):
         try:
             self.cluster.delete_topic("old")
         except UnknownTopicOrPartitionError:
-            pass  # the interrupted call did it
+            pass  # the interrupted call deleted it
         topic = self.cluster.create_topic("old", partitions=1)
         assert topic[0].read() == [], where
         self.producer.send("old", b"again").result()
@@ -257,7 +257,7 @@ class Commit(GroupCase):
 
 
 class Rebalance(GroupCase):
-    """A second member comes and goes; the first one's poll is struck while it joins again."""
+    """A poll that is interrupted while rejoining, after a second member has joined and left."""
 
     def prepare_group(self) -> None:
         while len(self.seen) < self.COUNT + 1:
@@ -290,7 +290,7 @@ class LeaveGroup(GroupCase):
 
 
 class LeaveWhileReading(Case):
-    """Whatever is struck, no record that was not worked on to its end is committed."""
+    """Leaving a group while consuming. Records that were not fully processed must not be committed."""
 
     def prepare(self) -> None:
         for number in range(6):
@@ -304,7 +304,7 @@ class LeaveWhileReading(Case):
 
     def read(self) -> None:
         for record in self.consumer.poll(0.001, max_records=5):
-            assert repr(record)  # the work: an interrupt may strike in it
+            assert repr(record)  # the processing, which can be interrupted
             self.finished[TopicPartition("t", record.partition)] = record.offset + 1
 
     def act(self) -> object:
@@ -319,7 +319,7 @@ class LeaveWhileReading(Case):
 
 
 class Seek(Case):
-    """Back from the end, where nothing new comes: what is there from the new position on is read."""
+    """A seek back from the end of an idle partition. All records from the resulting position are read."""
 
     def prepare(self) -> None:
         self.producer.send("t", b"x", partition=0).result()
@@ -375,21 +375,21 @@ def sweep(kind: type[Case], count: int) -> None:
 
 
 @pytest.mark.parametrize("kind", CASES, ids=lambda kind: kind.__name__)
-def test_interrupted_at_sampled_places(kind: type[Case]) -> None:
+def test_interrupt_at_sampled_points(kind: type[Case]) -> None:
     sweep(kind, SAMPLE)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", CASES, ids=lambda kind: kind.__name__)
-def test_interrupted_at_every_place(kind: type[Case]) -> None:
+def test_interrupt_at_every_point(kind: type[Case]) -> None:
     sweep(kind, 10**9)
 
 
-# -- storms: threads struck at random moments ----------------------------------------------------------------------------
+# -- storms: threads interrupted at random times -------------------------------------------------------------
 
 
 class Storm:
-    """Threads that work, and one that strikes them."""
+    """Worker threads, and one thread that interrupts them."""
 
     PARTITIONS = 3
 
@@ -431,7 +431,7 @@ class Storm:
         try:
             self.consumer.poll(0.005)
             self.consumer.commit()
-        except (ClosedError, IllegalStateError):  # struck in the middle of its work, or of closing
+        except (ClosedError, IllegalStateError):  # interrupted while working or closing
             self.consumer.close()
             self.consumer = self.group.consumer(on_lost=self.lost.append)
 
@@ -453,7 +453,7 @@ class Storm:
             try:
                 self.loop(name, step)
             except Interrupt:
-                pass  # it struck between two steps of `loop`
+                pass  # interrupted between two steps of `loop`
 
     def loop(self, name: str, step: Callable[[int], None]) -> None:
         numbers = self.numbers.setdefault(name, iter(range(10**9)))
@@ -465,7 +465,7 @@ class Storm:
                 except Interrupt:
                     self.interrupts[name] += 1
                 except UnknownTopicOrPartitionError:
-                    pass  # an interrupted deletion happened after all
+                    pass  # an interrupted deletion took effect
             except Interrupt:
                 pass
             except Exception as error:
@@ -519,8 +519,8 @@ class Storm:
 
 def storm(seconds: float, seed: int) -> None:
     print(f"seed {seed}")
-    # An interrupt may strike a weak reference's callback, and another one the hook that is told of it: pytest's takes
-    # that for a failure of its own.
+    # One interrupt can hit a weak reference callback, and a second the unraisable hook that reports it.
+    # pytest's hook would treat that as a failure.
     with (
         patch.object(sys, "unraisablehook", lambda told: None),
         streamlog.open(":memory:", sync="off") as cluster,
@@ -531,31 +531,33 @@ def storm(seconds: float, seed: int) -> None:
         print(dict(running.interrupts), len(running.acked))
 
 
-IGNORED = pytest.mark.filterwarnings(  # an interrupt may strike a thread's last steps
+IGNORED = pytest.mark.filterwarnings(  # an interrupt can hit a thread as it exits
     "ignore::pytest.PytestUnhandledThreadExceptionWarning"
 )
 
 
 @IGNORED
-def test_threads_struck_at_random_moments() -> None:
+def test_threads_interrupted_at_random_times() -> None:
     storm(1.5, SEED)
 
 
 @IGNORED
 @pytest.mark.long
 @pytest.mark.parametrize("round_number", range(6))
-def test_threads_struck_at_random_moments_long(round_number: int) -> None:
+def test_threads_interrupted_at_random_times_long(round_number: int) -> None:
     storm(10, SEED + round_number)
 
 
-# -- the real thing: SIGINT ----------------------------------------------------------------------------------------------
+# -- real SIGINT ---------------------------------------------------------------------------------------------
 
 
 INTERRUPT_MET_S = 0.1
-"""So long for the worker to say so; one that struck a weak reference's callback is met by nobody."""
+"""The time to wait for the worker to report an interrupt. One in a weak reference callback is lost."""
 _SKIPS_FINALLY = sys.version_info < (3, 11)
-"""CPython 3.10 looks for interrupts before a handler's first step, too: one that comes while another unwinds keeps a
-`finally` from running and a `with` from letting go of its lock, whoever wrote them."""
+"""Whether a second interrupt during unwinding can skip a `finally` or the exit of a `with`.
+
+CPython 3.10 checks for interrupts before the first instruction of a handler, so no code can prevent this.
+"""
 
 
 def sigint(path: Path, seconds: float) -> None:
@@ -604,11 +606,11 @@ def sigint(path: Path, seconds: float) -> None:
 
 
 @pytest.mark.integration
-def test_sigint_again_and_again(tmp_path: Path) -> None:
+def test_process_survives_repeated_sigint(tmp_path: Path) -> None:
     sigint(tmp_path / "data", 1.0)
 
 
 @pytest.mark.long
 @pytest.mark.integration
-def test_sigint_again_and_again_long(tmp_path: Path) -> None:
+def test_process_survives_repeated_sigint_long(tmp_path: Path) -> None:
     sigint(tmp_path / "data", 30.0)

@@ -1,4 +1,4 @@
-"""A mirror killed with SIGKILL again and again: the copy has each record once, in order."""
+"""A mirror copies each record once and in order despite repeated SIGKILL."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ again_and_again = pytest.mark.parametrize("kills", [2, pytest.param(12, marks=py
 
 
 @again_and_again
-def test_into_a_kafka_cluster(tmp_path: Path, kills: int) -> None:
-    """A listener stands in for it; tests/integration/kafka/test_mirror.py asks the real one."""
+def test_mirror_into_a_kafka_cluster_survives_kills(tmp_path: Path, kills: int) -> None:
+    """A listener replaces Kafka here. tests/integration/kafka/test_mirror.py uses a real broker."""
     pytest.importorskip("confluent_kafka")
     with streamlog.open(tmp_path / "source", sync="off") as source:
         fill(source, "orders", 6_000)
@@ -27,7 +27,7 @@ def test_into_a_kafka_cluster(tmp_path: Path, kills: int) -> None:
 
 
 @again_and_again
-def test_into_a_directory(tmp_path: Path, kills: int) -> None:
+def test_mirror_into_a_directory_survives_kills(tmp_path: Path, kills: int) -> None:
     with streamlog.open(tmp_path / "source", sync="off") as source:
         fill(source, "orders", 6_000)
         target = tmp_path / "target"

@@ -1,8 +1,9 @@
-"""Power loss, modelled: writes and syncs of the data files recorded with strace, replayed up to random cuts.
+"""Simulated power loss: writes and syncs are recorded with strace and replayed up to a random point.
 
-`sync="full"`    what was acknowledged before the cut is there, everything else is sound
-`sync="normal"`  the store is sound and holds a prefix, with what was acknowledged before the last
-                 completed sync began
+With `sync="full"`, everything acknowledged before that point survives, and the store is consistent.
+
+With `sync="normal"`, the store is consistent and holds a prefix of the data, including everything
+acknowledged before the last completed sync began.
 """
 
 from __future__ import annotations
@@ -101,26 +102,26 @@ def normal(tmp_path: Path, count: int, limits: dict[str, int]) -> None:
     print(f"acknowledged records were missing after {lost['cuts']} of {count} cuts")
 
 
-def test_full_loses_nothing_acknowledged(tmp_path: Path) -> None:
+def test_sync_full_loses_no_acknowledged_record(tmp_path: Path) -> None:
     full(tmp_path, CUTS_SHORT, LIMITS)
 
 
-def test_normal_opens_intact_and_loses_a_suffix_at_most(tmp_path: Path) -> None:
+def test_sync_normal_opens_intact_and_loses_at_most_a_suffix(tmp_path: Path) -> None:
     normal(tmp_path, CUTS_SHORT, LIMITS)
 
 
 @pytest.mark.long
-def test_full_loses_nothing_acknowledged_long(tmp_path: Path) -> None:
+def test_sync_full_loses_no_acknowledged_record_long(tmp_path: Path) -> None:
     full(tmp_path, CUTS_LONG, LIMITS_LONG)
 
 
 @pytest.mark.long
-def test_normal_opens_intact_and_loses_a_suffix_at_most_long(tmp_path: Path) -> None:
+def test_sync_normal_opens_intact_and_loses_at_most_a_suffix_long(tmp_path: Path) -> None:
     normal(tmp_path, CUTS_LONG, LIMITS_LONG)
 
 
-def test_the_model_can_lose(tmp_path: Path) -> None:
-    """Taking away what a sync promised is noticed: the judge is not blind."""
+def test_checks_detect_data_loss_without_syncs(tmp_path: Path) -> None:
+    """Removing the syncs from the recording must make the checks fail."""
     recording: Any = recorded(tmp_path, "full", LIMITS)
     recording.events = [event for event in recording.events if not isinstance(event, Sync)]
     recording.events = [

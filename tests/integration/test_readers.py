@@ -1,6 +1,4 @@
-"""Reading what another process owns, which writes, deletes, compacts, enforces retention and is
-killed.
-"""
+"""Reading a directory while its owner process writes, deletes, compacts, applies retention or is killed."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ import pytest
 
 import streamlog
 from streamlog import TopicPartition
-from streamlog.client.cluster.reader_cluster import ReaderCluster
+from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.errors import (
     ClusterLockedError,
     OffsetOutOfRangeError,
@@ -27,7 +25,7 @@ pytestmark = pytest.mark.integration
 
 T0 = TopicPartition("t", 0)
 SECONDS_MAX = 120
-"""What is looked for is there after a second; on a machine with no time for us later."""
+"""A generous timeout for busy machines. The tests normally need about a second."""
 
 
 @pytest.fixture
@@ -51,7 +49,7 @@ def reader(owner: OwnerProcess, path: Path) -> Iterator[ReaderCluster]:
 
 
 def follow(consumer: streamlog.Consumer, until: int, timeout: float = SECONDS_MAX) -> list[streamlog.Record]:
-    """Poll until a record with offset >= `until` came."""
+    """Poll until a record with an offset of at least `until` arrives."""
     records: list[streamlog.Record] = []
     deadline = time.monotonic() + timeout
     while not records or records[-1].offset < until:
@@ -60,8 +58,8 @@ def follow(consumer: streamlog.Consumer, until: int, timeout: float = SECONDS_MA
     return records
 
 
-def test_what_the_owner_has_acknowledged_is_there(owner: OwnerProcess, reader: ReaderCluster) -> None:
-    """No wait: an acknowledgement means a commit, and the next look sees every commit."""
+def test_acknowledged_records_are_visible_to_the_reader(owner: OwnerProcess, reader: ReaderCluster) -> None:
+    """No wait is needed: an acknowledgement implies a commit, and the next read sees every commit."""
     partition = reader.topic("t")[0]
     with reader.consumer() as consumer:
         consumer.assign([T0])
@@ -73,7 +71,9 @@ def test_what_the_owner_has_acknowledged_is_there(owner: OwnerProcess, reader: R
             ]
 
 
-def test_topics_groups_and_owner(owner: OwnerProcess, reader: ReaderCluster, path: Path) -> None:
+def test_reader_sees_topics_groups_and_the_owner(
+    owner: OwnerProcess, reader: ReaderCluster, path: Path
+) -> None:
     assert reader.owner is not None and reader.owner.pid == owner.pid
     owner("cluster.create_topic('u', partitions=3)")
     assert reader.topics == ["t", "u"]
@@ -91,7 +91,7 @@ def test_topics_groups_and_owner(owner: OwnerProcess, reader: ReaderCluster, pat
     owner("cluster.delete_topic('u')")
     assert reader.topics == ["t"]
     with pytest.raises(
-        ReadOnlyError, match=re.escape(f"process {owner.pid} (owner_process.py) owns it")
+        ReadOnlyError, match=re.escape(f"process {owner.pid} (owner_process.py) has it open for writing")
     ) as caught:
         reader.create_topic("v")
     assert caught.value.facts["pid"] == owner.pid
@@ -99,7 +99,9 @@ def test_topics_groups_and_owner(owner: OwnerProcess, reader: ReaderCluster, pat
         streamlog.open(path)
 
 
-def test_members_of_a_killed_owner_are_gone(owner: OwnerProcess, reader: ReaderCluster, path: Path) -> None:
+def test_members_of_a_killed_owner_are_not_listed(
+    owner: OwnerProcess, reader: ReaderCluster, path: Path
+) -> None:
     owner("write('t', 0, 10)")
     owner("join('g', 't')")
     group = reader.consumer_group("g", ["t"])
@@ -112,12 +114,10 @@ def test_members_of_a_killed_owner_are_gone(owner: OwnerProcess, reader: ReaderC
         assert group.state == "Empty"
 
 
-def test_following_while_it_writes_and_is_killed(
+def test_reader_follows_owners_that_are_killed_while_writing(
     owner: OwnerProcess, reader: ReaderCluster, path: Path
 ) -> None:
-    """Across four owners, three of them killed while they write: every record once, in order, none
-    half-written.
-    """
+    """Across four killed owners, the reader gets each record once, in order and complete."""
     consumer = reader.consumer()
     consumer.assign([T0])
     seen: list[streamlog.Record] = []
@@ -140,10 +140,10 @@ def test_following_while_it_writes_and_is_killed(
     assert reader.verify().problems == []
 
 
-def test_a_topic_that_is_deleted_and_made_anew_is_never_mixed(
+def test_read_never_mixes_generations_of_a_recreated_topic(
     owner: OwnerProcess, reader: ReaderCluster
 ) -> None:
-    """What is read is always the beginning of one topic's records, with no gap, or the named error."""
+    """Each read returns a prefix of one generation's records without gaps, or raises a specific error."""
     owner.start("churn('churn')")
     whole = gone = 0
     deadline = time.monotonic() + SECONDS_MAX
@@ -160,10 +160,8 @@ def test_a_topic_that_is_deleted_and_made_anew_is_never_mixed(
     assert whole >= 30 and gone >= 3
 
 
-def test_retention_beside_a_reader(owner: OwnerProcess, reader: ReaderCluster) -> None:
-    """The start moves up under the reader: it is told, or goes on from the new start; never a silent gap in
-    between.
-    """
+def test_reader_sees_no_silent_gap_during_retention(owner: OwnerProcess, reader: ReaderCluster) -> None:
+    """When the log start moves past the reader, it gets an error or resumes from the new start."""
     owner("cluster.create_topic('short', config={'retention.bytes': 20_000})")
     owner.start("write_forever('short', size=500)")
     partition = reader.topic("short")[0]
@@ -187,8 +185,8 @@ def test_retention_beside_a_reader(owner: OwnerProcess, reader: ReaderCluster) -
         assert consumer.poll(2)[0].offset >= partition.log_start_offset - 1000 > -1000
 
 
-def test_compaction_beside_a_reader(owner: OwnerProcess, reader: ReaderCluster) -> None:
-    """Any one read sees each key's records in order and loses no key's newest."""
+def test_reader_loses_no_key_during_compaction(owner: OwnerProcess, reader: ReaderCluster) -> None:
+    """Each pass sees the records in order and includes the newest record of each key."""
     owner(
         "cluster.create_topic('c', config={'cleanup.policy': 'compact', 'min.cleanable.dirty.ratio': 0.01})"
     )
@@ -212,7 +210,7 @@ def test_compaction_beside_a_reader(owner: OwnerProcess, reader: ReaderCluster) 
             "the newest of each key is among the last ten offsets"
         )
         if missing := {b"%d" % n for n in range(10)} - set(keys):
-            # It stops where the log ended at first: what was written since may have replaced them all.
+            # The pass stopped at the initial log end, and later records may have replaced these keys.
             with reader.consumer() as consumer:
                 consumer.assign([("c", 0)])
                 consumer.seek(("c", 0), end)
@@ -224,7 +222,7 @@ def test_compaction_beside_a_reader(owner: OwnerProcess, reader: ReaderCluster) 
     assert holes >= 20
 
 
-def test_verifying_and_copying_beside_a_writer(
+def test_verify_and_backup_work_while_the_owner_writes(
     owner: OwnerProcess, reader: ReaderCluster, tmp_path: Path
 ) -> None:
     owner("cluster.create_topic('c', config={'cleanup.policy': 'compact', 'retention.bytes': 100_000})")
@@ -249,8 +247,8 @@ def test_verifying_and_copying_beside_a_writer(
         rounds += 1
 
 
-def test_a_reader_that_was_there_first(path: Path) -> None:
-    """A reader does not keep an owner out, nor does it notice when one takes over from another."""
+def test_open_reader_does_not_block_a_new_owner(path: Path) -> None:
+    """The reader also continues normally when one owner replaces another."""
     with OwnerProcess(path, sync="off") as first:
         first("cluster.create_topic('t')")
         first("write('t', 0, 5)")

@@ -1,4 +1,4 @@
-"""Ctrl-C in a caller that sends to several brokers: nothing is written twice, nobody waits for ever."""
+"""Ctrl-C in a caller of a replicated cluster causes no duplicates and no hangs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.storm
 PLACES = 60
 ROUNDS = 300
 PATIENCE_S = 5.0
-"""Far below every timeout that would end a wait by itself (30 s), far above what a loaded machine needs."""
+"""A timeout that is far below the library's own (30 s) and far above what a loaded machine needs."""
 
 
 @contextmanager
@@ -47,7 +47,7 @@ def ends(cluster: Any, number: int) -> set[int]:
     return found
 
 
-def test_an_interrupted_send_is_written_once_and_copied(cluster: Any) -> None:
+def test_interrupted_send_is_written_at_most_once_and_replicated(cluster: Any) -> None:
     peers = cluster._backend.peers
     with cluster.producer() as producer:
 
@@ -66,7 +66,7 @@ def test_an_interrupted_send_is_written_once_and_copied(cluster: Any) -> None:
             assert not [f for f in peers.fetchers() if f._lock._is_owned()], place
 
 
-def test_an_interrupted_flush_delivers_all_of_it(cluster: Any) -> None:
+def test_interrupted_flush_delivers_all_records(cluster: Any) -> None:
     with cluster.producer() as producer:
         told: list[object] = []
         asked: list[None] = []
@@ -94,8 +94,8 @@ def test_an_interrupted_flush_delivers_all_of_it(cluster: Any) -> None:
 @pytest.mark.skipif(
     sys.version_info < (3, 11), reason="3.10 passes over an `except` or `finally` that is struck as it begins"
 )
-def test_two_signals_in_a_row_cost_no_record(cluster: Any) -> None:
-    """Microseconds apart, so that the second strikes where the first is dealt with."""
+def test_two_consecutive_signals_lose_no_record(cluster: Any) -> None:
+    """They are microseconds apart, so the second arrives while the first is being handled."""
     chance, left, taken = random.Random(9), 0, []
 
     def strike(*_: object) -> None:
@@ -134,7 +134,7 @@ def test_two_signals_in_a_row_cost_no_record(cluster: Any) -> None:
 
 
 @pytest.mark.parametrize("act", ["stop", "crash"])
-def test_an_interrupted_stop_can_be_done_again(cluster: Any, act: str) -> None:
+def test_interrupted_stop_can_be_retried(cluster: Any, act: str) -> None:
     handle = cluster.brokers[2]
 
     def leave() -> None:
@@ -153,7 +153,7 @@ def test_an_interrupted_stop_can_be_done_again(cluster: Any, act: str) -> None:
             until(lambda: len(ends(cluster, 0)) == 1, f"{place}: it does not catch up")
 
 
-def test_a_broker_whose_stop_was_interrupted_takes_part_again_once_it_is_started(cluster: Any) -> None:
+def test_broker_rejoins_when_started_after_an_interrupted_stop(cluster: Any) -> None:
     handle = cluster.brokers[2]
     total = count_places(handle.stop)
     handle.start()
@@ -162,11 +162,11 @@ def test_a_broker_whose_stop_was_interrupted_takes_part_again_once_it_is_started
         try:
             handle.start()
         except IllegalStateError:
-            pass  # it was struck before it began
+            pass  # the stop was interrupted before it began
         until(lambda: set(cluster.topic("t")[0].isr) == {0, 1, 2}, f"{place}: it does not join again")
 
 
-def test_an_interrupted_start_can_be_done_again(cluster: Any) -> None:
+def test_interrupted_start_can_be_retried(cluster: Any) -> None:
     handle = cluster.brokers[2]
     handle.stop()
     total = count_places(handle.start)
@@ -178,14 +178,14 @@ def test_an_interrupted_start_can_be_done_again(cluster: Any) -> None:
                 try:
                     handle.start()
                 except IllegalStateError:
-                    pass  # it was struck on the very way out
+                    pass  # the start was interrupted just before returning
             producer.send("t", b"x", partition=0).result(PATIENCE_S)
             until(lambda: len(ends(cluster, 0)) == 1, f"{place}: it does not catch up")
             until(lambda: set(cluster.topic("t")[0].isr) == {0, 1, 2}, f"{place}: it does not join again")
 
 
 @pytest.mark.parametrize("act", ["pause", "resume"])
-def test_an_interrupted_pause_or_resume_can_be_done_again(cluster: Any, act: str) -> None:
+def test_interrupted_pause_or_resume_can_be_retried(cluster: Any, act: str) -> None:
     handle = cluster.brokers[2]
     before, after = ("running", "paused") if act == "pause" else ("paused", "running")
 
@@ -205,7 +205,7 @@ def test_an_interrupted_pause_or_resume_can_be_done_again(cluster: Any, act: str
             until(lambda: len(ends(cluster, 0)) == 1, f"{place}: it does not catch up")
 
 
-def test_an_interrupted_add_broker_leaves_none_or_one_that_starts() -> None:
+def test_interrupted_add_broker_leaves_no_broker_or_a_startable_one() -> None:
     with three_brokers() as cluster:
         total = count_places(cluster.add_broker)
     for strike_at in places(total, PLACES // 5, seed=6):

@@ -1,6 +1,4 @@
-"""A streams application in a process of its own, killed at random moments, or asked to end: its results are those of an
-undisturbed run.
-"""
+"""A Streams application that is killed or stopped by a signal gives the same results as a normal run."""
 
 from __future__ import annotations
 
@@ -46,7 +44,7 @@ def killed_again_and_again(path, rounds, brokers):
             assert process.stdout is not None
             for _ in range(chance.randint(1, 12)):
                 assert process.stdout.readline() == "step\n"
-            time.sleep(chance.uniform(0, 0.02))  # when it is killed is what varies, nothing waits for it
+            time.sleep(chance.uniform(0, 0.02))  # varies the time of the kill
             process.kill()
         with streamlog.open(path, mode="r") as cluster:
             pairs = found(cluster)[1]
@@ -78,7 +76,7 @@ def test_results_after_a_hundred_kills(tmp_path, brokers):
 
 
 @pytest.mark.parametrize("asked", [signal.SIGTERM, signal.SIGINT])
-def test_who_is_asked_to_end_has_committed_all_it_did(tmp_path, asked):
+def test_application_stopped_by_a_signal_exits_cleanly_and_resumes(tmp_path, asked):
     numbers = range(60)
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         make_topics(cluster)

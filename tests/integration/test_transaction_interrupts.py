@@ -1,8 +1,8 @@
-"""Interrupts (Ctrl-C, a time limit) into a pipeline that copies a topic exactly once: each record is there once.
+"""An exactly-once pipeline copies each record once despite interrupts (Ctrl-C or a time limit).
 
-    strike one: anywhere in begin, poll, send, commit        strike two: anywhere in the abort that follows the first
-
-The worker goes on with the same consumer and the same producer, or, where one of them says so, with others.
+The first interrupt arrives anywhere in begin, poll, send or commit, and the second anywhere in the abort that
+follows. The worker continues with the same consumer and producer, or replaces them if one of them requires
+it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CYCLES_MAX = 100
 
 
 class Pipeline:
-    """A topic, its copy, and who copies."""
+    """An input topic, an output topic, and the clients that copy between them."""
 
     def __init__(self, brokers: int) -> None:
         self.cluster: Any = streamlog.open(":memory:", brokers=brokers, sync="off")
@@ -54,14 +54,14 @@ class Pipeline:
         try:
             self.cycle()
         except IllegalStateError as told:
-            assert "and make another" in str(told)
+            assert "and create a new one" in str(told)
             self.producer.close()
             self.consumer.close()
             self.consumer = self.group.consumer()
             self.producer = self.cluster.producer(transactional_id="t")
 
     def finish(self) -> Counter[int]:
-        """Copy the rest; what readers of committed records find then."""
+        """Copy the remaining records and count the committed output values."""
         for _ in range(CYCLES_MAX):
             if sum(self.group.lag().values()) == 0:
                 break
@@ -73,7 +73,7 @@ class Pipeline:
 
 @contextmanager
 def struck_in_abort(place: int | None, kind: type[BaseException]) -> Iterator[list[str | None]]:
-    """The first abort is interrupted, too; where."""
+    """Also interrupt the first abort, and yield a list that records where."""
     struck: list[str | None] = []
     if place is None:
         yield struck
@@ -90,11 +90,11 @@ def struck_in_abort(place: int | None, kind: type[BaseException]) -> Iterator[li
 
     with patch.object(Transaction, "abort", strikes):
         yield struck
-    struck.append(None)  # who closes the producer later, and so aborts, is left alone
+    struck.append(None)  # do not interrupt the abort of a later close
 
 
 def storm(brokers: int, count: int, *, twice: bool) -> None:
-    """Strike at `count` places, a fresh pipeline each."""
+    """Interrupt at `count` points, with a new pipeline for each."""
     measured = Pipeline(brokers)
     total = count_places(measured.cycle)
     measured.cluster.close()
@@ -114,13 +114,13 @@ def storm(brokers: int, count: int, *, twice: bool) -> None:
 
 @pytest.mark.parametrize("twice", [False, True], ids=["once", "twice"])
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_exactly_once_at_sampled_places(brokers: int, twice: bool) -> None:
+def test_exactly_once_with_interrupts_at_sampled_points(brokers: int, twice: bool) -> None:
     storm(brokers, 5, twice=twice)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("twice", [False, True], ids=["once", "twice"])
 @pytest.mark.parametrize(("brokers", "count"), [(1, 1_500), (3, 300)], ids=["1", "3"])
-def test_exactly_once_at_many_places(brokers: int, count: int, twice: bool) -> None:
-    """Most places are the client's, which one broker shows as well, five times as fast."""
+def test_exactly_once_with_interrupts_at_many_points(brokers: int, count: int, twice: bool) -> None:
+    """Most points are in the client, which a single broker tests just as well and five times faster."""
     storm(brokers, count, twice=twice)

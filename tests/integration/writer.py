@@ -1,19 +1,20 @@
-"""A process that writes until it is killed, and says what it was told is safe.
+"""A process that writes until it is killed, and prints what streamlog has acknowledged.
 
     python writer.py DIRECTORY SYNC SEED ROUND [EXTRA_JSON]
 
-EXTRA_JSON bounds what is done ("records", "topics", "commits"), and says how many "brokers" replicate it (1).
+EXTRA_JSON limits the work ("records", "topics", "commits") and sets the number of "brokers" (default 1).
 
-Lines on stdout, each written with one call: an upper case line is what streamlog has acknowledged, a lower case line an
-intention. Threads: three producers (single sends and send_many over four partitions), one into a topic with tight
-retention, one that makes and deletes topics, one that commits offsets.
+Three threads produce to four partitions with `send` and `send_many`, one produces to a topic with short
+retention, one creates and deletes topics, and one commits offsets.
 
-    A thread sequence partition offset     a record is acknowledged
-    S sequence offset                      the same, in the topic with retention
-    c/C name, d/D name                     a topic is going to be, was, created or deleted
-    g/G offset                             an offset is going to be, was, committed
+Each output line is written with one call. Upper case marks an acknowledgement and lower case an intention:
+
+    A thread sequence partition offset     a record was acknowledged
+    S sequence offset                      the same, for the topic with short retention
+    c/C name, d/D name                     a topic will be / was created or deleted
+    g/G offset                             an offset will be / was committed
     R                                      the cluster is open
-    F                                      flushed: everything so far (in sync mode "off" of the power-loss test)
+    F                                      the cluster was closed, which flushes everything
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Writer:
         )
 
     def produce(self, thread: int) -> None:
-        """Values are numbered per thread, a million numbers a round: no value is sent twice."""
+        """Produce numbered values. Each round has its own million numbers, so no value is sent twice."""
         chance = random.Random(self.seed * 31 + thread)
         sequence = self.number * 1_000_000
         end = sequence + self.limits.get("records", 1_000_000)

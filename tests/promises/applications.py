@@ -1,19 +1,14 @@
-"""A program of streams, and queries in SQL, that a release has begun and later ones go on with.
-
-python -m tests.promises.applications tests/promises/RELEASE        in a checkout of that release, as `write` says
-"""
+"""A Streams application and persistent SQL queries that one release starts and later releases resume."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import streamlog
 from streamlog import Cluster, Streams, streams
-from tests.promises.directories import held, pack
-from tests.promises.write import readable
+from tests.promises.directories import Held, held, pack
 
 STATEMENTS = """
 CREATE STREAM visits (id STRING KEY, page STRING, ms INT);
@@ -42,7 +37,7 @@ def program(cluster: Cluster) -> Streams:
 
 
 def go_on(cluster: Cluster, first: bool = False) -> dict[str, Any]:
-    """Some more visits, and what all there were come to."""
+    """Add more visits and return the aggregates over all visits so far."""
     if first:
         cluster.create_topic("names", partitions=2, cleanup_policy="compact")
         cluster.create_topic("visits", partitions=2)
@@ -65,15 +60,13 @@ def go_on(cluster: Cluster, first: bool = False) -> dict[str, Any]:
     return found
 
 
-def write(folder: Path) -> None:
-    """Begin it in a directory of this release."""
+def write_applications(folder: Path) -> Held:
+    """Start the applications, save their directory as `folder/applications.zip` and return its contents."""
     with TemporaryDirectory() as scratch:
         with streamlog.open(scratch) as cluster:
             go_on(cluster, first=True)
+        # Persistent queries trim their repartition topics until the cluster is closed.
+        with streamlog.open(scratch) as cluster:
             holds = held(cluster)
         pack(Path(scratch), folder / "applications.zip")
-    (folder / "applications.json").write_text(readable(holds) + "\n", encoding="utf-8")
-
-
-if __name__ == "__main__":
-    write(Path(sys.argv[1]))
+    return holds

@@ -1,8 +1,8 @@
-"""Directories with something of everything, and what is in them.
+"""Write sample directories that cover each stored feature, and read their contents.
 
-one-broker       closed as it should be: codecs and layouts, compaction, transactions, groups, options, quotas
-mirror           a copy of some of these topics, which goes on where it was
-three-brokers    taken as it lies there while it is open, as a `kill -9` leaves it: replicas, after a failover
+one-broker       closed cleanly: codecs, layouts, compaction, transactions, groups, options, quotas
+mirror           a resumable copy of some of those topics
+three-brokers    copied while open, as `kill -9` would leave it: replicas after a failover
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ LONG_MS = 10**15
 Held = dict[str, Any]
 
 
-# -- what is in a directory --------------------------------------------------------------------------------
+# -- reading a directory -------------------------------------------------------------------------------------
 
 
 def held(cluster: Cluster) -> Held:
-    """Every record, offset, transaction's outcome and group's position, as users read them."""
+    """Return all records, offsets, transaction outcomes and group positions, as users see them."""
     return {
         "topics": {name: topic(cluster, name) for name in cluster.topics},
         "groups": {name: positions(cluster, name) for name in cluster.groups},
@@ -68,7 +68,7 @@ def text(value: bytes | None) -> str | None:
 
 
 def committed(cluster: Cluster, partition: TopicPartition) -> list[int]:
-    """The offsets that readers of committed records see."""
+    """Return the offsets that a read_committed consumer sees."""
     with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as consumer:
         consumer.assign([partition])
         return [record.offset for record in consumer]
@@ -81,7 +81,7 @@ def positions(cluster: Cluster, group_id: str) -> dict[str, int]:
     }
 
 
-# -- writing them ------------------------------------------------------------------------------------------
+# -- writing the directories ---------------------------------------------------------------------------------
 
 
 def one_broker(cluster: Cluster) -> None:
@@ -106,7 +106,7 @@ def one_broker(cluster: Cluster) -> None:
 
 
 def check_layouts(path: Path) -> None:
-    """Each codec was written in both layouts: a producer may leave a small batch as it is."""
+    """Check that each codec was used in both layouts, since a producer may not compress a small batch."""
     with streamlog.open(path, mode="r") as reader:
         for codec in CODECS:
             ours = {batch.header.codec.name for batch in reader.dump(f"codec-{codec}", 0)}
@@ -116,7 +116,7 @@ def check_layouts(path: Path) -> None:
 
 
 def send_all_kinds(producer: streamlog.Producer, topic: str) -> None:
-    """Keys, tombstones, headers, timestamps; in batches of several records and of one."""
+    """Send keys, tombstones, headers and timestamps, in single-record and multi-record batches."""
     headers = [("trace", b"\x00\xff"), ("empty", b""), ("none", None), ("trace", b"again")]
     producer.send_many(topic, [(b"key-%d" % number, b"value %d " % number * 3) for number in range(6)])
     producer.send(topic, "Grüße, 世界".encode(), key=b"alice", headers=headers, partition=0)
@@ -127,7 +127,7 @@ def send_all_kinds(producer: streamlog.Producer, topic: str) -> None:
 
 
 def from_a_kafka_client(cluster: Cluster) -> None:
-    """Kafka's own layout of batches, which a real client writes."""
+    """Write batches in Kafka's layout with a Kafka client."""
     from confluent_kafka import Producer
 
     cluster.create_topic("kafka-client")
@@ -140,7 +140,7 @@ def from_a_kafka_client(cluster: Cluster) -> None:
 
 
 def compacted(cluster: Cluster) -> None:
-    """A part that was compacted, with a tombstone, and one that was not yet."""
+    """Write a topic with a compacted part that includes a tombstone, and an uncompacted part."""
     topic = cluster.create_topic(
         "latest", config={"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01}
     )
@@ -156,7 +156,7 @@ def compacted(cluster: Cluster) -> None:
 
 
 def transactions(cluster: Cluster) -> None:
-    """One committed, with the positions of a group in it, one aborted, one committed, by two producers."""
+    """Write committed and aborted transactions from two producers, including group offsets."""
     cluster.create_topic("output", partitions=2)
     group = cluster.consumer_group("pipeline", ["codec-none"], enable_auto_commit=False)
     with group.consumer(stop_at_end=True) as consumer, cluster.producer(transactional_id="first") as producer:
@@ -176,7 +176,7 @@ def transactions(cluster: Cluster) -> None:
 
 
 def groups(cluster: Cluster) -> None:
-    """One that stopped half way, one that was moved by hand."""
+    """Create one group that stopped halfway and one whose offsets were reset."""
     with cluster.consumer_group("billing", ["codec-zstd", "codec-gzip"]).consumer() as consumer:
         consumer.poll(10, max_records=3)
         consumer.commit({TopicPartition("codec-zstd", 0): OffsetAndMetadata(2, "half way")})
@@ -202,7 +202,7 @@ def three_brokers(cluster: Cluster) -> None:
 
 
 def write_directories(folder: Path) -> Iterator[tuple[str, Held]]:
-    """Write NAME.zip into a folder, for each name; gives what its writer reads from it."""
+    """Write each directory as `folder/NAME.zip`, and yield its name and its contents."""
     with TemporaryDirectory() as scratch:
         closed, killed = Path(scratch, "closed"), Path(scratch, "killed")
         with streamlog.open(closed) as cluster:

@@ -1,7 +1,7 @@
-"""What programs may use, as data: names, arguments, attributes, options, commands, flags, errors.
+"""Describe the public interface as data: names, arguments, attributes, options, commands and errors.
 
-What users get from a public function counts as theirs (`producer.send(...)` gives a future), so classes are found by what
-functions, properties and fields are annotated with, from the public names on.
+An object returned by a public function is public too, such as the future from `producer.send(...)`. Classes
+are therefore found through the annotations of public functions, properties and fields.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ ROLES = {
     for kind in (config.ClusterConfig, config.TopicConfig, config.ProducerConfig, config.ConsumerConfig)
 }
 MADE_BY_CALLS = {"Cluster", "Consumer", "ConsumerGroup", "Partition", "Producer", "Topic"}
-"""Nobody calls these classes: `streamlog.open` and a cluster's methods make them."""
+"""Classes that users get from `streamlog.open` or a cluster's methods, and never construct."""
 INSIDE = {
     *("ClusterConfig", "ConsumerConfig", "Option", "ProducerConfig", "TopicConfig"),
     *("T", "only_bytes", "resolve_deserializer", "resolve_serializer", "to_bytes"),
 }
-"""Names of `streamlog.config` and `streamlog.serde` that the library keeps for itself."""
+"""Names in `streamlog.config` and `streamlog.serde` that are internal."""
 OPAQUE = {"ThreadedRuntime", "TurnLock", "Waiter"}
-"""Classes of what users hand on without looking into it."""
+"""Classes whose instances users pass along without inspecting them."""
 PROTOCOLS = (
     *("__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__next__", "__aiter__", "__anext__"),
     *("__await__", "__len__", "__getitem__", "__contains__", "__call__"),
 )
-"""What `with`, `for`, `await`, `len` and `in` ask for."""
+"""The special methods behind `with`, `for`, `await`, `len`, `in`, indexing and calls."""
 
 NEEDED = "needed"
 TAKES = "takes only"
@@ -50,7 +50,7 @@ Facts = dict[str, Any]
 
 
 def interface() -> dict[str, Facts]:
-    """Section -> name -> what holds for it."""
+    """Return the interface as a mapping from section to name to description."""
     names, classes = names_and_classes()
     return {
         "names": names,
@@ -70,7 +70,7 @@ def interface() -> dict[str, Facts]:
 
 
 def names_and_classes() -> tuple[Facts, Facts]:
-    """The public names, and the classes of what users hold: those, and what their methods and attributes give."""
+    """Describe the public names, the public classes, and the classes that their members return."""
     names: Facts = {}
     public: dict[type, str] = {}
     for module_name in MODULES:
@@ -108,7 +108,7 @@ def called(kind: type) -> str:
 
 
 def members(kind: type) -> Facts:
-    """What a user of an object finds: methods with their arguments, attributes."""
+    """Describe the public methods and attributes of a class."""
     facts: Facts = {"is a": "tuple"} if issubclass(kind, tuple) else {}
     for name in sorted({*dir(kind), *annotations(kind), *set_when_made(kind)}):
         what = inspect.getattr_static(kind, name, None)
@@ -123,7 +123,7 @@ def members(kind: type) -> Facts:
 
 
 def is_own(kind: type, name: str) -> bool:
-    """Not one that `int` or `tuple` bring along."""
+    """Return whether streamlog defines the member, rather than a base class such as `int` or `tuple`."""
     owner = next((owner for owner in kind.__mro__ if name in vars(owner)), kind)
     return owner.__module__.startswith("streamlog")
 
@@ -146,7 +146,7 @@ def given_by(function: Any) -> Iterator[type]:
 
 
 def named_in(hint: Any) -> Iterator[type]:
-    """The library's classes that a type hint names; configs have their options for a promise."""
+    """Yield the library classes in a type hint, except configs, which are described by their options."""
     is_own = isinstance(hint, type) and hint.__module__.startswith("streamlog")
     if is_own and not (issubclass(hint, Exception) or hasattr(hint, "ROLE") or hint.__name__ in OPAQUE):
         yield hint
@@ -155,7 +155,7 @@ def named_in(hint: Any) -> Iterator[type]:
 
 
 def set_when_made(kind: type) -> set[str]:
-    """Attributes that `__init__` sets: nothing else says that they are there."""
+    """Return the public attributes that `__init__` sets, which are not declared anywhere else."""
     found: set[str] = set()
     for owner in kind.__mro__:
         made = vars(owner).get("__init__")
@@ -173,7 +173,7 @@ def set_when_made(kind: type) -> set[str]:
 
 
 def signature(what: Any, bound: bool = False) -> str:
-    """Arguments, kinds and defaults, as they are written."""
+    """Return the signature with parameter names, kinds and defaults, but without annotations."""
     try:
         asked = list(inspect.signature(what).parameters.values())[bound:]
     except ValueError:  # a method written in C
@@ -191,7 +191,7 @@ def signature(what: Any, bound: bool = False) -> str:
 
 
 class Shown:
-    """A default, written the same each time: of what is no plain value, the class."""
+    """A default value with a stable repr: its class name, unless it is a plain value."""
 
     def __init__(self, value: object) -> None:
         self.value = value
@@ -205,7 +205,7 @@ class Shown:
 
 
 def annotations(what: Any) -> dict[str, Any]:
-    """Type hints, with what the module imports for the type checker only."""
+    """Return the type hints, resolving names that are imported only for type checking."""
     guarded: dict[str, object] = {}
     for owner in getattr(what, "__mro__", (what,)):
         module = getattr(owner, "__module__", None) or ""
@@ -213,13 +213,13 @@ def annotations(what: Any) -> dict[str, Any]:
             guarded = {**imported_for_types(module), **guarded}
     try:
         return typing.get_type_hints(what, localns=guarded)
-    except (NameError, TypeError):  # a class written in C, a name of another version's typing
+    except (NameError, TypeError):  # a C class, or a typing name from another Python version
         return {}
 
 
 @cache
 def imported_for_types(module: str) -> dict[str, object]:
-    """What stands below `if TYPE_CHECKING`."""
+    """Return the names that a module imports under `if TYPE_CHECKING`."""
     names: dict[str, object] = {}
     for node in ast.parse(inspect.getsource(sys.modules[module])).body:
         if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
@@ -231,7 +231,7 @@ def imported_for_types(module: str) -> dict[str, object]:
 
 
 def errors() -> Facts:
-    """Code, flags, kin and fields of every error."""
+    """Describe the code, flags, base classes and fields of every error."""
     from streamlog import errors as module
 
     return {
@@ -250,7 +250,7 @@ def errors() -> Facts:
 
 
 def options(role: str) -> Facts:
-    """Kafka's name and the default."""
+    """Describe the Kafka name and the default of each option."""
     return {
         option.name: {"Kafka's name": option.dotted, "default": repr(Shown(option.default))}
         for option in config.describe(role)
@@ -258,14 +258,14 @@ def options(role: str) -> Facts:
 
 
 def listener_options() -> Facts:
-    from streamlog.wire.listener import ListenerOptions
+    from streamlog.wire.server.listener import ListenerOptions
 
     made = ListenerOptions()
     return {name: {"default": repr(Shown(getattr(made, name)))} for name in ListenerOptions.__struct_fields__}
 
 
 def spellings(role: str) -> Facts:
-    """Other names of options, and how many of the option's units one of theirs is."""
+    """Describe the aliases of options, each with the factor that converts it to the option's unit."""
     return {name: f"{factor} {option}" for name, (option, factor) in sorted(ROLES[role].ALIASES.items())}
 
 
@@ -274,7 +274,7 @@ def values(role: str) -> Facts:
 
 
 def taken(rule: Any) -> list[Any]:
-    """Values an option takes: its words, or the ends of its range."""
+    """Return the values that an option accepts: its choices or the bounds of its range."""
     if hasattr(rule, "rule"):
         return [None, *taken(rule.rule)]
     if hasattr(rule, "choice"):
@@ -292,7 +292,7 @@ def taken(rule: Any) -> list[Any]:
 
 
 def commands() -> Facts:
-    """Each command with its positionals, in their order, and its flags."""
+    """Describe each command's flags and its positional arguments in order."""
     from streamlog.cli.arguments import build_parser
 
     return dict(parsers("streamlog", build_parser()))
@@ -315,7 +315,7 @@ def parsers(name: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, F
 
 
 def told(action: argparse.Action) -> str:
-    """What a flag or a positional takes, and whether it may be left out."""
+    """Describe the values that a flag or positional argument takes, and whether it is required."""
     if action.nargs == 0:
         return "switch"
     is_needed = action.required if action.option_strings else action.nargs in (None, "+")
@@ -325,7 +325,7 @@ def told(action: argparse.Action) -> str:
 
 
 def fixtures() -> Facts:
-    """What the plug-in gives to tests, and its options."""
+    """Describe the fixtures and options of the pytest plugin."""
     tree = ast.parse(
         Path(importlib.import_module("pytest_streamlog").__file__ or "").read_text(encoding="utf-8")
     )

@@ -1,4 +1,4 @@
-"""What a release has computed is neither lost nor counted twice by a later one."""
+"""Later releases neither lose nor double count the results that an earlier release computed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WRITTEN = sorted(Path(__file__).parent.glob("*/applications.zip"))
 
 
 @pytest.mark.parametrize("archive", WRITTEN, ids=lambda path: path.parent.name)
-def test_applications_of_a_release_go_on(archive: Path, tmp_path: Path) -> None:
+def test_applications_from_an_earlier_release_resume(archive: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(archive) as packed:
         packed.extractall(tmp_path)
     clock = MovingClock()

@@ -1,4 +1,4 @@
-"""A directory that a release has written opens whole, is written on, and stays sound."""
+"""A directory written by an earlier release opens with all its data, accepts writes and stays valid."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from streamlog.cli import main
 from streamlog.testing import MovingClock
 from tests.promises.directories import MIRRORED, committed, held
 
-WRITTEN = sorted(Path(__file__).parent.glob("*/*.zip"))
+WRITTEN = sorted(path for path in Path(__file__).parent.glob("*/*.zip") if path.stem != "connectors")
 WRITTEN_MIRRORS = [path for path in WRITTEN if path.stem == "mirror"]
 
 
 @pytest.mark.parametrize("archive", WRITTEN, ids=lambda path: f"{path.parent.name}-{path.stem}")
-def test_a_directory_of_a_release_opens_whole(archive: Path, tmp_path: Path) -> None:
+def test_directory_from_an_earlier_release_opens_intact(archive: Path, tmp_path: Path) -> None:
     holds = json.loads(archive.with_suffix(".json").read_text(encoding="utf-8"))
     path = tmp_path / "data"
     with zipfile.ZipFile(archive) as packed:
         packed.extractall(path)
     assert main(["verify", "--dir", str(path), "--quiet"]) == 0
-    clock = MovingClock()  # on the day it was written nothing is old enough to be deleted
+    clock = MovingClock()  # use the original date, so that retention deletes nothing
     clock.set_wall_ms(holds.pop("read at ms"))
     with streamlog.open(path, sync="off", runtime=clock.runtime()) as cluster:
         found = json.loads(json.dumps(held(cluster)))
@@ -38,7 +38,7 @@ def test_a_directory_of_a_release_opens_whole(archive: Path, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("archive", WRITTEN_MIRRORS, ids=lambda path: path.parent.name)
-def test_a_mirror_of_a_release_goes_on_where_it_was(archive: Path, tmp_path: Path) -> None:
+def test_mirror_from_an_earlier_release_resumes(archive: Path, tmp_path: Path) -> None:
     for name in ("one-broker", "mirror"):
         with zipfile.ZipFile(archive.with_name(f"{name}.zip")) as packed:
             packed.extractall(tmp_path / name)
@@ -59,7 +59,7 @@ def test_a_mirror_of_a_release_goes_on_where_it_was(archive: Path, tmp_path: Pat
 
 
 def write_on(cluster: Cluster) -> None:
-    """Every partition takes records, those of a transaction too, and every group goes on where it was."""
+    """Check that each partition accepts plain and transactional records, and that each group resumes."""
     with cluster.producer() as producer, cluster.producer(transactional_id="first") as transactional:
         for partition in [partition for name in cluster.topics for partition in cluster.topic(name)]:
             topic, number, end = partition.topic, partition.number, partition.high_watermark

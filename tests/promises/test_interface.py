@@ -1,4 +1,4 @@
-"""A program written against a release works in every later one: nothing it can name is gone or means something else."""
+"""Backward compatibility: no public name of an earlier release is removed or changes its meaning."""
 
 from __future__ import annotations
 
@@ -11,20 +11,18 @@ from pathlib import Path
 import pytest
 
 from streamlog import config
+from streamlog.config.option_rules import Refused
 from streamlog.errors import ConfigError
-from streamlog.options.option_rules import Refused
 from tests.promises.interface import NEEDED, ROLES, TAKES, interface
 
 RELEASES = sorted(Path(__file__).parent.glob("*/interface.json"))
 
-CHANGED_ON_PURPOSE: dict[str, str] = {
-    "classes / streamlog.testing.Simulation / is_abandoned: gone": "brokers asked it, programs had nothing to give it",
-}
-"""What the test says -> why it is so: of a default that is another, say."""
+CHANGED_ON_PURPOSE: dict[str, str] = {}
+"""Differences that correct a wrong result, each with the reason. Nothing else may be listed here."""
 
 
 def losses(old: object, new: object, place: str = "") -> Iterator[str]:
-    """What was there and is less, or other. More is welcome, unless it is needed."""
+    """Yield everything that was removed or changed. Additions are allowed unless they are required."""
     if isinstance(old, dict) and isinstance(new, dict):
         for name, fact in old.items():
             inner = f"{place} / {name}" if place else name
@@ -33,7 +31,7 @@ def losses(old: object, new: object, place: str = "") -> Iterator[str]:
             elif not name.endswith(TAKES):
                 yield f"{inner}: gone"
         for name in new.keys() - old:
-            is_needed = isinstance(new[name], str) and NEEDED in new[name]  # else a new command
+            is_needed = isinstance(new[name], str) and NEEDED in new[name]  # a dict would be a new command
             if is_needed or (name.endswith(TAKES) and name.removesuffix(f" {TAKES}") in old):
                 yield f"{place} / {name}: new, and asks for more"
     elif isinstance(old, list) and isinstance(new, list):
@@ -60,7 +58,7 @@ def arguments(signature: str) -> ast.arguments:
 
 
 def lost_arguments(old: ast.arguments, new: ast.arguments) -> Iterator[str]:
-    """Calls that worked and would not, or would mean something else."""
+    """Yield the signature changes that would break existing calls or change their meaning."""
     before, now = described(old), described(new)
     for name, (position, default) in before.items():
         if name not in now:
@@ -75,7 +73,7 @@ def lost_arguments(old: ast.arguments, new: ast.arguments) -> Iterator[str]:
 
 
 def described(given: ast.arguments) -> dict[str, tuple[int | None, str | None]]:
-    """Name -> position (None: by name only) and default (None: there is none)."""
+    """Map each parameter to its position (None if keyword-only) and its default (None if required)."""
     ordered = [*given.posonlyargs, *given.args]
     defaults = [None] * (len(ordered) - len(given.defaults)) + [ast.unparse(one) for one in given.defaults]
     found: dict[str, tuple[int | None, str | None]] = {
@@ -91,7 +89,7 @@ def described(given: ast.arguments) -> dict[str, tuple[int | None, str | None]]:
 
 
 def refused(role: str, took: dict[str, list[object]]) -> Iterator[str]:
-    """Values of options that were taken and are not."""
+    """Yield the option values that used to be accepted and are now rejected."""
     there = {option.name: option for option in config.describe(role)}
     for name in took.keys() & there:
         for value in took[name]:
@@ -102,7 +100,7 @@ def refused(role: str, took: dict[str, list[object]]) -> Iterator[str]:
 
 
 def unknown(role: str, without_effect: list[str]) -> Iterator[str]:
-    """Options of ported programs that are not taken any more."""
+    """Yield the no-op options, accepted for ported programs, that are now rejected."""
     for name in without_effect:
         try:
             ROLES[role].dotted_names([name])
@@ -116,7 +114,7 @@ def today() -> dict[str, object]:
 
 
 def broken(release: Path) -> set[str]:
-    """What a program written against a release would miss today."""
+    """Return the changes that would break a program written for a release."""
     old = json.loads(release.read_text(encoding="utf-8"))
     without_effect, took = old.pop("options without effect"), old.pop("values options take")
     return {
@@ -127,12 +125,16 @@ def broken(release: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.parent.name)
-def test_what_programs_use_is_there(release: Path) -> None:
+def test_interface_of_each_release_is_still_supported(release: Path) -> None:
     assert sorted(broken(release) - CHANGED_ON_PURPOSE.keys()) == []
 
 
-def test_what_changed_on_purpose_did_change() -> None:
+def test_every_listed_intentional_change_exists() -> None:
     assert CHANGED_ON_PURPOSE.keys() - set().union(*map(broken, RELEASES)) == set()
+
+
+def test_no_removal_is_excused_as_a_correction() -> None:
+    assert [change for change in CHANGED_ON_PURPOSE if change.endswith(" gone")] == []
 
 
 @pytest.mark.parametrize(
@@ -156,6 +158,6 @@ def test_what_changed_on_purpose_did_change() -> None:
         ({}, {"streamlog copy": {"--to": "a value, needed"}}, ""),
     ],
 )
-def test_each_loss_is_found(old: object, new: object, told: str) -> None:
+def test_each_kind_of_breaking_change_is_detected(old: object, new: object, told: str) -> None:
     found = list(losses(old, new, "names"))
     assert (found == []) if not told else (len(found) == 1 and told in found[0])

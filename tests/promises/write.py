@@ -1,9 +1,9 @@
-"""Keep what a release promises: the list of its interface, and directories that it has written.
+"""Record a release's compatibility baseline: its interface and the directories that it writes.
 
     python -m tests.promises.write RELEASE        writes tests/promises/RELEASE/
 
-It takes the `streamlog` that Python finds first. For a release that did not have this file, run it in a checkout of that
-release, with PYTHONPATH naming this one.
+The script uses the first `streamlog` on the import path. For a release that predates this file, run it in a
+checkout of that release with PYTHONPATH set to this checkout.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from tests.promises.applications import write_applications
+from tests.promises.connectors import write_connectors
 from tests.promises.directories import write_directories
 from tests.promises.interface import interface
 
@@ -20,7 +22,7 @@ LINE_CHARACTERS_MAX = 118
 
 
 def readable(value: Any, indent: str = "") -> str:
-    """JSON that a diff shows well: what fits stands on one line."""
+    """Format JSON for readable diffs, keeping each value on one line if it fits."""
     line = json.dumps(value, ensure_ascii=False)
     if len(indent) + len(line) <= LINE_CHARACTERS_MAX or not isinstance(value, (dict, list)):
         return line
@@ -36,8 +38,14 @@ def readable(value: Any, indent: str = "") -> str:
 def main(release: str) -> None:
     folder = Path(__file__).resolve().parent / release
     folder.mkdir(exist_ok=True)
-    for name, told in (("interface", interface()), *write_directories(folder)):
-        (folder / f"{name}.json").write_text(readable(told) + "\n", encoding="utf-8")
+    write_connectors(folder)
+    contents = {
+        "interface": interface(),
+        "applications": write_applications(folder),
+        **dict(write_directories(folder)),
+    }
+    for name, content in contents.items():
+        (folder / f"{name}.json").write_text(readable(content) + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`pytest tests/scripts --rewrite` writes the outputs it sees into the scripts."""
+"""`pytest tests/scripts --rewrite` replaces the scripts' expected output with the actual output."""
 
 from __future__ import annotations
 
@@ -6,4 +6,6 @@ import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rewrite", action="store_true", help="write the golden scripts' outputs anew")
+    parser.addoption(
+        "--rewrite", action="store_true", help="update the expected output of the golden scripts"
+    )

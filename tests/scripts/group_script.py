@@ -1,23 +1,23 @@
-"""The interpreter of group scripts: one GroupMachine, its log, and members with names.
+"""The interpreter of group scripts, which drives one GroupMachine and its log with named members.
 
-    group [delay_ms=0] [max=N] [retention_ms=N] [incarnation=a]    once, first; defaults otherwise
+    group [delay_ms=0] [max=N] [retention_ms=N] [incarnation=a]    optional; must be the first command
     join NAME [topics=orders] [protocols=range] [instance=I] [session_ms=10000] [rebalance_ms=60000]
               [incarnation=a] [handshake] [forget] [old_client]
-              options are remembered for the next join of NAME, flags are not; handshake: JoinGroup v4 and
-              later; forget: come back without the member id; old_client: before v9
-    sync NAME [assign topic=count ...] [generation=N]              assign: as leader, by the group's assignor
-    heartbeat NAME ...   leave NAME ...   leave_instance I         generation=N: another than its own
-    repeat                                                         the last request again, same token
+              Options persist until NAME's next join, but flags do not. handshake: use JoinGroup v4 or later.
+              forget: rejoin without the member id. old_client: use a version before v9.
+    sync NAME [assign topic=count ...] [generation=N]              assign: run the group's assignor as leader
+    heartbeat NAME ...   leave NAME ...   leave_instance I         generation=N: override the generation
+    repeat                                                         resend the last request with the same token
     commit NAME|nobody topic-n=offset ... [generation=N] [metadata=N characters]
     fetch topic-n ...    delete_offsets topic-n ...    delete_group
     expire_offsets       topics_deleted topic ...
-    advance_ms N                                                   deadlines on the way fire at their time
-    suspend_ms N                                                   the coordinator sleeps: deadlines move
-    along status               log                                       the group; its compacted log
-    restart [incarnation=a]                                        a new machine replays the log
+    advance_ms N                                                   advance time, firing each deadline when due
+    suspend_ms N                                                   suspend the coordinator, extending deadlines
+    status               log                                       print the group, or its compacted log
+    restart [incarnation=a]                                        replay the log into a new machine
 
-Every decision is also checked against the laws of `streamlog.core.machine`: handle changes nothing, apply
-may run twice, the log says what the machine says, nobody is answered twice.
+Every decision is also checked against the invariants of `streamlog.core.machine`: `handle` changes nothing,
+`apply` is idempotent, the log agrees with the machine's state, and no request gets two responses.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 
 
 class Client:
-    """What a member knows of itself."""
+    """The client-side state of a member."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -73,11 +73,11 @@ class GroupScript:
         self.now_ms = 0
         self.log: dict[bytes, bytes | None] = {}
         self.clients: dict[str, Client] = {}
-        self.tokens: dict[int, tuple[str, str]] = {}  # parked or just asked: token -> (name, kind)
+        self.tokens: dict[int, tuple[str, str]] = {}  # requests without a response yet: token -> (name, kind)
         self.last_token = 0
-        self.asked = ("", "")
+        self.last_sender = ("", "")
         self.last_request: events.GroupEvent | None = None
-        self.members_made = 0
+        self.members_created = 0
         self.limits = GroupLimits()
         self.incarnation = "a"
         self.machine = self._new_machine()
@@ -177,7 +177,7 @@ class GroupScript:
     def do_repeat(self, command: Command) -> Iterable[str]:
         event = self.last_request
         assert event is not None, "nothing to repeat"
-        name, kind = self.tokens.get(self.last_token, self.asked)
+        name, kind = self.tokens.get(self.last_token, self.last_sender)
         self.tokens[self.last_token] = (name, kind)
         return self._decide(lambda machine: machine.handle(event, self.now_ms), name, kind)
 
@@ -265,7 +265,7 @@ class GroupScript:
 
     def _request(self, name: str, kind: str, make: Callable[[int], events.GroupEvent]) -> Iterable[str]:
         self.last_token += 1
-        self.asked = self.tokens[self.last_token] = (name, kind)
+        self.last_sender = self.tokens[self.last_token] = (name, kind)
         event = self.last_request = make(self.last_token)
         return self._decide(lambda machine: machine.handle(event, self.now_ms), name, kind)
 
@@ -274,9 +274,9 @@ class GroupScript:
     ) -> list[str]:
         machine = self.machine
         before, before_line = self._dump(machine), self._summary(machine)
-        made = self.members_made
+        created = self.members_created
         decision = decide(machine)
-        self.members_made = made
+        self.members_created = created
         again = decide(machine)
         assert repr(again) == repr(decision), "the same event, decided twice, gave two decisions"
         assert self._dump(machine) == before, "handle changed the machine"
@@ -290,8 +290,8 @@ class GroupScript:
         machine.apply(decision)
         once = self._dump(machine)
         machine.apply(decision)
-        assert self._dump(machine) == once, "apply is not re-runnable"
-        assert self._dump(fork) == once, "the fork went another way"
+        assert self._dump(machine) == once, "apply is not idempotent"
+        assert self._dump(fork) == once, "the fork diverged from the machine"
         self._check_log()
 
         lines = []
@@ -299,13 +299,13 @@ class GroupScript:
         if after_line != before_line:
             lines.append(f"group    {before_line} => {after_line}")
         lines += [f"log      {_record_line(key, value)}" for key, value in decision.records]
-        lines += [self._reply_line(token, answer) for token, answer in decision.replies]
+        lines += [self._reply_line(token, response) for token, response in decision.replies]
         if kind and self.last_token in self.tokens and self.tokens[self.last_token] == (name, kind):
             lines.append(f"{name:<8} {kind} parked")
         return lines
 
     def _check_log(self) -> None:
-        """What the log holds is what the machine holds."""
+        """Check that replaying the log reproduces the machine's state."""
         replayed = GroupMachine("g", self.limits, self.incarnation, self._new_member_id)
         for key, value in self.log.items():
             replayed.replay(key, value, self.now_ms)
@@ -314,49 +314,49 @@ class GroupScript:
         if state.state.value in ("Stable", "Empty") and state.is_stored:
             assert replayed.group.to_stored() == state.to_stored()
 
-    def _reply_line(self, token: int, answer: object) -> str:
+    def _reply_line(self, token: int, response: object) -> str:
         name, kind = self.tokens.pop(token)
         client = self._client(name)
         text = ""
-        match answer:
+        match response:
             case MemberIdRequiredError():
-                client.member_id = answer.member_id or ""
-                text = f"refused: MemberIdRequiredError member_id={answer.member_id}"
+                client.member_id = response.member_id or ""
+                text = f"refused: MemberIdRequiredError member_id={response.member_id}"
             case StreamlogError():
-                text = f"refused: {type(answer).__name__}"
+                text = f"refused: {type(response).__name__}"
             case events.JoinGroupReply():
                 client.member_id, client.generation, client.joined = (
-                    answer.member_id,
-                    answer.generation,
-                    answer,
+                    response.member_id,
+                    response.generation,
+                    response,
                 )
                 members = (
-                    f" members={','.join(m.member_id for m in answer.members)}" if answer.members else ""
+                    f" members={','.join(m.member_id for m in response.members)}" if response.members else ""
                 )
-                skip = " skip_assignment" if answer.skip_assignment else ""
+                skip = " skip_assignment" if response.skip_assignment else ""
                 text = (
-                    f"as {answer.member_id} generation={answer.generation} protocol={answer.protocol} "
-                    f"leader={answer.leader}{members}{skip}"
+                    f"as {response.member_id} generation={response.generation} protocol={response.protocol} "
+                    f"leader={response.leader}{members}{skip}"
                 )
             case events.SyncGroupReply():
-                client.owned = decode_assignment(answer.assignment).partitions
-                text = _assigned(answer.assignment)
+                client.owned = decode_assignment(response.assignment).partitions
+                text = _assigned(response.assignment)
             case events.LeaveGroupReply():
                 outcomes = [
                     (m.member_id or m.group_instance_id, "left" if error is None else type(error).__name__)
-                    for m, error in answer.members
+                    for m, error in response.members
                 ]
                 text = ", ".join(f"{who} {outcome}" for who, outcome in outcomes)
             case events.OffsetCommitReply() | events.OffsetDeleteReply():
                 text = " ".join(
                     f"{p} {'ok' if error is None else type(error).__name__}"
-                    for p, error in answer.errors.items()
+                    for p, error in response.errors.items()
                 )
             case _:
                 text = "ok"
         return f"{name:<8} {kind} {text}"
 
-    # -- small things --------------------------------------------------------------------------------------
+    # -- helpers -------------------------------------------------------------------------------------------
 
     def _assign(self, leader: Client, counts: dict[str, int]) -> tuple[tuple[str, bytes], ...]:
         joined = leader.joined
@@ -374,8 +374,8 @@ class GroupScript:
         return GroupMachine("g", self.limits, self.incarnation, self._new_member_id)
 
     def _new_member_id(self, prefix: str) -> str:
-        self.members_made += 1
-        return f"{prefix}-{self.members_made}"
+        self.members_created += 1
+        return f"{prefix}-{self.members_created}"
 
     def _client(self, name: str) -> Client:
         return self.clients.setdefault(name, Client(name))

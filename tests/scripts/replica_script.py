@@ -1,24 +1,27 @@
-"""The interpreter of replica scripts: real brokers whose threads never start; each step is a command.
+"""The interpreter of replica scripts, which drives real brokers step by step without starting their threads.
 
     cluster [brokers=3] [partitions=1] [rf=all] [TOPIC OPTION=value ...] [@CLUSTER_OPTION=value ...]
-                                          once, first: topic `t`, and the status of its partition 0
-    append VALUE ... [acks=all] [to=B] [timeout_ms=30000] [partition=0]    one batch, to the leader the image names;
-                                          to=B: to whom a client with old metadata takes for it
-    append_everywhere VALUE [acks=all]    one request, a batch for each partition led by the leader of partition 0
-    fetch B ...       one fetch of that follower for all it follows (`fetch 1 1`: two)
-    settle            fetches of all that run until none brings anything
-    read [OFFSET] [from=B]                as a consumer: below the high watermark only
-    latest            as ListOffsets(latest)
+                      must be the first command; creates topic `t` and prints its status
+    append VALUE ... [acks=all] [to=B] [timeout_ms=30000] [partition=0]
+                      send one batch to the current leader, or to broker B like a client with stale metadata
+    append_everywhere VALUE [acks=all]
+                      send one request with a batch for each partition that the leader of partition 0 leads
+    fetch B ...       run one fetch for all partitions that broker B follows (`fetch 1 1` runs two)
+    settle            run fetches on all running brokers until nothing changes
+    read [OFFSET] [from=B]                read like a consumer, up to the high watermark
+    latest                                query the end offset like ListOffsets(latest)
     crash B [lose_unsynced]   stop B   start B   pause B   resume B   fill_disk B   empty_disk B   sync B
-    cut GROUP GROUP   (0,1 2: 2 is cut off; `m` is the metadata log, else with the largest group)      heal
-    add_broker        reassign 3,1        cancel        elect preferred|unclean
+    cut GROUP GROUP   partition the network: `cut 0,1 2` isolates broker 2; `m` is the metadata log, which
+                      is in the largest group by default
+    heal   add_broker   reassign 3,1   cancel   elect preferred|unclean
     delete_records OFFSET [timeout_ms=30000]
-    alter OPTION=value                    of the topic
-    advance_ms N      leases are renewed by who can, deadlines fire at their time
-    status   log   epochs [B ...]         what each replica holds;     controller
+    alter OPTION=value                    change the topic's config
+    advance_ms N      advance time; brokers renew their leases if they can, and deadlines fire when due
+    status   log   epochs [B ...]         print the state of each replica
+    controller                            print the controller and its epoch
 
-The trace has what changed at each replica (end, high watermark, epochs, start), what brokers note (roles, ISR,
-truncations), what a fetch asked and was told, and what producers (p1, p2, ...) are told.
+The trace shows changes at each replica (log end, high watermark, epochs, log start), the brokers' own notes
+(roles, ISR, truncations), each fetch with its response, and the responses to producers (p1, p2, ...).
 """
 
 from __future__ import annotations
@@ -34,10 +37,10 @@ from streamlog.broker.replication.replication import is_readable
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
 from streamlog.broker.turns.turn import Tick
-from streamlog.clock import ManualClock
 from streamlog.errors import StreamlogError, StreamlogTimeoutError
 from streamlog.format.batch import seal_columnar
 from streamlog.runtime import Task, ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.storage import log
 
 START_MS = 1_000
@@ -46,14 +49,14 @@ ROUNDS_MAX = 50
 
 
 class NeverRun:
-    """A thread that was asked for and not started."""
+    """A task whose thread is never started."""
 
     def join(self, timeout_ms: int | None = None) -> bool:
         return True
 
 
-class PassingWaiter:
-    """Whoever waits lets the clock pass: nobody else could set the latch meanwhile."""
+class ClockAdvancingWaiter:
+    """A latch whose `wait` advances the clock, since no other thread exists that could set it."""
 
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
@@ -64,14 +67,14 @@ class PassingWaiter:
 
     def wait(self, timeout_ms: int | None) -> bool:
         if not self._is_set:
-            assert timeout_ms is not None, "this would wait for ever"
+            assert timeout_ms is not None, "this would wait forever"
             self._clock.advance(max(1, timeout_ms))
         was_set, self._is_set = self._is_set, False
         return was_set
 
 
 class StepRuntime(ThreadedRuntime):
-    """No threads, a clock that a script moves, and ears for what brokers note."""
+    """A runtime with a manual clock and no threads, which collects the brokers' trace notes."""
 
     def __init__(self) -> None:
         super().__init__(ManualClock(START_MS), seed=1)
@@ -82,7 +85,7 @@ class StepRuntime(ThreadedRuntime):
 
     def waiter(self) -> Any:
         assert isinstance(self.clock, ManualClock)
-        return PassingWaiter(self.clock)
+        return ClockAdvancingWaiter(self.clock)
 
     def note(self, text: str) -> None:
         if self.notes[-1:] != [text]:
@@ -90,7 +93,7 @@ class StepRuntime(ThreadedRuntime):
 
 
 class Seen(NamedTuple):
-    """One replica as the script last saw it."""
+    """The last observed state of a replica."""
 
     start: int
     high_watermark: int
@@ -109,14 +112,14 @@ class ReplicaScript:
 
     def run(self, command: Command) -> Iterable[str]:
         handler: Callable[[Command], Iterable[str] | None] = getattr(self, f"do_{command.name}")
-        said: Iterable[str] = ()
+        output: Iterable[str] = ()
         try:
-            said = list(handler(command) or ())
+            output = list(handler(command) or ())
         except StreamlogError as error:
-            said = [f"refused: {type(error).__name__}"]
-        self.look()
+            output = [f"refused: {type(error).__name__}"]
+        self.trace_changes()
         lines, self.lines = self.lines, []
-        return [*lines, *said]
+        return [*lines, *output]
 
     def close(self) -> None:
         if self.cluster is not None:
@@ -134,7 +137,7 @@ class ReplicaScript:
         opening = {name[1:]: value for name, value in options.items() if name.startswith("@")}
         topic = {name: value for name, value in options.items() if not name.startswith("@")}
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # of options that are legacy
+            warnings.simplefilter("ignore")  # warnings about legacy options
             self.cluster = streamlog.open(
                 ":memory:", brokers=brokers, sync="off", runtime=self.runtime, config=opening
             )
@@ -170,14 +173,14 @@ class ReplicaScript:
     def do_delete_records(self, command: Command) -> None:
         before = int(command.arguments[0])
 
-        def answered(pending: Pending) -> None:
-            self.look()
-            told = f"begins at {pending.reply}" if pending.error is None else type(pending.error).__name__
-            self.lines.append(f"delete below {before}: {told}")
+        def on_response(pending: Pending) -> None:
+            self.trace_changes()
+            outcome = f"begins at {pending.reply}" if pending.error is None else type(pending.error).__name__
+            self.lines.append(f"delete below {before}: {outcome}")
 
         request = api.DeleteRecords("t", 0, before, command.number("timeout_ms", 30_000))
-        pending = self.broker(self.image(0).leader).post(request, on_done=answered)
-        self.look()
+        pending = self.broker(self.image(0).leader).post(request, on_done=on_response)
+        self.trace_changes()
         if not pending.done:
             self.lines.append(f"delete below {before} waits")
 
@@ -232,16 +235,16 @@ class ReplicaScript:
             next_ms = min([ms for ms in deadlines if ms > now_ms], default=until_ms)
             clock.advance(min(STEP_MS, until_ms - now_ms, next_ms - now_ms))
             now_ms = clock.monotonic_ms()
-            told = len(self.lines)
+            line_count = len(self.lines)
             for broker in self.backend.brokers:
                 self.backend.peers._keep_lease(broker, now_ms)
             for broker in self.backend.brokers:
                 deadline_ms = broker._next_deadline_ms(now_ms)
                 if not broker.paused and deadline_ms is not None and deadline_ms <= now_ms:
                     broker.post(Tick())
-            self.look()
-            if len(self.lines) > told:
-                self.lines.insert(told, f"at {now_ms - START_MS} ms")
+            self.trace_changes()
+            if len(self.lines) > line_count:
+                self.lines.insert(line_count, f"at {now_ms - START_MS} ms")
 
     # -- records -----------------------------------------------------------------------------------------------------
 
@@ -271,8 +274,8 @@ class ReplicaScript:
             [("t", number, batch) for number in numbers], acks, command.number("timeout_ms", 30_000)
         )
 
-        def answered(pending: Pending) -> None:
-            self.look()
+        def on_response(pending: Pending) -> None:
+            self.trace_changes()
             if pending.error is not None:
                 self.lines.append(f"{name} refused: {type(pending.error).__name__}")
                 return
@@ -282,7 +285,7 @@ class ReplicaScript:
                 if produced.error is not None:
                     outcomes.append(f"{which}refused: {type(produced.error).__name__}")
                 elif produced.base_offset < 0:
-                    outcomes.append(f"{which}sent")  # acks=0: nobody says where
+                    outcomes.append(f"{which}sent")  # with acks=0 no offset is returned
                 else:
                     end = produced.base_offset + len(values)
                     outcomes.append(f"{which}[{produced.base_offset},{end}) acknowledged")
@@ -295,8 +298,8 @@ class ReplicaScript:
                 f"{name} finds nobody: broker {to} is down" if to >= 0 else f"{name} finds no leader"
             )
             return
-        pending = broker.post(request, on_done=answered)
-        self.look()
+        pending = broker.post(request, on_done=on_response)
+        self.trace_changes()
         if not pending.done:
             self.lines.append(f"{name} waits")
 
@@ -321,22 +324,22 @@ class ReplicaScript:
 
     def do_fetch(self, command: Command) -> None:
         for word in command.arguments:
-            if not self.fetch_once(int(word), is_told=True):
+            if not self.fetch_once(int(word), is_traced=True):
                 self.lines.append(f"b{word} has nobody to fetch from")
-            self.look()
+            self.trace_changes()
 
     def do_settle(self, command: Command) -> None:
         for _ in range(ROUNDS_MAX):
             before = (self.replicas(), [self.image(number) for number in self.numbers()])
             for broker in list(self.backend.brokers):
-                self.fetch_once(broker.id, is_told=False)
-                self.look()
+                self.fetch_once(broker.id, is_traced=False)
+                self.trace_changes()
             if before == (self.replicas(), [self.image(number) for number in self.numbers()]):
                 return
         raise AssertionError(f"not settled after {ROUNDS_MAX} rounds")
 
-    def fetch_once(self, follower_id: int, is_told: bool) -> bool:
-        """One fetch for everything that broker follows; False if it has nothing to do or cannot."""
+    def fetch_once(self, follower_id: int, is_traced: bool) -> bool:
+        """Fetch once for all partitions that a broker follows. Return False if it has none or cannot run."""
         peers = self.backend.peers
         follower = peers.running(follower_id)
         if follower is None or follower.paused:
@@ -353,56 +356,58 @@ class ReplicaScript:
         has_fetched = False
         for fetcher in sources.values():
             fetcher.retry_now()
-            self.telling = follower_id if is_told else None
+            self.traced_follower = follower_id if is_traced else None
             self.wrap(fetcher)
             for partition in follower.partitions.values():
-                partition.caught_up_with = None  # each fetch of a script asks
+                partition.caught_up_with = None  # force a real fetch request
             failures = fetcher.failures
             has_fetched = fetcher.run_once(1) or has_fetched
-            if fetcher.failures > failures and is_told:
+            if fetcher.failures > failures and is_traced:
                 has_fetched = True
         if not sources:
             return False
-        if not has_fetched and is_told:
+        if not has_fetched and is_traced:
             self.lines.append(f"b{follower_id} reaches nobody")
         return True
 
-    telling: int | None = None
+    traced_follower: int | None = None
 
     def wrap(self, fetcher: Any) -> None:
-        """Have what a fetch asks and is told in the trace."""
+        """Make a fetcher add its requests and responses to the trace."""
         if id(fetcher) in self.wrapped:
             return
         self.wrapped.add(id(fetcher))
-        hear = fetcher._await_answers
+        await_responses = fetcher._await_answers
 
         def traced(source: Any, pending: Pending, wait_ms: int) -> Any:
             request: Any = pending.request
             follower_id = request.positions[0].follower_id
-            if self.telling is None:
-                return hear(source, pending, wait_ms)
+            if self.traced_follower is None:
+                return await_responses(source, pending, wait_ms)
             try:
-                answers = hear(source, pending, wait_ms)
+                answers = await_responses(source, pending, wait_ms)
             except StreamlogTimeoutError:
-                asked = " ".join(f"{p.fetch_offset}@{p.last_fetched_epoch}" for p in request.positions)
-                self.lines.append(f"b{follower_id} asks b{source.id} for {asked}: no answer")
+                requested = " ".join(f"{p.fetch_offset}@{p.last_fetched_epoch}" for p in request.positions)
+                self.lines.append(f"b{follower_id} asks b{source.id} for {requested}: no answer")
                 raise
-            self.look()
+            self.trace_changes()
             for position, answer in zip(request.positions, answers, strict=True):
-                asked = f"{position.fetch_offset}@{position.last_fetched_epoch}"
+                requested = f"{position.fetch_offset}@{position.last_fetched_epoch}"
                 which = f" t-{position.number}" if len(self.numbers()) > 1 else ""
                 if answer.error is not None:
-                    told = f"{type(answer.error).__name__}"
+                    outcome = f"{type(answer.error).__name__}"
                 elif answer.diverging is not None:
-                    told = f"diverging, epoch {answer.diverging.epoch} ends at {answer.diverging.end_offset}"
+                    outcome = (
+                        f"diverging, epoch {answer.diverging.epoch} ends at {answer.diverging.end_offset}"
+                    )
                 else:
-                    told = f"end {answer.log_end_offset} hw {answer.high_watermark}"
-                self.lines.append(f"b{follower_id} asks b{source.id}{which} for {asked}: {told}")
+                    outcome = f"end {answer.log_end_offset} hw {answer.high_watermark}"
+                self.lines.append(f"b{follower_id} asks b{source.id}{which} for {requested}: {outcome}")
             return answers
 
         fetcher._await_answers = traced
 
-    # -- what there is -----------------------------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------------------------
 
     def do_status(self, command: Command) -> Iterable[str]:
         lines = []
@@ -457,8 +462,8 @@ class ReplicaScript:
                 " ".join(f"({epoch},{start})" for epoch, start in entries) or "none"
             )
 
-    def look(self) -> None:
-        """Put what has changed since the last look into the trace."""
+    def trace_changes(self) -> None:
+        """Add the changes since the last call to the trace."""
         if self.cluster is None:
             return
         self.lines += [f"* {note}" for note in self.runtime.notes]
@@ -501,7 +506,7 @@ class ReplicaScript:
         found.update({key: seen for key, seen in self.seen.items() if key[0] in down})
         return dict(sorted(found.items()))
 
-    # -- small things ------------------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------------------------
 
     @property
     def backend(self) -> Any:
@@ -515,7 +520,7 @@ class ReplicaScript:
 
     def broker(self, broker_id: int) -> Any:
         broker = self.backend.peers.running(broker_id)
-        assert broker is not None, f"broker {broker_id} does not run"
+        assert broker is not None, f"broker {broker_id} is not running"
         return broker
 
     def handle(self, command: Command) -> Any:
@@ -523,7 +528,7 @@ class ReplicaScript:
         return next(handle for handle in self.cluster.brokers if handle.id == wanted)
 
     def load(self, broker_id: int) -> None:
-        """Have it look at its replicas, as a broker does that starts."""
+        """Load a broker's replicas, as it does at startup."""
         for number in self.numbers():
             if broker_id in self.image(number).replicas:
                 self.broker(broker_id).partition("t", number)

@@ -1,19 +1,19 @@
-"""Runs golden scripts: a story, commands, and the trace they must leave.
+"""Run golden scripts, each of which has a description, commands and their expected trace.
 
-    # The story: what this script shows, in a line or two.
-    command argument key=value      # a remark
+    # A description of what this script tests, in a line or two.
+    command argument key=value      # a comment
     command
     ---
     the full expected output
 
     command ...
 
-Blocks are separated by blank lines; each runs against the state the block before left behind. The folder of
-a script names its area, and the area its interpreter (`INTERPRETERS` in test_scripts.py): a fresh object
-per script with one method `run`.
+Blank lines separate blocks, and each block continues from the state that the previous one left. A script's
+folder selects its interpreter (`INTERPRETERS` in test_scripts.py). Every script gets a new interpreter, which
+needs only a `run` method.
 
-Rewrite the expected outputs with `pytest tests/scripts --rewrite`, and commit the diff only if you
-understand it.
+Update the expected output with `pytest tests/scripts --rewrite`, and commit the diff only if you understand
+it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ NO_OUTPUT = "(nothing)"
 
 
 class Command(NamedTuple):
-    """One line: `advance_ms 500`, `join alice topics=orders`. A bare word is an argument or a flag, as the
-    command likes."""
+    """One line of a script, such as `advance_ms 500` or `join alice topics=orders`.
+
+    Each command decides whether a word without `=` is an argument or a flag.
+    """
 
     name: str
     arguments: tuple[str, ...]
@@ -46,13 +48,13 @@ class Command(NamedTuple):
 
 class Interpreter(Protocol):
     def run(self, command: Command) -> Iterable[str]:
-        """Do it; the lines are its output."""
+        """Execute a command and return its output lines."""
         ...
 
 
 class Block(NamedTuple):
     lines: tuple[str, ...]
-    """As written, remarks included."""
+    """The source lines, including comments."""
     commands: tuple[Command, ...]
     expected: tuple[str, ...]
     line_number: int
@@ -99,8 +101,7 @@ def run_block(interpreter: Interpreter, block: Block) -> tuple[str, ...]:
 
 
 def run_script(path: Path, interpreter: Interpreter, *, rewrite: bool = False) -> list[str]:
-    """Run the script; returns the differences as readable lines, none if all is as expected (or was
-    rewritten)."""
+    """Run a script and return a readable diff, which is empty if the output matched or was rewritten."""
     parts: list[str] = []
     differences: list[str] = []
     for block in parse_script(path.read_text()):

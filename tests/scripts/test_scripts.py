@@ -1,4 +1,4 @@
-"""Every script in a folder beside this file leaves exactly the trace it says."""
+"""Every script in the subfolders of this folder produces exactly its expected trace."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ INTERPRETERS: dict[str, Callable[[], Interpreter]] = {
     "replica": ReplicaScript,
     "transaction": TransactionScript,
 }
-"""Area (folder) -> its interpreter. A new area is a folder of scripts and a line here."""
+"""The interpreter for each folder of scripts. Add an entry here for each new folder."""
 
 SCRIPTS = sorted(FOLDER.glob("*/*.txt"))
 
@@ -37,13 +37,13 @@ def test_script(path: Path, request: pytest.FixtureRequest) -> None:
     assert not differences, "\n".join(["", *differences])
 
 
-def test_every_area_has_scripts() -> None:
+def test_every_interpreter_has_scripts() -> None:
     assert {path.parent.name for path in SCRIPTS} >= set(INTERPRETERS)
 
 
-def test_every_script_begins_with_its_story() -> None:
+def test_every_script_starts_with_a_description() -> None:
     for path in SCRIPTS:
-        assert path.read_text().startswith("# "), f"{path} does not say what it shows"
+        assert path.read_text().startswith("# "), f"{path} must start with a description"
 
 
 def test_parse() -> None:
@@ -62,7 +62,7 @@ class Echo:
         return list(command.arguments)
 
 
-def test_difference_is_told_and_rewrite_repairs_it(tmp_path: Path) -> None:
+def test_difference_is_reported_and_rewrite_updates_the_script(tmp_path: Path) -> None:
     path = tmp_path / "echo.txt"
     path.write_text("# Says it back.\necho a b\n---\na\nc\n\necho\n---\nz\n")
     differences = run_script(path, Echo())

@@ -1,18 +1,18 @@
-"""The interpreter of transaction scripts: three simulated brokers, topic `t` of two partitions, group `g`, one id.
+"""The interpreter of transaction scripts: three simulated brokers, topic `t` with two partitions, group `g`.
 
-A producer is known by a name; the id is the same for all.
+Producers are identified by name, and they all use the same transactional id.
 
-    init NAME [timeout_ms=10000]    a producer comes with the id, known as NAME from now on
-    add NAME 0,1                    the partitions join its transaction
-    write NAME PARTITION VALUE [again]    a record; again: the last one of that partition once more
-    offsets NAME OFFSET             of t-0, for group g, held until the end
-    end NAME commit|abort [old]     old: as a delayed request, with the epoch its last end had
-    hold      release               markers stay with the coordinator; go out again
+    init NAME [timeout_ms=10000]          initialize a new producer called NAME
+    add NAME 0,1                          add partitions to its transaction
+    write NAME PARTITION VALUE [again]    write a record; again: reuse the partition's last sequence number
+    offsets NAME OFFSET                   send group g's offset for t-0, pending until the transaction ends
+    end NAME commit|abort [old]           old: a delayed request with the epoch of the previous `end`
+    hold      release                     stop and resume the sending of markers
     crash coordinator|B   start B   sleep SECONDS
-    read [PARTITION]                as a reader of committed records
-    status                          the id's state, and of each partition the stable offset and the end
+    read [PARTITION]                      read with `read_committed` isolation
+    status                                print the id's state, and the stable offsets and high watermarks
 
-The trace has what each is told.
+The trace shows the response to each command.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from unittest.mock import patch
 from runner import Command
 
 import streamlog
-from streamlog.broker.coordinators.coordinator_client import call_transaction, find_coordinator
 from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.broker.requests.api import AddPartitions, EndTxn, InitProducerId, Produce, TransactionRequest
+from streamlog.cluster.coordinator_client import call_transaction, find_coordinator
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group.group_events import TxnOffsetCommit
 from streamlog.errors import StreamlogError
@@ -35,7 +35,7 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.testing import Simulation
 
 ID = "x"
-PATIENCE_MS = 2_000
+TIMEOUT_MS = 2_000
 Stamp = tuple[int, int]
 
 
@@ -73,7 +73,7 @@ class TransactionScript:
         yield f"init {_shown(self._stamps[name])}"
 
     def _call(self, event: object) -> Stamp:
-        return call_transaction(self._backend, ID, event, PATIENCE_MS)
+        return call_transaction(self._backend, ID, event, TIMEOUT_MS)
 
     def _add(self, command: Command) -> Iterable[str]:
         name, numbers = command.arguments
@@ -93,9 +93,7 @@ class TransactionScript:
             base_sequence=sequence,
             transactional=True,
         )
-        [produced] = self._backend.leader("t", partition).call(
-            Produce([("t", partition, batch)]), PATIENCE_MS
-        )
+        [produced] = self._backend.leader("t", partition).call(Produce([("t", partition, batch)]), TIMEOUT_MS)
         if produced.error is not None:
             raise produced.error
         self._next[stamp, partition] = sequence + 1

@@ -1,9 +1,9 @@
-"""The checkers can fail: deliberate mistakes in replication, each found by a checker within 200 seeds.
+"""Mutation tests for the checkers: each deliberate replication bug must be detected within 200 seeds.
 
-    python -m tests.sim.mutations                 all; prints which checker found which mutation at which seed
-    python -m tests.sim.mutations unclean         those whose name begins so
+    python -m tests.sim.mutations           run all, printing which checker detects each at which seed
+    python -m tests.sim.mutations unclean   run those whose name starts with "unclean"
 
-A mutation is a list of (owner, attribute, replacement). It counts as found only by an InvariantViolatedError.
+A mutation is a list of (owner, attribute, replacement). Only an InvariantViolatedError counts as detection.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from streamlog.core.replica.leadership import FollowerProgress, Leadership
 from streamlog.core.replica.replica import truncated
 from streamlog.storage import log
 from streamlog.testing.checkers import InvariantViolatedError
-from streamlog.testing.hunt import faults_unlogged
-from streamlog.testing.workload import run
+from streamlog.testing.fuzz.hunt import suppress_fault_logs
+from streamlog.testing.fuzz.workload import run
 from tests.sim.transaction_mutations import TRANSACTION_MUTATIONS
 
 SEEDS_MAX = 200
@@ -41,7 +41,7 @@ _may_join = leadership.may_join
 
 
 def truncate_to_the_high_watermark() -> list[Patch]:
-    """Before KIP-101: who becomes a follower cuts its log at its own high watermark."""
+    """Make a new follower truncate its log to its own high watermark, as before KIP-101."""
 
     def mutated(self: Any, turn: Any, draft: Any, *rest: Any) -> None:
         _become_follower(self, turn, draft, *rest)
@@ -55,7 +55,7 @@ def truncate_to_the_high_watermark() -> list[Patch]:
 
 
 def high_watermark_ignores_the_slowest() -> list[Patch]:
-    """The high watermark is the second smallest log end."""
+    """Use the second smallest log end offset as the high watermark."""
 
     def mutated(known: Leadership, state: Any, *_: Any) -> int:
         ends = [known.followers[b].log_end_offset for b in known.maximal_isr if b != known.broker_id]
@@ -65,7 +65,7 @@ def high_watermark_ignores_the_slowest() -> list[Patch]:
 
 
 def join_before_the_epoch_start() -> list[Patch]:
-    """A follower joins at the high watermark the leader has, which may lag behind what the last one had told."""
+    """Let a follower join the ISR at a high watermark that may be below the previous leader's."""
 
     def mutated(known: Leadership, state: Any, follower: int) -> bool:
         return _may_join(msgspec.structs.replace(known, epoch_start_offset=0), state, follower)
@@ -74,7 +74,7 @@ def join_before_the_epoch_start() -> list[Patch]:
 
 
 def no_epoch_fencing() -> list[Patch]:
-    """Nobody looks at leader epochs: not the leader, not the follower, not the controller."""
+    """Skip the leader epoch checks in the leader, the follower and the controller."""
 
     def append(broker: Any, own: Any, turn: Any, pending: Any, request: Any) -> None:
         parts = [
@@ -89,13 +89,13 @@ def no_epoch_fencing() -> list[Patch]:
     return [
         (serving_followers, "_check_epoch", lambda *_: None),
         (replication, "append_as_follower", append),
-        (copying, "_stands_at", lambda *_: True),
+        (copying, "_log_ends_at", lambda *_: True),
         (isr_changes, "_check_epochs", lambda *_: None),
     ]
 
 
 def acknowledge_before_the_commit() -> list[Patch]:
-    """acks=all is answered as soon as the leader has it."""
+    """Acknowledge acks=all as soon as the leader has the batch."""
 
     def mutated(self: Any, turn: Any, pending: Any, reply: object, *_: Any) -> None:
         turn.reply(pending, reply)
@@ -103,19 +103,19 @@ def acknowledge_before_the_commit() -> list[Patch]:
     return [(Acknowledgements, "park", mutated)]
 
 
-def forget_a_pending_shrink() -> list[Patch]:
-    """A leader counts whom it has proposed to remove as gone, before the controller has agreed."""
+def apply_an_unconfirmed_isr_shrink() -> list[Patch]:
+    """Treat a proposed ISR as effective before the controller has accepted it."""
     known = property(lambda self: self.isr if self.proposed_isr is None else self.proposed_isr)
     return [(Leadership, "maximal_isr", known)]
 
 
 def unclean_elections_silently() -> list[Patch]:
-    """Any replica that lives may lead, whatever the topic says."""
+    """Let any live replica become the leader, regardless of the topic's config."""
     return [(Controller, "allows_unclean", lambda *_: True)]
 
 
 def read_past_the_high_watermark() -> list[Patch]:
-    """Consumers read to the end of the log."""
+    """Let consumers read up to the log end offset."""
 
     real = LogReader.open
 
@@ -127,7 +127,7 @@ def read_past_the_high_watermark() -> list[Patch]:
 
 
 def elect_without_a_new_epoch() -> list[Patch]:
-    """The controller keeps the leader epoch when the leader changes: nobody can tell an old leader from the new one."""
+    """Keep the leader epoch when the leader changes, so old and new leaders are indistinguishable."""
     change = partition_changes.change_partition
 
     def mutated(before: Any, *rest: Any, **options: Any) -> Any:
@@ -138,27 +138,27 @@ def elect_without_a_new_epoch() -> list[Patch]:
     return [(module, "change_partition", mutated) for module in users if hasattr(module, "change_partition")]
 
 
-def trust_former_lives() -> list[Patch]:
-    """Before KIP-903: what a follower held before it lost its unsynced tail lets it join the in-sync set."""
+def trust_progress_from_before_a_restart() -> list[Patch]:
+    """Let a follower join the ISR based on progress from before it lost its tail, as before KIP-903."""
     eligible = isr_changes._why_ineligible
     return [
-        (leadership, "_of_this_life", lambda progress, _: progress or FollowerProgress()),
+        (leadership, "_progress_in_epoch", lambda progress, _: progress or FollowerProgress()),
         (isr_changes, "_why_ineligible", lambda image, broker_id, _: eligible(image, broker_id, None)),
     ]
 
 
-def take_what_is_left_for_a_log() -> list[Patch]:
-    """A broker that dies while it deletes a replica, and gets it back, goes on with what it had not deleted yet."""
+def reuse_a_partially_deleted_log() -> list[Patch]:
+    """Reuse a partially deleted log when a broker that crashed while deleting it gets the replica back."""
     return [(log, "is_doomed", lambda *_: False)]
 
 
 def retries_are_new_batches() -> list[Patch]:
-    """Leaders take whatever comes: nobody knows a batch again."""
+    """Disable duplicate detection, so that leaders append every batch."""
     return [(producing, "_known", lambda *_: None)]
 
 
 def remember_the_last_sequence_only() -> list[Patch]:
-    """A window of one batch: what is not the newest one's retry is taken for new if nothing of it is known."""
+    """Detect only retries of the newest batch, and treat every other batch as new."""
 
     def mutated(state: Any, header: Any, *_: Any) -> Any:
         return (
@@ -171,12 +171,12 @@ def remember_the_last_sequence_only() -> list[Patch]:
 
 
 def forget_producers_at_failover() -> list[Patch]:
-    """Followers copy batches, and note nothing of their producers."""
+    """Make followers copy batches without updating their producer state."""
     return [(copying, name, lambda *_: None) for name in ("observe_marker", "observe_data")]
 
 
-def doubt_without_a_new_epoch() -> list[Patch]:
-    """A batch has failed that may be in the log, and its sequences are given to the next one."""
+def reuse_sequences_without_a_new_epoch() -> list[Patch]:
+    """Reuse the sequences of a failed batch that may have been written, without bumping the epoch."""
     return [(ProducerIdentity, "in_doubt", lambda self: None)]
 
 
@@ -186,16 +186,16 @@ MUTATIONS: tuple[Callable[[], list[Patch]], ...] = (
     join_before_the_epoch_start,
     no_epoch_fencing,
     acknowledge_before_the_commit,
-    forget_a_pending_shrink,
+    apply_an_unconfirmed_isr_shrink,
     unclean_elections_silently,
     read_past_the_high_watermark,
     elect_without_a_new_epoch,
-    trust_former_lives,
-    take_what_is_left_for_a_log,
+    trust_progress_from_before_a_restart,
+    reuse_a_partially_deleted_log,
     retries_are_new_batches,
     remember_the_last_sequence_only,
     forget_producers_at_failover,
-    doubt_without_a_new_epoch,
+    reuse_sequences_without_a_new_epoch,
     *TRANSACTION_MUTATIONS,
 )
 
@@ -213,10 +213,13 @@ def mutated(mutation: Callable[[], list[Patch]]) -> Iterator[None]:
 
 
 def search(mutation: Callable[[], list[Patch]], seeds: range) -> tuple[int, str, int]:
-    """(seed, checker, seeds that failed in another way before); the seed is -1 if no checker found it."""
+    """Return the first seed that a checker fails, the checker, and the number of earlier other failures.
+
+    The seed is -1 if no checker detects the mutation.
+    """
     others = 0
     with mutated(mutation):
-        pass  # what it changes is there: else each seed would fail "in another way"
+        pass  # fail here if a patch target is missing, or every seed would count as another failure
     for seed in seeds:
         try:
             with mutated(mutation):
@@ -224,7 +227,7 @@ def search(mutation: Callable[[], list[Patch]], seeds: range) -> tuple[int, str,
         except InvariantViolatedError as violation:
             return seed, violation.checker, others
         except Exception:
-            others += 1  # not converged, say: seen, but not by a checker
+            others += 1  # a failure that no checker reported, such as a lack of convergence
     return -1, "", others
 
 
@@ -235,12 +238,12 @@ def main(names: list[str]) -> int:
             continue
         seed, checker, others = search(mutation, range(SEEDS_MAX))
         found = f"{checker} at seed {seed}" if seed >= 0 else f"NOT FOUND in {SEEDS_MAX} seeds"
-        sys.stdout.write(f"{mutation.__name__:<40} {found} ({others} seeds failed in other ways before)\n")
+        sys.stdout.write(f"{mutation.__name__:<40} {found} ({others} earlier seeds failed in other ways)\n")
         sys.stdout.flush()
         missed += seed < 0
     return 1 if missed else 0
 
 
 if __name__ == "__main__":
-    with faults_unlogged():
+    with suppress_fault_logs():
         sys.exit(main(sys.argv[1:]))

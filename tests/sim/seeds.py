@@ -1,20 +1,20 @@
-"""Runs of seeds that several tests look at: each is made once in a process."""
+"""Simulation runs shared by several tests. Each seed runs only once per process."""
 
 from __future__ import annotations
 
 from functools import cache
 
-from streamlog.testing.workload import Outcome, Workload
+from streamlog.testing.fuzz.workload import Outcome, Workload
 
 
 @cache
-def ran(seed: int) -> tuple[Workload, Outcome]:
-    """The workload of a seed, over, and what came of it."""
+def cached_run(seed: int) -> tuple[Workload, Outcome]:
+    """Run the workload of a seed and return it with its outcome."""
     workload = Workload(seed)
     return workload, workload.run()
 
 
 def outcome_of(seed: int, without: frozenset[str] = frozenset()) -> Outcome:
-    """In the place of `hunt.run`, for what is about the hunt and not about the seed."""
+    """Return a cached outcome, as a substitute for `hunt.run` in tests of the runner itself."""
     assert not without
-    return ran(seed)[1]
+    return cached_run(seed)[1]

@@ -1,6 +1,6 @@
-"""The cluster under simulation: seeds of clients and faults, and that a seed is the same everywhere.
+"""Seeded cluster simulations with clients and faults, and their reproducibility across processes.
 
-A failing seed prints how to run it again. `make sim` runs 100, `make long` 2,000.
+A failing seed prints the command that reproduces it. `make sim` runs 100 seeds and `make long` runs 2,000.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ import weakref
 
 import pytest
 
-from streamlog.testing import hunt
-from streamlog.testing.hunt import parse_seeds
-from streamlog.testing.workload import FAULTS_MIN, OPERATIONS_MIN, SECONDS_MIN, Workload
+from streamlog.testing.fuzz import hunt
+from streamlog.testing.fuzz.hunt import parse_seeds
+from streamlog.testing.fuzz.workload import FAULTS_MIN, OPERATIONS_MIN, SECONDS_MIN, Workload
 from tests.processes import said_by
-from tests.sim.seeds import outcome_of, ran
+from tests.sim.seeds import cached_run, outcome_of
 
 pytestmark = pytest.mark.storm
 
 
 @pytest.mark.parametrize("seed", [3])
-def test_a_seed(seed: int) -> None:
-    _, outcome = ran(seed)
+def test_seed_runs_enough_operations_and_faults(seed: int) -> None:
+    _, outcome = cached_run(seed)
     assert outcome.operations >= OPERATIONS_MIN and outcome.virtual_seconds >= SECONDS_MIN
     assert sum(outcome.counts[kind] for kind in hunt.KINDS) >= FAULTS_MIN
     assert outcome.counts["elections"]
 
 
 @pytest.mark.parametrize("seed", [8])
-def test_a_seed_leaves_nothing_behind(seed: int) -> None:
-    threads = set(threading.enumerate())  # one of an earlier test may still end
+def test_seed_leaks_no_workload_and_no_threads(seed: int) -> None:
+    threads = set(threading.enumerate())  # a thread of an earlier test may still be exiting
     workload = Workload(seed)
     workload.run()
     known = weakref.ref(workload)
@@ -43,33 +43,33 @@ def test_a_seed_leaves_nothing_behind(seed: int) -> None:
     assert set(threading.enumerate()) <= threads
 
 
-def test_a_seed_is_the_same_in_every_process() -> None:
+def test_seed_gives_the_same_result_in_every_process() -> None:
     program = (
-        "from streamlog.testing.workload import run\n"
+        "from streamlog.testing.fuzz.workload import run\n"
         "o = run(5)\n"
         "print(o.digest, o.operations, sorted(o.counts.items()))"
     )
     assert len(said_by(program, "0", "4242")) == 1
 
 
-def test_seeds_as_they_are_written() -> None:
+def test_parse_seeds_accepts_lists_and_ranges() -> None:
     assert parse_seeds("3") == [3]
     assert parse_seeds("1,5,7-9") == [1, 5, 7, 8, 9]
     with pytest.raises(ValueError):
         parse_seeds("many")
 
 
-def test_the_command_says_what_happened_and_what_never_did(
+def test_command_reports_event_counts_and_missing_required_events(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(hunt, "run", outcome_of)
     assert hunt.hunt([3], required=("elections",)) == 0
     assert hunt.hunt([3], required=("elections", "miracles")) == 1
-    said = capsys.readouterr().out
-    assert "never happened: miracles" in said and "1 seeds in" in said and "elections" in said
+    output = capsys.readouterr().out
+    assert "never occurred: miracles" in output and "1 seeds in" in output and "elections" in output
 
 
-def test_a_seed_that_fails_says_how_to_run_it_again(
+def test_failing_seed_prints_how_to_reproduce_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     from streamlog.core.replica import leadership
@@ -77,9 +77,9 @@ def test_a_seed_that_fails_says_how_to_run_it_again(
     monkeypatch.setattr(leadership, "high_watermark", lambda known, state, *_: state.log_end_offset)
     level = logging.getLogger("streamlog").level
     assert hunt.main(["--seeds", "3"]) == 1
-    assert logging.getLogger("streamlog").level == level  # a hunt in a process leaves its logging as it was
-    said = capsys.readouterr().out
-    assert "--seeds 3" in said and "Options(" in said and "failed seeds: 3" in said
+    assert logging.getLogger("streamlog").level == level  # the run restores the logging level
+    output = capsys.readouterr().out
+    assert "--seeds 3" in output and "Options(" in output and "failed seeds: 3" in output
 
 
 @pytest.mark.long
@@ -87,11 +87,13 @@ def test_2000_seeds() -> None:
     assert hunt.hunt(list(range(2_000)), jobs=os.cpu_count() or 1) == 0
 
 
-def test_each_process_of_a_hunt_keeps_to_a_processor_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    settled = multiprocessing.get_context("spawn").Value("i", 0)
-    kept: list[set[int]] = []
+def test_each_worker_process_is_pinned_to_a_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
+    workers_started = multiprocessing.get_context("spawn").Value("i", 0)
+    affinities: list[set[int]] = []
     monkeypatch.setattr(hunt.os, "sched_getaffinity", lambda pid: {3, 5}, raising=False)
-    monkeypatch.setattr(hunt.os, "sched_setaffinity", lambda pid, given: kept.append(given), raising=False)
+    monkeypatch.setattr(
+        hunt.os, "sched_setaffinity", lambda pid, given: affinities.append(given), raising=False
+    )
     for _ in range(3):
-        hunt._settle(settled)
-    assert kept == [{3}, {5}, {3}]
+        hunt._pin_to_cpu(workers_started)
+    assert affinities == [{3}, {5}, {3}]

@@ -1,4 +1,4 @@
-"""Deliberate mistakes are found by a checker: three here, all of them in `make long` and `make mutations`."""
+"""Checkers detect deliberate bugs: three by default, and all of them in `make long` and `make mutations`."""
 
 from __future__ import annotations
 
@@ -28,12 +28,14 @@ from tests.sim.mutations import (
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
-def test_found_soon(mutation: Callable[[], list[Any]], seeds: int, checkers: set[str]) -> None:
+def test_mutation_is_detected_within_a_few_seeds(
+    mutation: Callable[[], list[Any]], seeds: int, checkers: set[str]
+) -> None:
     seed, checker, _ = search(mutation, range(seeds))
     assert seed >= 0 and checker in checkers
 
 
-def test_a_mutation_ends() -> None:
+def test_mutation_is_undone_on_exit() -> None:
     before = leadership.high_watermark
     with mutated(high_watermark_ignores_the_slowest):
         assert leadership.high_watermark is not before
@@ -42,7 +44,7 @@ def test_a_mutation_ends() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: str(mutation.__name__))
-def test_found(mutation: Callable[[], list[Any]]) -> None:
+def test_every_mutation_is_detected(mutation: Callable[[], list[Any]]) -> None:
     seed, checker, _ = search(mutation, range(SEEDS_MAX))
     assert seed >= 0, f"no checker found {mutation.__name__} in {SEEDS_MAX} seeds"
     assert checker

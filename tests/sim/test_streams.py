@@ -1,6 +1,4 @@
-"""A streams application on a simulated cluster whose brokers crash, hang and lose their ways: its results are those of an
-undisturbed run.
-"""
+"""A streams application gives the same results with and without broker crashes, pauses and network faults."""
 
 from __future__ import annotations
 
@@ -13,7 +11,7 @@ import pytest
 import streamlog
 from streamlog.errors import StreamlogError
 from streamlog.testing import Simulation
-from streamlog.testing.faults import Adversary
+from streamlog.testing.fuzz.faults import Adversary
 from tests.streams.three_programs import expected, fill, found, make_topics, program
 
 NUMBERS = range(300)
@@ -21,7 +19,7 @@ FAULTS = 12
 
 
 def work_slowly(app, simulation, counts):
-    """So that faults meet it at work."""
+    """Slow down the application, so that faults occur while it is processing."""
     engine = app.program.open_engine()
     step = engine.step
 
@@ -34,8 +32,8 @@ def work_slowly(app, simulation, counts):
     engine.step = slow_step
 
 
-def disturbed(seed):
-    """How often what happened, after checking the results."""
+def run_with_faults(seed):
+    """Run the application under faults, check its results, and return the event counts."""
     simulation, counts = Simulation(seed), Counter()
     options = {"brokers": 3, "default_replication_factor": 3, "min_insync_replicas": 2, "sync": "off"}
     with streamlog.open(":memory:", runtime=simulation, **options) as cluster:
@@ -48,7 +46,7 @@ def disturbed(seed):
         apps = []
 
         def run():
-            while not counts["over"]:
+            while not counts["finished"]:
                 apps.append(program(cluster))
                 try:
                     work_slowly(apps[-1], simulation, counts)
@@ -59,13 +57,13 @@ def disturbed(seed):
                     simulation.sleep(0.5)
 
         task = simulation.spawn("application", run)
-        chance = random.Random(f"streams {seed}")
+        rng = random.Random(f"streams {seed}")
         while adversary.faults < FAULTS:
-            simulation.sleep(chance.uniform(0.05, 1.0))
+            simulation.sleep(rng.uniform(0.05, 1.0))
             adversary.act()
         counts["steps under faults"] = counts["steps"]
         adversary.end_all()
-        counts["over"] = 1
+        counts["finished"] = 1
         while not task.join(500):
             apps[-1].stop()
         program(cluster).run(stop_at_end=True)
@@ -74,11 +72,11 @@ def disturbed(seed):
 
 
 @pytest.mark.parametrize("seed", [1])
-def test_a_seed(seed):
-    disturbed(seed)
+def test_results_are_correct_under_faults(seed):
+    run_with_faults(seed)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 42))
-def test_seeds(seed):
-    disturbed(seed)
+def test_results_are_correct_under_faults_for_many_seeds(seed):
+    run_with_faults(seed)

@@ -1,4 +1,4 @@
-"""Deliberate mistakes in transactions and groups; run beside those of replication, see `mutations`."""
+"""Deliberate bugs in transactions and groups, which `mutations` runs along with the replication bugs."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
+from streamlog.backends.local import transaction_manager
 from streamlog.broker.coordinators.marker_sender import DecidedTransaction
 from streamlog.broker.partitions import producer_states
 from streamlog.broker.partitions.producer_states import ProducerTable
 from streamlog.client.consuming import assigned_partition
-from streamlog.client.transactions import transaction_manager
 from streamlog.core.group import assignor, group_offsets, held_records
 from streamlog.core.group.group_offsets import _validate_commit
 from streamlog.core.transaction import transaction as rules
@@ -23,12 +23,12 @@ _end = held_records.HeldRecords.end
 
 
 def marker_before_the_decision_is_replicated() -> list[Patch]:
-    """Markers go out as soon as the decision is in the coordinator's own log."""
+    """Send markers as soon as the decision is in the coordinator's own log."""
     return [(DecidedTransaction, "is_replicated", property(lambda self: True))]
 
 
 def stable_before_the_marker_is_replicated() -> list[Patch]:
-    """The last stable offset passes a transaction as soon as its leader has the marker."""
+    """Advance the last stable offset past a transaction as soon as the leader has its marker."""
 
     def mutated(self: Any, *arguments: Any) -> None:
         _take(self, *arguments)
@@ -38,7 +38,7 @@ def stable_before_the_marker_is_replicated() -> list[Patch]:
 
 
 def no_fencing() -> list[Patch]:
-    """Neither the coordinator nor the partitions look at producer epochs."""
+    """Skip the producer epoch checks in the coordinator and the partitions."""
 
     def current(state: Any, transactional_id: str, producer_id: int, producer_epoch: int) -> Any:
         if state is not None and state.producer_id == producer_id:
@@ -56,7 +56,7 @@ def no_fencing() -> list[Patch]:
 
 
 def commit_of_an_old_generation() -> list[Patch]:
-    """A group takes the offsets of whoever sends them, member or not, of whatever generation."""
+    """Accept offset commits from any sender, regardless of membership and generation."""
 
     def mutated(*arguments: Any) -> Any:
         error = _validate_commit(*arguments)
@@ -66,7 +66,7 @@ def commit_of_an_old_generation() -> list[Patch]:
 
 
 def offsets_outside_of_the_transaction() -> list[Patch]:
-    """The offsets of what was read are committed at once, whatever becomes of the transaction."""
+    """Commit consumed offsets immediately, regardless of the transaction's outcome."""
 
     def mutated(commit: Any, *_: Any) -> Any:
         return commit
@@ -74,32 +74,32 @@ def offsets_outside_of_the_transaction() -> list[Patch]:
     return [(transaction_manager, "transactional", mutated)]
 
 
-def replay_takes_an_abort_for_a_commit() -> list[Patch]:
-    """Offsets of aborted transactions count."""
+def apply_offsets_of_aborted_transactions() -> list[Patch]:
+    """Apply the offsets of aborted transactions."""
     return [(held_records.HeldRecords, "end", lambda self, producer_id, _: _end(self, producer_id, True))]
 
 
-def read_what_was_aborted() -> list[Patch]:
-    """Who reads committed records is not told which transactions were aborted."""
+def read_aborted_records() -> list[Patch]:
+    """Hide the list of aborted transactions from `read_committed` consumers."""
     return [(assigned_partition, "aborted_of", lambda *_: [])]
 
 
 def forget_to_hold_offsets() -> list[Patch]:
-    """Before KIP-447: who takes a partition over reads from the offset that an open transaction is about to move."""
+    """Let a partition's new owner read an offset that an open transaction will change, as before KIP-447."""
     from streamlog.broker.coordinators import group_coordinator
 
     return [(group_coordinator, "check_stable", lambda *_: None)]
 
 
-def batches_of_no_transaction() -> list[Patch]:
-    """Batches travel before their partitions are told to the coordinator: they never get a marker."""
-    from streamlog.broker.cluster import dispatching
+def partitions_not_added_to_the_transaction() -> list[Patch]:
+    """Send batches without adding their partitions to the transaction, so that they never get a marker."""
+    from streamlog.cluster import dispatching
 
     return [(dispatching, "not_in_transaction", lambda *_: None)]
 
 
-def the_next_coordinator_decides_anew() -> list[Patch]:
-    """Who takes over a decided transaction aborts it."""
+def new_coordinator_reverses_a_commit() -> list[Patch]:
+    """Make a new coordinator abort a transaction that was already decided as committed."""
 
     def mutated(value: bytes) -> Any:
         state = _decode(value)
@@ -111,7 +111,7 @@ def the_next_coordinator_decides_anew() -> list[Patch]:
 
 
 def two_owners_while_a_partition_moves() -> list[Patch]:
-    """Cooperative: what moves is given to its new owner before the old one has let go of it."""
+    """Assign a moving partition to its new owner before the old one releases it (cooperative protocol)."""
 
     def mutated(partitions: Any, subscriptions: Any) -> Any:
         claims = {member_id: (one.owned, one.generation) for member_id, one in subscriptions.items()}
@@ -129,10 +129,10 @@ TRANSACTION_MUTATIONS = (
     no_fencing,
     commit_of_an_old_generation,
     offsets_outside_of_the_transaction,
-    replay_takes_an_abort_for_a_commit,
-    read_what_was_aborted,
+    apply_offsets_of_aborted_transactions,
+    read_aborted_records,
     forget_to_hold_offsets,
-    batches_of_no_transaction,
-    the_next_coordinator_decides_anew,
+    partitions_not_added_to_the_transaction,
+    new_coordinator_reverses_a_commit,
     two_owners_while_a_partition_moves,
 )

@@ -1,4 +1,4 @@
-"""What the spec tests of replication share: a real cluster under a simulation, and requests a client sends by hand."""
+"""Shared helpers for the replication spec tests: a simulated cluster and hand-built client requests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streamlog.testing import Simulation
 
 
 class Replicas:
-    """A cluster with topic `t` of one partition, and what its replicas hold. Brokers are 0, 1, 2 as told here."""
+    """A cluster with a single-partition topic `t`, and access to its replicas. Broker IDs start at 0."""
 
     def __init__(self, cluster: Any, simulation: Simulation) -> None:
         self.cluster = cluster
@@ -35,7 +35,7 @@ class Replicas:
             self.cluster.brokers[broker_id].start()
 
     def cut(self, broker_id: int) -> None:
-        """Cut a broker off from the others and from the metadata log."""
+        """Isolate a broker from the other brokers and from the metadata log."""
         others = {broker.id for broker in self.cluster.brokers} - {broker_id}
         self.cluster.network.partition({broker_id}, {*others, "metadata"})
 
@@ -44,7 +44,7 @@ class Replicas:
     def post(
         self, *values: bytes, acks: int = -1, to: int | None = None, timeout_ms: int = 30_000
     ) -> Pending:
-        """A Produce to the leader, or to whom an old client takes for it; no retries."""
+        """Send one Produce request to the leader, or to broker `to` as a stale client would. Do not retry."""
         leader = self.partition.leader if to is None else to
         assert leader is not None
         batch = seal_columnar([None] * len(values), list(values), timestamps=self.simulation.clock.wall_ms())
@@ -52,7 +52,7 @@ class Replicas:
         return pending
 
     def outcome(self, pending: Pending, seconds: float = 0.0) -> api.Produced:
-        """What became of it, after at most so long. Its error is in it."""
+        """Wait at most `seconds` for the response and return it. Errors are returned in it, not raised."""
         for _ in range(round(seconds * 100)):
             if pending.done:
                 break
@@ -63,13 +63,13 @@ class Replicas:
         return produced
 
     def append(self, *values: bytes, acks: int = -1, to: int | None = None) -> int:
-        """One batch, acknowledged: its first offset."""
+        """Append one batch, wait for its acknowledgement and return its base offset."""
         produced = self.outcome(self.post(*values, acks=acks, to=to), 10)
         if produced.error is not None:
             raise produced.error
         return produced.base_offset
 
-    # -- what there is -------------------------------------------------------------------------------------------------
+    # -- inspecting state ------------------------------------------------------------------------------------
 
     @property
     def partition(self) -> Any:
@@ -99,7 +99,7 @@ class Replicas:
         return [tuple(entry) for entry in self.replica(broker_id).epochs.entries]
 
     def stored(self, broker_id: int) -> list[tuple[int, bytes]]:
-        """The replica's batches, byte for byte, with their offsets."""
+        """Return the replica's encoded batches with their base offsets."""
         broker, partition = self.broker(broker_id), self.replica(broker_id)
         state, found = partition.state, []
         offset = state.log_start_offset
@@ -111,7 +111,7 @@ class Replicas:
         return found
 
     def values(self, broker_id: int | None = None) -> list[bytes]:
-        """What consumers read; with a broker: everything its replica holds."""
+        """Return the values visible to consumers or, given a broker, all values in its replica."""
         if broker_id is None:
             return [record.value for record in self.partition.read(0, 10_000)]
         broker, partition = self.broker(broker_id), self.replica(broker_id)
@@ -126,7 +126,7 @@ class Replicas:
         return found
 
     def assert_alike(self) -> None:
-        """Every running replica holds the same bytes under the same offsets."""
+        """Assert that all running replicas hold the same bytes at the same offsets."""
         ids = [broker.id for broker in self.cluster._backend.brokers]
         assert len(ids) > 1, "nothing to compare"
         first = self.stored(ids[0])

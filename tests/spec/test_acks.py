@@ -1,4 +1,4 @@
-"""acks and min.insync.replicas by Kafka's rules, case by case, on a real cluster of three brokers; 0 leads."""
+"""Kafka's rules for `acks` and `min.insync.replicas`, on a simulated cluster led by broker 0."""
 
 from __future__ import annotations
 
@@ -18,21 +18,20 @@ SEEDS = pytest.mark.parametrize("seed", [1, 2, 3])
 
 
 @SEEDS
-def test_all_in_sync_min_2_acks_all_waits_until_both_have_it(seed: int) -> None:
-    """{1,2,3}, 2, all: wait until 2 AND 3 have it."""
+def test_acks_all_waits_for_the_whole_isr(seed: int) -> None:
+    """With three in-sync replicas, `min.insync.replicas=2` does not lower the number of required copies."""
     with replicated(seed, config={"min.insync.replicas": 2}) as replicas:
         replicas.cluster.network.delay(0, 1, 100)
         replicas.cluster.network.delay(0, 2, 300)
         pending = replicas.post(b"a")
-        replicas.sleep(0.45)  # one has it and has said so, the other's data is on its way
+        replicas.sleep(0.45)  # broker 1 has acknowledged; broker 2's data is in transit
         assert replicas.end(1) == 1 and replicas.end(2) == 0 and not pending.done
         assert replicas.outcome(pending, 5).base_offset == 0
         assert replicas.end(1) == replicas.end(2) == 1
 
 
 @SEEDS
-def test_all_in_sync_a_slow_one_delays_everyone_until_shrink(seed: int) -> None:
-    """{1,2,3}, 2, all: a slow 3 delays everyone until shrink."""
+def test_slow_follower_delays_acks_all_until_the_isr_shrinks(seed: int) -> None:
     with replicated(
         seed,
         config={"min.insync.replicas": 2},
@@ -40,7 +39,7 @@ def test_all_in_sync_a_slow_one_delays_everyone_until_shrink(seed: int) -> None:
         broker_session_timeout_ms=60_000,
     ) as replicas:
         replicas.append(b"a")
-        replicas.cluster.network.drop(0, 2)  # it lives, and hears nothing from the leader
+        replicas.cluster.network.drop(0, 2)  # broker 2 is alive but receives nothing from the leader
         pending = replicas.post(b"b")
         replicas.sleep(3.9)
         assert not pending.done and replicas.high_watermark(0) == 1 and replicas.isr == {0, 1, 2}
@@ -49,8 +48,7 @@ def test_all_in_sync_a_slow_one_delays_everyone_until_shrink(seed: int) -> None:
 
 
 @SEEDS
-def test_two_in_sync_min_2_acks_all_is_ok_with_both(seed: int) -> None:
-    """{1,2}, 2, all: ok with 1,2."""
+def test_acks_all_succeeds_when_the_isr_is_at_min_isr(seed: int) -> None:
     with replicated(seed, config={"min.insync.replicas": 2}) as replicas:
         replicas.crash(2)
         assert replicas.isr == {0, 1}
@@ -59,8 +57,8 @@ def test_two_in_sync_min_2_acks_all_is_ok_with_both(seed: int) -> None:
 
 
 @SEEDS
-def test_one_in_sync_min_2_acks_all_is_refused_and_not_written(seed: int) -> None:
-    """{1}, 2, all: NOT_ENOUGH_REPLICAS, not written."""
+def test_acks_all_below_min_isr_is_rejected_and_not_written(seed: int) -> None:
+    """The error is NOT_ENOUGH_REPLICAS."""
     with replicated(seed, config={"min.insync.replicas": 2}) as replicas:
         replicas.crash(1, 2)
         error = replicas.outcome(replicas.post(b"a")).error
@@ -72,8 +70,8 @@ def test_one_in_sync_min_2_acks_all_is_refused_and_not_written(seed: int) -> Non
 
 @SEEDS
 @pytest.mark.parametrize("acks", [0, 1])
-def test_one_in_sync_min_2_acks_1_or_0_is_written_acked_and_invisible(seed: int, acks: int) -> None:
-    """{1}, 2, 1 or 0: written, acked; HW frozen, invisible to consumers (>= 3.7)."""
+def test_acks_0_or_1_below_min_isr_is_written_but_not_readable(seed: int, acks: int) -> None:
+    """As in Kafka 3.7 and later, the high watermark does not advance below the minimum ISR."""
     with replicated(seed, config={"min.insync.replicas": 2}) as replicas:
         replicas.crash(1, 2)
         assert replicas.outcome(replicas.post(b"a", acks=acks)).error is None
@@ -85,9 +83,11 @@ def test_one_in_sync_min_2_acks_1_or_0_is_written_acked_and_invisible(seed: int,
 
 
 @SEEDS
-def test_two_in_sync_min_2_then_one_dies_before_its_fetch(seed: int) -> None:
-    """{1,2}, 2, all, then 2 dies before fetch: HW cannot move; after shrink still cannot (strict); REQUEST_TIMED_OUT at
-    request timeout; record remains later, can become committed later."""
+def test_acks_all_times_out_if_a_required_follower_dies_before_fetching(seed: int) -> None:
+    """The high watermark cannot advance, even after the ISR shrinks, because of the strict minimum ISR.
+
+    The request fails with REQUEST_TIMED_OUT. The record stays in the log and can be committed later.
+    """
     with replicated(seed, config={"min.insync.replicas": 2}) as replicas:
         replicas.crash(2)
         replicas.cluster.network.drop(0, 1)  # before its fetch
@@ -107,8 +107,8 @@ def test_two_in_sync_min_2_then_one_dies_before_its_fetch(seed: int) -> None:
 
 
 @SEEDS
-def test_high_watermark_reached_and_the_isr_drops_before_the_check(seed: int) -> None:
-    """{1,2}, 2, all, HW reached, ISR drops before check: NOT_ENOUGH_REPLICAS_AFTER_APPEND."""
+def test_isr_shrink_before_the_acknowledgement_gives_not_enough_replicas_after_append(seed: int) -> None:
+    """The high watermark reaches the record, but the ISR drops below the minimum before it is checked."""
     with replicated(seed, brokers=2, config={"min.insync.replicas": 2}) as replicas:
         replicas.cluster.network.delay(0, 1, 300)
         pending = replicas.post(b"a")
@@ -125,8 +125,7 @@ def test_high_watermark_reached_and_the_isr_drops_before_the_check(seed: int) ->
 
 
 @SEEDS
-def test_a_retry_after_that_without_idempotence_duplicates(seed: int) -> None:
-    """Retry after timeout without idempotence duplicates."""
+def test_retry_after_timeout_writes_a_duplicate_without_idempotence(seed: int) -> None:
     with replicated(seed, brokers=2, config={"min.insync.replicas": 2}) as replicas:
         offset = _retried_after_a_timeout(replicas, enable_idempotence=False)
         assert replicas.values() == [b"a"] * len(replicas.values()) and len(replicas.values()) > 1
@@ -134,7 +133,7 @@ def test_a_retry_after_that_without_idempotence_duplicates(seed: int) -> None:
 
 
 @SEEDS
-def test_a_retry_after_that_with_idempotence_does_not(seed: int) -> None:
+def test_retry_after_timeout_writes_no_duplicate_with_idempotence(seed: int) -> None:
     with replicated(seed, brokers=2, config={"min.insync.replicas": 2}) as replicas:
         assert _retried_after_a_timeout(replicas) == 0
         assert replicas.values() == [b"a"]
@@ -153,8 +152,8 @@ def _retried_after_a_timeout(replicas: Replicas, **options: object) -> int:
 
 
 @SEEDS
-def test_all_in_sync_min_5_is_capped_by_the_replication_factor(seed: int) -> None:
-    """{1,2,3}, 5, all: effective min = 3, ok (min.isr > RF is capped)."""
+def test_min_isr_is_capped_by_the_replication_factor(seed: int) -> None:
+    """With three replicas, `min.insync.replicas=5` has an effective value of 3."""
     with replicated(seed, config={"min.insync.replicas": 5}) as replicas:
         assert replicas.append(b"a") == 0
         replicas.crash(2)
@@ -162,8 +161,8 @@ def test_all_in_sync_min_5_is_capped_by_the_replication_factor(seed: int) -> Non
 
 
 @SEEDS
-def test_one_in_sync_min_1_is_ok_alone(seed: int) -> None:
-    """{1}, 1, all: ok alone: acks=all is not a majority."""
+def test_acks_all_succeeds_with_only_the_leader_when_min_isr_is_1(seed: int) -> None:
+    """`acks="all"` requires the ISR, not a majority of the replicas."""
     with replicated(seed) as replicas:
         replicas.crash(1, 2)
         assert replicas.append(b"a") == 0
@@ -171,8 +170,8 @@ def test_one_in_sync_min_1_is_ok_alone(seed: int) -> None:
 
 
 @SEEDS
-def test_leader_deposed_while_waiting(seed: int) -> None:
-    """leader deposed while waiting, all: NOT_LEADER_OR_FOLLOWER."""
+def test_waiting_produce_fails_when_the_leader_is_deposed(seed: int) -> None:
+    """The error is NOT_LEADER_OR_FOLLOWER."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.cut(0)
@@ -187,8 +186,7 @@ def test_leader_deposed_while_waiting(seed: int) -> None:
 
 
 @SEEDS
-def test_all_of_a_requests_partitions_must_finish_and_each_has_its_own_error(seed: int) -> None:
-    """All of one request's partitions must finish before the answer; each carries its own error."""
+def test_produce_response_waits_for_all_partitions_and_has_an_error_per_partition(seed: int) -> None:
     with replicated(seed) as replicas:
         cluster = replicas.cluster
         cluster.create_topic("strict", replication_factor=3, config={"min.insync.replicas": 3})

@@ -1,4 +1,4 @@
-"""Compaction by Kafka's rules, sentence by sentence. Over both body layouts."""
+"""Kafka's log compaction rules, tested with both batch layouts."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from streamlog.storage.env import Environment
 from tests.storage.builders import OwnedLog, marker
 
 FILLER = (b"filler", b"-", 0)
-"""One more batch "rolls" the log: the newest batch is never cleaned."""
+"""An extra batch that acts like a segment roll, because the newest batch is never cleaned."""
 
 
-def test_c1(owned: OwnedLog) -> None:
-    """C1: k1=a@0,k2=b@1,k1=c@2,k2=null@3, roll, clean: left 2,3; first pass stamps the horizon; after
-    delete.retention.ms the next pass leaves 2 (+ possibly empty last batch); fetch from 0 returns 2 first."""
+def test_c1_compaction_keeps_latest_values_and_later_removes_tombstones(owned: OwnedLog) -> None:
+    """The first pass leaves offsets 2 and 3 and sets the delete horizon.
+
+    A pass after `delete.retention.ms` removes the tombstone at 3, leaving an empty batch. A fetch from offset
+    0 returns offset 2 first.
+    """
     for key, value in ((b"k1", b"a"), (b"k2", b"b"), (b"k1", b"c"), (b"k2", None)):
         owned.append((key, value, 0))
     owned.append(FILLER)
@@ -35,8 +38,8 @@ def test_c1(owned: OwnedLog) -> None:
     assert owned.records(0)[0] == (2, b"k1", b"c")
 
 
-def test_c1_in_one_batch(owned: OwnedLog) -> None:
-    """C1, with the four records in one batch: the batch keeps its offset range."""
+def test_c1_compacted_batch_keeps_its_offset_range(owned: OwnedLog) -> None:
+    """Repeat the previous scenario with all four records in one batch."""
     owned.append((b"k1", b"a", 5), (b"k2", b"b", 6), (b"k1", b"c", 7), (b"k2", None, 8))
     owned.append(FILLER)
     owned.compact(now_ms=100, delete_retention_ms=1000)
@@ -50,11 +53,11 @@ def test_c1_in_one_batch(owned: OwnedLog) -> None:
     assert [record.timestamp for record in batch.records("t", 0)] == [7]
 
 
-# -- 1
+# -- 1. surviving records ------------------------------------------------------------------------------------
 
 
 def test_1_keeps_at_least_the_last_value_per_key(owned: OwnedLog) -> None:
-    """3.7.1: keeps at least the last value per key; never reorders, never renumbers."""
+    """Compaction never reorders or renumbers records."""
     for number in range(30):
         owned.append(*[(b"k%d" % (number * item % 7), b"v%d" % number, number) for item in range(1, 4)])
     before = owned.records()
@@ -67,8 +70,9 @@ def test_1_keeps_at_least_the_last_value_per_key(owned: OwnedLog) -> None:
     assert len(after) == 7
 
 
-def test_1_offsets_of_survivors_are_unchanged_and_a_removed_offset_reads_the_next(owned: OwnedLog) -> None:
-    """3.7.1: offsets of survivors unchanged; reading a removed offset returns the next one."""
+def test_1_offsets_are_unchanged_and_reading_a_removed_offset_returns_the_next_record(
+    owned: OwnedLog,
+) -> None:
     for key in (b"a", b"b", b"a", b"c"):
         owned.append((key, b"v", 0))
     owned.append(FILLER)
@@ -79,20 +83,19 @@ def test_1_offsets_of_survivors_are_unchanged_and_a_removed_offset_reads_the_nex
 
 
 def test_1_records_keep_timestamp_and_headers(owned: OwnedLog) -> None:
-    """3.7.1: survivors are the same records."""
     owned.append((b"a", b"1", 10), (b"b", b"2", 20), (b"a", b"3", 30))
     owned.append(FILLER)
     kept = owned.batches()[0].records("t", 0)[1:]
     owned.compact()
     assert owned.batches()[0].records("t", 0) == kept
-    assert owned.batches()[0].magic == owned.headers()[1].header.magic  # the layout stays
+    assert owned.batches()[0].magic == owned.headers()[1].header.magic  # the layout is unchanged
 
 
-# -- 2
+# -- 2. the uncleanable part of the log ----------------------------------------------------------------------
 
 
 def test_2_never_cleans_the_newest_batch(owned: OwnedLog) -> None:
-    """3.7.2: never cleans: active segment."""
+    """The newest batch corresponds to Kafka's active segment."""
     owned.append((b"a", b"1", 0))
     owned.append((b"a", b"2", 0), (b"a", b"3", 0))
     owned.compact()
@@ -100,7 +103,6 @@ def test_2_never_cleans_the_newest_batch(owned: OwnedLog) -> None:
 
 
 def test_2_never_cleans_at_or_above_the_last_stable_offset(owned: OwnedLog) -> None:
-    """3.7.2: never cleans anything >= LSO."""
     for _ in range(4):
         owned.append((b"a", b"v", 0))
     owned.compact(last_stable_offset=2)
@@ -109,18 +111,20 @@ def test_2_never_cleans_at_or_above_the_last_stable_offset(owned: OwnedLog) -> N
     assert owned.offsets() == [2, 3]
 
 
-def test_2_never_cleans_what_is_younger_than_the_lag(owned: OwnedLog) -> None:
-    """3.7.2: never cleans segments with largestTimestamp > now - min.compaction.lag.
-    So duplicates in the head are normal: do not promise unique keys."""
+def test_2_never_cleans_records_younger_than_the_min_compaction_lag(owned: OwnedLog) -> None:
+    """Batches with a largest timestamp above `now - min.compaction.lag.ms` are skipped.
+
+    Duplicate keys are therefore normal at the head of the log.
+    """
     for timestamp in (10, 20, 31, 5, 40):
         owned.append((b"a", b"v", timestamp))
     owned.compact(now_ms=130, min_compaction_lag_ms=100)
-    assert owned.offsets() == [1, 2, 3, 4]  # 31 is young, and everything behind it waits with it
+    assert owned.offsets() == [1, 2, 3, 4]  # 31 is too recent and blocks all later batches
     owned.compact(now_ms=131, min_compaction_lag_ms=100)
     assert owned.offsets() == [3, 4]
 
 
-# -- 3
+# -- 3. triggers ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -133,10 +137,10 @@ def test_2_never_cleans_what_is_younger_than_the_lag(owned: OwnedLog) -> None:
         (10, 0, 0.0, False),
     ],
 )
-def test_3_triggers_when_dirty_bytes_to_total_exceed_the_ratio(
+def test_3_triggers_when_the_dirty_ratio_exceeds_the_threshold(
     clean: int, dirty: int, ratio: float, due: bool
 ) -> None:
-    """3.7.3: triggers: dirty bytes/total > ratio (strictly)."""
+    """The ratio of dirty bytes to total bytes must be strictly greater than the threshold."""
     dirtiness = cleaner.Dirtiness(clean, dirty, 50)
     assert due == cleaner.needs_compaction(
         dirtiness, now_ms=100, min_cleanable_dirty_ratio=ratio, max_compaction_lag_ms=1 << 62
@@ -150,15 +154,17 @@ def test_3_triggers_when_dirty_bytes_to_total_exceed_the_ratio(
 def test_3_triggers_when_the_oldest_dirty_record_is_too_old(
     dirty: int, earliest: int, now_ms: int, due: bool
 ) -> None:
-    """3.7.3: ... or oldest dirty record older than max.compaction.lag."""
+    """The age limit is `max.compaction.lag.ms`."""
     dirtiness = cleaner.Dirtiness(1000, dirty, earliest)
     assert due == cleaner.needs_compaction(
         dirtiness, now_ms=now_ms, min_cleanable_dirty_ratio=0.5, max_compaction_lag_ms=100
     )
 
 
-def test_3_dirt_is_measured_from_the_first_dirty_offset_to_the_uncleanable_head(owned: OwnedLog) -> None:
-    """3.7.3, LogToClean: total = clean + cleanable; the head counts for neither."""
+def test_3_dirty_bytes_are_measured_from_the_first_dirty_offset_to_the_uncleanable_head(
+    owned: OwnedLog,
+) -> None:
+    """As in Kafka's LogToClean, the total is clean plus cleanable bytes and excludes the head."""
     for timestamp in (40, 30, 20, 10, 5):
         owned.append((b"a", b"v", timestamp))
     size = owned.batches()[0].size_bytes
@@ -171,12 +177,14 @@ def test_3_dirt_is_measured_from_the_first_dirty_offset_to_the_uncleanable_head(
         assert cleaner.measure_dirty(snapshot, 7, 4, 4, 5 * size) == cleaner.Dirtiness(4 * size, 0, -1)
 
 
-# -- 4
+# -- 4. tombstones -------------------------------------------------------------------------------------------
 
 
-def test_4_the_first_pass_stamps_the_horizon_and_a_later_pass_removes(owned: OwnedLog) -> None:
-    """3.7.4: first pass that sees a tombstone stamps deleteHorizon = now + delete.retention.ms; removed on a
-    later pass when now >= horizon. Later passes do not move the horizon."""
+def test_4_first_pass_sets_the_delete_horizon_and_a_later_pass_removes_the_tombstone(owned: OwnedLog) -> None:
+    """The first pass that sees a tombstone sets the horizon to `now + delete.retention.ms`.
+
+    Later passes do not move the horizon. They remove the tombstone once `now >= horizon`.
+    """
     owned.append((b"a", None, 7))
     owned.append((b"b", b"v", 8))
     owned.append(FILLER)
@@ -188,8 +196,8 @@ def test_4_the_first_pass_stamps_the_horizon_and_a_later_pass_removes(owned: Own
     assert owned.offsets() == [1, 2]
 
 
-def test_4_tombstones_may_be_kept_for_ever(owned: OwnedLog) -> None:
-    """delete.retention.ms may be Long.MAX_VALUE; a horizon is an i64 as well."""
+def test_4_tombstones_can_be_kept_forever(owned: OwnedLog) -> None:
+    """`delete.retention.ms` can be Long.MAX_VALUE, and the horizon must still fit in an int64."""
     owned.append((b"a", None, 7))
     owned.append(FILLER)
     for now_ms in (1_700_000_000_000, 1 << 61):
@@ -199,16 +207,15 @@ def test_4_tombstones_may_be_kept_for_ever(owned: OwnedLog) -> None:
     assert owned.batches()[0].records("t", 0)[0].timestamp == 7
 
 
-def test_4_a_horizon_makes_a_pass_due_though_nothing_is_dirty(owned: OwnedLog) -> None:
-    """Beyond Kafka, which waits for the next dirty records."""
+def test_4_expired_delete_horizon_triggers_a_pass_without_dirty_records(owned: OwnedLog) -> None:
+    """This differs from Kafka, which waits for new dirty records."""
     nothing = cleaner.Dirtiness(100, 0, -1)
     options = {"min_cleanable_dirty_ratio": 0.5, "max_compaction_lag_ms": 1 << 62}
     for horizon, due in ((-1, False), (100, True), (101, False)):
         assert due == cleaner.needs_compaction(nothing, now_ms=100, next_delete_horizon_ms=horizon, **options)  # type: ignore[arg-type]
 
 
-def test_4_a_tombstone_with_a_newer_value_is_just_removed(owned: OwnedLog) -> None:
-    """3.7.4: a tombstone with a newer value is just removed."""
+def test_4_tombstone_superseded_by_a_newer_value_is_removed_immediately(owned: OwnedLog) -> None:
     owned.append((b"a", None, 0))
     owned.append((b"a", b"v", 0))
     owned.append(FILLER)
@@ -216,8 +223,8 @@ def test_4_a_tombstone_with_a_newer_value_is_just_removed(owned: OwnedLog) -> No
     assert owned.offsets() == [1, 2]
 
 
-def test_4_a_tombstone_removes_the_values_before_it_at_once(owned: OwnedLog) -> None:
-    """3.7.4: a reader that starts at 0 within delete.retention.ms sees the delete, not the value."""
+def test_4_tombstone_removes_earlier_values_in_the_first_pass(owned: OwnedLog) -> None:
+    """A consumer that starts at offset 0 within `delete.retention.ms` sees the tombstone, not the value."""
     owned.append((b"a", b"v", 0))
     owned.append((b"a", None, 0))
     owned.append(FILLER)
@@ -225,8 +232,8 @@ def test_4_a_tombstone_removes_the_values_before_it_at_once(owned: OwnedLog) -> 
     assert owned.records()[0] == (1, b"a", None)
 
 
-def test_4_values_beside_a_removed_tombstone_stay(owned: OwnedLog) -> None:
-    """3.7.4: the horizon is the batch's, what it removes are tombstones only."""
+def test_4_values_in_the_same_batch_as_a_removed_tombstone_are_kept(owned: OwnedLog) -> None:
+    """The delete horizon applies to a whole batch but removes only its tombstones."""
     owned.append((b"a", None, 5), (b"b", b"v", 6), (b"c", None, 7))
     owned.append(FILLER)
     owned.compact(now_ms=50, delete_retention_ms=100)
@@ -235,11 +242,14 @@ def test_4_values_beside_a_removed_tombstone_stay(owned: OwnedLog) -> None:
     assert owned.batches()[0].records("t", 0)[0].timestamp == 6
 
 
-# -- 5
+# -- 5. transactions -----------------------------------------------------------------------------------------
 
 
 def transaction_log(owned: OwnedLog) -> list[AbortedTransaction]:
-    """producer 1 aborts k=lost@0 (marker 2), producer 2 commits k2=kept@1 (marker 3), then k3 and filler."""
+    """Write two transactions, then k3 and a filler, and return the aborted transaction.
+
+    Producer 1 aborts k=lost at offset 0 (marker at 2). Producer 2 commits k2=kept at offset 1 (marker at 3).
+    """
     options = {"producer_epoch": 0, "base_sequence": 0, "transactional": True}
     owned.append((b"k", b"lost", 0), producer_id=1, **options)
     owned.append((b"k2", b"kept", 0), producer_id=2, **options)
@@ -251,14 +261,13 @@ def transaction_log(owned: OwnedLog) -> list[AbortedTransaction]:
 
 
 def test_5_aborted_records_are_removed_regardless_of_key(owned: OwnedLog) -> None:
-    """3.7.5: aborted txn records are removed regardless of key."""
     aborted = transaction_log(owned)
     owned.compact(aborted=aborted)
     assert owned.offsets() == [1, 4, 5]
 
 
 def test_5_an_aborted_record_does_not_supersede_a_committed_one(owned: OwnedLog) -> None:
-    """3.7.5: the offset map does not contain aborted records."""
+    """The offset map does not contain aborted records."""
     owned.append((b"k", b"kept", 0))
     owned.append((b"k", b"lost", 0), producer_id=1, producer_epoch=0, base_sequence=0, transactional=True)
     owned.append(marker(ControlType.ABORT, 1))
@@ -267,8 +276,7 @@ def test_5_an_aborted_record_does_not_supersede_a_committed_one(owned: OwnedLog)
     assert owned.records()[:-1] == [(0, b"k", b"kept")]
 
 
-def test_5_markers_stay_until_their_data_is_gone_and_the_horizon_passed(owned: OwnedLog) -> None:
-    """3.7.5: commit/abort markers stay until their data is gone and the horizon passed."""
+def test_5_markers_are_kept_until_their_data_is_removed_and_the_horizon_has_passed(owned: OwnedLog) -> None:
     aborted = transaction_log(owned)
 
     def markers() -> list[int]:
@@ -276,14 +284,14 @@ def test_5_markers_stay_until_their_data_is_gone_and_the_horizon_passed(owned: O
 
     owned.compact(now_ms=10, delete_retention_ms=100, aborted=aborted)  # removes the aborted data
     assert markers() == [2, 3]
-    compaction = owned.compact(now_ms=20, delete_retention_ms=100, aborted=aborted)  # no data left: stamps
+    compaction = owned.compact(now_ms=20, delete_retention_ms=100, aborted=aborted)  # sets the horizon
     assert compaction.next_delete_horizon_ms == 120
     assert owned.batches(2)[0].delete_horizon_ms == 120
     assert owned.batches(2)[0].control_record().kind is ControlType.ABORT
     owned.compact(now_ms=119, aborted=aborted)
     assert markers() == [2, 3]
     owned.compact(now_ms=120, aborted=aborted)
-    assert markers() == [3]  # producer 2's data is there still
+    assert markers() == [3]  # producer 2's data still exists
     owned.append((b"k2", b"newer", 0))
     owned.append(FILLER)
     owned.compact(now_ms=200, delete_retention_ms=100)
@@ -293,8 +301,35 @@ def test_5_markers_stay_until_their_data_is_gone_and_the_horizon_passed(owned: O
     assert markers() == []
 
 
-def test_5_a_stale_range_does_not_eat_the_producers_next_transaction(owned: OwnedLog) -> None:
-    """3.7.5, CleanedTransactionMetadata: a range ends with its marker, also when the marker is long gone."""
+def test_5_without_followers_a_commit_marker_is_removed_together_with_its_data(owned: OwnedLog) -> None:
+    """An abort marker stays, because a consumer that has fetched the aborted records waits for it."""
+    aborted = transaction_log(owned)
+
+    def markers() -> list[int]:
+        return [stored.header.base_offset for stored in owned.headers() if stored.header.is_control]
+
+    owned.compact(aborted=aborted, is_replicated=False)
+    assert markers() == [2, 3]
+    owned.append((b"k2", b"newer", 0))
+    owned.append(FILLER)
+    owned.compact(aborted=aborted, is_replicated=False)
+    assert markers() == [2]
+
+
+def test_5_without_followers_the_last_marker_of_a_producer_is_kept(owned: OwnedLog) -> None:
+    for epoch in range(3):
+        owned.append(
+            (b"a", b"1", 0), producer_id=9, producer_epoch=epoch, base_sequence=0, transactional=True
+        )
+        owned.append(marker(ControlType.COMMIT, 9, producer_epoch=epoch + 1))
+    owned.append((b"a", b"2", 0))
+    owned.append(FILLER)
+    owned.compact(producers={9: ProducerTail(None, 3)}, is_replicated=False)
+    assert [stored.header.base_offset for stored in owned.headers()] == [5, 6, 7]
+
+
+def test_5_stale_aborted_range_does_not_remove_the_next_transaction(owned: OwnedLog) -> None:
+    """As in Kafka's CleanedTransactionMetadata, a range ends at its marker, even if that was removed."""
     aborted = transaction_log(owned)
     owned.compact(now_ms=0, delete_retention_ms=0, aborted=aborted)
     owned.compact(now_ms=0, delete_retention_ms=0, aborted=aborted)
@@ -309,12 +344,11 @@ def test_5_a_stale_range_does_not_eat_the_producers_next_transaction(owned: Owne
     assert (6, b"k", b"again") in owned.records()
 
 
-# -- 6
+# -- 6. empty batches ----------------------------------------------------------------------------------------
 
 
 def test_6_the_last_batch_of_an_active_producer_is_kept_even_if_emptied(owned: OwnedLog) -> None:
-    """3.7.6: last batch of every active producer is kept even if emptied (0 records; offset still advances
-    via lastOffsetDelta)."""
+    """The empty batch still advances the offset through its lastOffsetDelta."""
     owned.append((b"a", b"1", 3), (b"a", b"2", 4), producer_id=9, producer_epoch=2, base_sequence=5)
     owned.append((b"a", b"3", 5))
     owned.append(FILLER)
@@ -325,12 +359,12 @@ def test_6_the_last_batch_of_an_active_producer_is_kept_even_if_emptied(owned: O
     assert empty.max_timestamp == 4
     owned.compact(producers={9: ProducerTail(1, 2)}, first_dirty_offset=0)
     assert owned.batches()[0] == empty
-    owned.compact(producers={9: ProducerTail(70, 2)}, first_dirty_offset=0)  # it wrote on, or expired
+    owned.compact(producers={9: ProducerTail(70, 2)}, first_dirty_offset=0)  # it has written more, or expired
     assert owned.batches()[0].base_offset == 2
 
 
-def test_6_of_a_producer_whose_newest_entry_is_a_marker_the_marker_is_kept(owned: OwnedLog) -> None:
-    """3.7.6; Cleaner.isBatchLastRecordOfProducer: the marker has the last producer epoch."""
+def test_6_marker_is_kept_if_it_is_the_last_batch_of_its_producer(owned: OwnedLog) -> None:
+    """As in Kafka's Cleaner.isBatchLastRecordOfProducer, the marker preserves the last producer epoch."""
     owned.append((b"a", b"1", 0), producer_id=9, producer_epoch=2, base_sequence=0, transactional=True)
     owned.append(marker(ControlType.COMMIT, 9, producer_epoch=2))
     owned.append((b"a", b"2", 0))
@@ -345,7 +379,6 @@ def test_6_of_a_producer_whose_newest_entry_is_a_marker_the_marker_is_kept(owned
 
 
 def test_6_the_last_batch_of_the_cleaned_range_is_kept_even_if_emptied(owned: OwnedLog) -> None:
-    """3.7.6: last batch of the cleaned range is kept even if emptied."""
     owned.append((b"a", b"1", 0))
     owned.append((None, b"unkeyed", 0))
     owned.append(FILLER)
@@ -360,8 +393,8 @@ def test_6_the_last_batch_of_the_cleaned_range_is_kept_even_if_emptied(owned: Ow
     assert [stored.header.base_offset for stored in owned.headers()] == [0, 2, 3]
 
 
-def test_6_a_reader_steps_over_an_empty_batch(owned: OwnedLog) -> None:
-    """3.7.6: clients must handle batches with 0 records."""
+def test_6_reader_skips_an_empty_batch(owned: OwnedLog) -> None:
+    """Clients must handle batches that contain no records."""
     owned.append((None, b"unkeyed", 0))
     owned.append(FILLER)
     owned.compact()
@@ -370,11 +403,11 @@ def test_6_a_reader_steps_over_an_empty_batch(owned: OwnedLog) -> None:
     assert batch.next_offset == 1
 
 
-# -- 7, 8, 9
+# -- 7, 8, 9. retention, null keys and truncation ------------------------------------------------------------
 
 
 def test_7_compact_and_delete_both_apply(owned: OwnedLog) -> None:
-    """3.7.7: compact,delete: both apply. Head deletion between plan and swap does no harm."""
+    """Deleting the head of the log between planning and swapping is safe."""
     for number in range(6):
         owned.append((b"a", b"%d" % number, number))
     with owned.environment.snapshot() as snapshot:
@@ -392,16 +425,19 @@ def test_7_compact_and_delete_both_apply(owned: OwnedLog) -> None:
 
 
 def test_8_unkeyed_records_are_dropped(owned: OwnedLog) -> None:
-    """3.7.8: unkeyed records found in a compacted log (policy switched later) are dropped."""
+    """A compacted log can contain such records if its cleanup policy was changed later."""
     owned.append((None, b"1", 0), (b"a", b"2", 0), (None, None, 0))
     owned.append(FILLER)
     owned.compact()
     assert owned.records()[:-1] == [(1, b"a", b"2")]
 
 
-def test_9_a_plan_does_not_touch_what_was_truncated_and_written_anew(owned: OwnedLog) -> None:
-    """3.7.9: truncation while cleaning aborts the cleaning. (Owners compare the truncations; the plan's own
-    check, base offset and CRC, stands behind it.)"""
+def test_9_plan_does_not_apply_to_batches_that_were_truncated_and_rewritten(owned: OwnedLog) -> None:
+    """Truncation during cleaning aborts the cleaning.
+
+    The log's owner compares truncation counts. The plan's own check of base offset and CRC is a second
+    safeguard.
+    """
     for value in (b"1", b"2", b"3", b"4"):
         owned.append((b"a", value, 0))
     work = cleaner.CompactionWork(0, 0, 3, now_ms=0, delete_retention_ms=0)
@@ -416,8 +452,8 @@ def test_9_a_plan_does_not_touch_what_was_truncated_and_written_anew(owned: Owne
     assert owned.records() == [(0, b"x", b"new 0"), (1, b"y", b"new 1")]
 
 
-def test_9_a_checkpoint_beyond_the_log_is_not_believed() -> None:
-    """3.7.9, LogCleanerManager.cleanableOffsets: a truncated log is dirty from its start."""
+def test_9_cleaner_checkpoint_beyond_the_log_end_is_ignored() -> None:
+    """As in Kafka's LogCleanerManager.cleanableOffsets, a truncated log is dirty from its start."""
     checkpoint = cleaner.CleanerCheckpoint(50)
     assert cleaner.first_dirty_offset(checkpoint, 10, 60) == 50
     assert cleaner.first_dirty_offset(checkpoint, 10, 49) == 10

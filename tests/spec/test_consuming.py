@@ -1,5 +1,6 @@
-"""What opening, consuming and errors promise, and the options of Kafka's consumers. Groups and offsets have
-tests of their own (test_group_members.py, test_offset_reset.py).
+"""Guarantees of opening a cluster, consuming and errors, and Kafka's consumer options.
+
+Groups and offset resets are tested in test_group_members.py and test_offset_reset.py.
 """
 
 from __future__ import annotations
@@ -39,20 +40,20 @@ def cluster() -> Iterator[Cluster]:
 # -- Opening -----------------------------------------------------------------------------------------------
 
 
-def test_brokers_none_means_what_is_there_else_1_and_another_number_is_refused(tmp_path: Path) -> None:
+def test_broker_count_defaults_to_1_and_reopening_with_another_count_is_rejected(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d") as cluster:
         assert len(cluster.brokers) == 1
     with pytest.raises(ConfigError, match="add_broker"):
         streamlog.open(tmp_path / "d", brokers=2)
 
 
-def test_sync_is_per_opening_not_stored(tmp_path: Path) -> None:
+def test_sync_mode_is_not_persisted(tmp_path: Path) -> None:
     for sync in ("off", "full", "normal"):
         with streamlog.open(tmp_path / "d", sync=sync) as cluster:
             assert f"sync={sync!r}" in repr(cluster)
 
 
-def test_a_path_opened_twice_is_the_same_counted_cluster(tmp_path: Path) -> None:
+def test_opening_a_path_twice_shares_one_reference_counted_cluster(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d") as one:
         with streamlog.open(tmp_path / "d") as two:
             two.create_topic("t")
@@ -63,7 +64,7 @@ def test_a_path_opened_twice_is_the_same_counted_cluster(tmp_path: Path) -> None
         one.topics  # noqa: B018
 
 
-def test_named_memory_is_shared_by_name() -> None:
+def test_named_in_memory_cluster_is_shared_by_name() -> None:
     with (
         streamlog.open(":memory:n") as one,
         streamlog.open(":memory:n") as two,
@@ -73,7 +74,7 @@ def test_named_memory_is_shared_by_name() -> None:
         assert (two.topics, other.topics) == (["t"], [])
 
 
-def test_exist_ok_with_other_partitions_or_factor_raises(cluster: Cluster) -> None:
+def test_exist_ok_raises_if_partitions_or_replication_factor_differ(cluster: Cluster) -> None:
     for other in ({"partitions": 2}, {"replication_factor": 2}):
         with pytest.raises(TopicAlreadyExistsError):
             cluster.create_topic("t", exist_ok=True, **other)  # type: ignore[arg-type]
@@ -82,7 +83,7 @@ def test_exist_ok_with_other_partitions_or_factor_raises(cluster: Cluster) -> No
 # -- Kafka's options --------------------------------------------------------------------------------------
 
 
-def test_subscribe_and_assign_exclude_each_other(cluster: Cluster) -> None:
+def test_subscribe_and_assign_are_mutually_exclusive(cluster: Cluster) -> None:
     one = cluster.consumer(group_id="g")
     one.subscribe(["t"])
     with pytest.raises(IllegalStateError):
@@ -93,7 +94,7 @@ def test_subscribe_and_assign_exclude_each_other(cluster: Cluster) -> None:
         two.subscribe(["t"])
 
 
-def test_without_group_id_assign_only_and_no_commit(cluster: Cluster) -> None:
+def test_consumer_without_group_id_cannot_subscribe_or_commit(cluster: Cluster) -> None:
     one = cluster.consumer()
     with pytest.raises(InvalidGroupIdError):
         one.subscribe(["t"])
@@ -103,7 +104,7 @@ def test_without_group_id_assign_only_and_no_commit(cluster: Cluster) -> None:
         one.commit()
 
 
-def test_poll_returns_at_most_max_poll_records_from_what_is_buffered(cluster: Cluster) -> None:
+def test_poll_returns_at_most_max_poll_records_from_the_buffer(cluster: Cluster) -> None:
     one = cluster.consumer()
     one.assign([TP])
     assert len(one.poll(0)) == 500
@@ -112,7 +113,7 @@ def test_poll_returns_at_most_max_poll_records_from_what_is_buffered(cluster: Cl
     assert cluster._backend.partition("t", 0).meters.messages_out.count == fetches, "no new fetch"
 
 
-def test_commit_stores_the_next_offset_with_at_most_4096_characters(cluster: Cluster) -> None:
+def test_commit_stores_the_next_offset_and_limits_metadata_to_4096_characters(cluster: Cluster) -> None:
     one = cluster.consumer(group_id="g")
     one.assign([TP])
     assert one.poll(0, max_records=7)[-1].offset == 6
@@ -122,7 +123,7 @@ def test_commit_stores_the_next_offset_with_at_most_4096_characters(cluster: Clu
         one.commit({TP: streamlog.OffsetAndMetadata(1, "x" * 4097)})
 
 
-def test_position_of_what_is_not_assigned_is_an_illegal_state(cluster: Cluster) -> None:
+def test_position_and_seek_raise_for_an_unassigned_partition(cluster: Cluster) -> None:
     for call in (cluster.consumer().position, lambda tp: cluster.consumer().seek(tp, 0)):
         with pytest.raises(IllegalStateError):
             call(TP)
@@ -141,7 +142,7 @@ def test_pause_keeps_membership_and_is_lost_when_the_partition_is_revoked(cluste
     assert one.assignment == {TP} and one.paused() == frozenset()
 
 
-def test_the_assigned_listener_is_called_at_every_rebalance_even_with_nothing(cluster: Cluster) -> None:
+def test_on_assigned_is_called_at_every_rebalance_even_without_new_partitions(cluster: Cluster) -> None:
     calls: list[int] = []
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=["cooperative-sticky"])
     one = group.consumer(on_assigned=lambda partitions: calls.append(len(partitions)))
@@ -175,7 +176,7 @@ def test_listeners_are_called_only_inside_poll_close_and_unsubscribe(cluster: Cl
 # -- Consuming ---------------------------------------------------------------------------------------------
 
 
-def test_a_record_that_cannot_be_deserialized_raises_with_its_position_and_next_offset_and_the_position_stays(
+def test_deserialization_error_reports_its_offsets_and_does_not_advance_the_position(
     cluster: Cluster,
 ) -> None:
     with cluster.producer() as producer:
@@ -190,7 +191,7 @@ def test_a_record_that_cannot_be_deserialized_raises_with_its_position_and_next_
         assert one.position(TP) == 1000
 
 
-def test_timeouts_are_seconds_and_above_300_warn(cluster: Cluster) -> None:
+def test_timeout_above_300_seconds_warns(cluster: Cluster) -> None:
     one = cluster.consumer()
     one.assign([TP])
     with pytest.warns(UserWarning, match="did you mean"):
@@ -200,7 +201,7 @@ def test_timeouts_are_seconds_and_above_300_warn(cluster: Cluster) -> None:
 # -- Errors ------------------------------------------------------------------------------------------------
 
 
-def test_one_root_code_retriable_fatal_and_the_facts_as_fields_also_after_pickling(cluster: Cluster) -> None:
+def test_errors_have_a_common_base_and_keep_their_fields_when_pickled(cluster: Cluster) -> None:
     one = cluster.consumer(auto_offset_reset="none")
     one.assign([TP])
     one.seek(TP, 5000)
@@ -212,7 +213,7 @@ def test_one_root_code_retriable_fatal_and_the_facts_as_fields_also_after_pickli
         assert isinstance(error, LookupError) and not isinstance(error, KeyError)
 
 
-def test_use_after_close_raises_at_once(cluster: Cluster) -> None:
+def test_use_after_close_raises_immediately(cluster: Cluster) -> None:
     one, producer = cluster.consumer(), cluster.producer()
     one.close(), producer.close()
     for call in (one.poll, lambda: producer.send("t", b"x")):

@@ -1,12 +1,13 @@
-"""Kafka's rules of elections, a test per sentence. The docstring is the sentence.
+"""Kafka's leader election rules, with one test per rule.
 
-Without eligible leader replicas (KIP-966), which streamlog does not have; what they would add is left out.
+streamlog has no eligible leader replicas (KIP-966), so the rules for them are not tested.
 """
 
 from __future__ import annotations
 
 import pytest
 
+from streamlog.config.cluster_config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.broker_states import controlled_shutdown, fence, register, unfence
 from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage
 from streamlog.core.cluster.elections import elect_leaders, imbalanced_partitions
@@ -14,7 +15,6 @@ from streamlog.core.cluster.isr_changes import Alteration, Proposal, alter_parti
 from streamlog.core.cluster.leases import LeaseTable
 from streamlog.core.cluster.reassignment import reassign
 from streamlog.errors import StreamlogError
-from streamlog.options.cluster_config import ClusterConfig, TopicConfig
 from tests.core.clusters import allow, cluster, digits, partition, take
 
 
@@ -27,7 +27,7 @@ def leader_and_isr(image: ClusterImage) -> tuple[int, str]:
 
 
 def proposed(image: ClusterImage, isr: tuple[int, ...], **stale: int) -> Alteration:
-    """What the present leader proposes, or, with `stale`, one that is behind."""
+    """Propose an ISR change as the current leader, optionally with `stale` epochs."""
     p = only(image)
     epochs = {"leader_epoch": p.leader_epoch, "partition_epoch": p.partition_epoch, **stale}
     broker_epoch = image.brokers[p.leader].broker_epoch
@@ -45,15 +45,14 @@ def code_of(image: ClusterImage, election: str) -> int:
 # -- elections -------------------------------------------------------------------------------------------------------
 
 
-def test_preferred_is_the_first_replica_in_the_assignment() -> None:
-    """ONLINE/PREFERRED/UNCLEAN; preferred = first replica in assignment."""
+def test_preferred_leader_is_the_first_replica_in_the_assignment() -> None:
     image = cluster(partition("1", "201", "012"))
     assert code_of(image, "preferred") == 0
     assert leader_and_isr(image) == (2, "012")
 
 
-def test_leadership_is_given_back_every_300_s() -> None:
-    """auto.leader.rebalance.enable true, check 300 s."""
+def test_preferred_leadership_is_restored_every_300_seconds() -> None:
+    """`auto.leader.rebalance.enable` is true by default."""
     config = ClusterConfig()
     assert config.auto_leader_rebalance_enable and config.leader_imbalance_check_interval_seconds == 300
     image = cluster(*[partition("1", "01", "01")] * 2, partition("0", "01", "01"))
@@ -62,8 +61,7 @@ def test_leadership_is_given_back_every_300_s() -> None:
     assert [p.leader for _, _, p in image.partitions()] == [0, 0, 0]
 
 
-def test_unclean_leader_election_is_off() -> None:
-    """`unclean.leader.election.enable` false."""
+def test_unclean_leader_election_is_disabled_by_default() -> None:
     assert not TopicConfig.with_overrides({}, ClusterConfig()).unclean_leader_election_enable
     image = cluster(partition("0", "01", "0"))
     take(image, fence(image, [0]))
@@ -79,13 +77,13 @@ def test_unclean_leader_election_is_off() -> None:
         ("1", "01", "preferred", 0),
     ],
 )
-def test_elect_leaders_is_refused_by_number(leader: str, isr: str, election: str, code: int) -> None:
-    """ElectLeaders: ELECTION_NOT_NEEDED(84), PREFERRED_LEADER_NOT_AVAILABLE(80), ..."""
+def test_elect_leaders_returns_kafka_error_codes(leader: str, isr: str, election: str, code: int) -> None:
+    """ELECTION_NOT_NEEDED is 84 and PREFERRED_LEADER_NOT_AVAILABLE is 80."""
     assert code_of(cluster(partition(leader, "01", isr)), election) == code
 
 
-def test_elect_leaders_finds_nobody_eligible() -> None:
-    """... ELIGIBLE_LEADERS_NOT_AVAILABLE(83)."""
+def test_elect_leaders_fails_without_an_eligible_replica() -> None:
+    """ELIGIBLE_LEADERS_NOT_AVAILABLE is 83."""
     image = cluster(partition("0", "01", "01"))
     take(image, fence(image, [0, 1]))
     assert code_of(image, "unclean") == 83
@@ -95,14 +93,12 @@ def test_elect_leaders_finds_nobody_eligible() -> None:
 
 
 def test_the_current_leader_is_kept_if_valid() -> None:
-    """keep current if valid."""
     image = cluster(partition("2", "012", "012"))
     take(image, fence(image, [0]))
     assert leader_and_isr(image) == (2, "12")
 
 
-def test_else_the_first_in_assignment_order_that_is_in_isr_and_alive() -> None:
-    """else first in assignment order that is in ISR and alive."""
+def test_new_leader_is_the_first_live_isr_member_in_assignment_order() -> None:
     image = cluster(partition("0", "0312", "0123"))
     take(image, fence(image, [0, 3]))
     assert leader_and_isr(image) == (1, "12")
@@ -111,37 +107,34 @@ def test_else_the_first_in_assignment_order_that_is_in_isr_and_alive() -> None:
     assert leader_and_isr(image) == (2, "2")
 
 
-def test_else_unclean_the_first_alive_replica() -> None:
-    """else UNCLEAN: first alive replica."""
+def test_unclean_election_chooses_the_first_live_replica() -> None:
     image = cluster(partition("0", "0312", "0"))
     take(image, fence(image, [0, 3], allow))
     assert leader_and_isr(image) == (1, "1")
     assert only(image).is_recovering
 
 
-def test_else_there_is_no_leader() -> None:
-    """else leader -1."""
+def test_partition_has_no_leader_if_no_replica_is_eligible() -> None:
     image = cluster(partition("0", "0312", "0"))
     before = only(image)
     take(image, fence(image, [0]))
     assert only(image).leader == -1
-    # Nobody goes on writing as the leader of before.
+    # The new epoch stops the former leader from writing.
     assert only(image).leader_epoch == before.leader_epoch + 1
 
 
 # -- last ISR member dies --------------------------------------------------------------------------------------------
 
 
-def test_the_isr_stays_with_the_last_member_and_there_is_no_leader() -> None:
-    """without ELR: ISR stays [that broker], leader -1."""
+def test_isr_keeps_its_last_member_when_there_is_no_leader() -> None:
+    """This is Kafka's behavior without eligible leader replicas."""
     image = cluster(partition("0", "012", "012"))
     for broker_id in (1, 0, 2):
         take(image, fence(image, [broker_id]))
     assert leader_and_isr(image) == (-1, "2")
 
 
-def test_only_the_last_member_can_come_back_clean() -> None:
-    """only it can come back clean."""
+def test_only_the_last_isr_member_can_be_elected_cleanly() -> None:
     image = cluster(partition("0", "012", "012"))
     for broker_id in (1, 0, 2):
         take(image, fence(image, [broker_id]))
@@ -157,8 +150,7 @@ def test_only_the_last_member_can_come_back_clean() -> None:
 # -- broker states ---------------------------------------------------------------------------------------------------
 
 
-def test_a_session_lasts_9_s_and_is_renewed_every_2() -> None:
-    """heartbeat 2 s, session 9 s."""
+def test_broker_session_lasts_9_seconds_with_a_heartbeat_every_2() -> None:
     config = ClusterConfig()
     assert (config.broker_heartbeat_interval_ms, config.broker_session_timeout_ms) == (2_000, 9_000)
     leases = LeaseTable(config.broker_session_timeout_ms, config.broker_heartbeat_interval_ms)
@@ -170,19 +162,17 @@ def test_a_session_lasts_9_s_and_is_renewed_every_2() -> None:
     assert leases.expired(9_000) == [1]
 
 
-def test_fenced_means_removed_from_all_isrs_and_leaderships_at_once() -> None:
-    """fenced -> removed from all ISRs and leaderships at once."""
+def test_fenced_broker_immediately_loses_all_isr_memberships_and_leaderships() -> None:
     image = cluster(partition("0", "01", "01"), partition("1", "10", "01"), partition("1", "12", "12"))
     take(image, fence(image, [0]))
     assert [(p.leader, digits(p.isr)) for _, _, p in image.partitions()] == [(1, "1"), (1, "1"), (1, "12")]
 
 
-def test_controlled_shutdown_moves_off_first() -> None:
-    """controlled shutdown -> moved off first."""
+def test_controlled_shutdown_moves_leadership_before_fencing() -> None:
     image = cluster(partition("0", "01", "01"), partition("0", "02", "0"))
     shutdown = controlled_shutdown(image, 0)
     take(image, shutdown.records)
-    assert not image.brokers[0].fenced  # it is still there
+    assert not image.brokers[0].fenced  # the broker is still running
     assert leader_and_isr(image) == (1, "1")
     assert shutdown.remaining == [("t", 1)]
     take(image, fence(image, [0]))
@@ -190,10 +180,9 @@ def test_controlled_shutdown_moves_off_first() -> None:
 
 
 def test_an_unclean_restart_is_detected_by_the_broker_epoch() -> None:
-    """unclean restart detected by broker epoch."""
     image = cluster(partition("0", "01", "01"))
     of_former_life = Proposal(0, image.brokers[0].broker_epoch, "id-t", 0, 5, 9, (0,))
-    take(image, register(image, 0, "again"))  # it was never fenced: nobody had noticed
+    take(image, register(image, 0, "again"))  # the restart went unnoticed, so it was never fenced
     assert leader_and_isr(image) == (1, "1")
     take(image, unfence(image, [0]))
     with pytest.raises(StreamlogError) as caught:
@@ -204,8 +193,7 @@ def test_an_unclean_restart_is_detected_by_the_broker_epoch() -> None:
 # -- ISR change protocol ---------------------------------------------------------------------------------------------
 
 
-def test_the_leader_proposes_with_the_partition_epoch_as_compare_and_swap() -> None:
-    """leader proposes AlterPartition with partitionEpoch (CAS)."""
+def test_alter_partition_is_a_compare_and_swap_on_the_partition_epoch() -> None:
     image = cluster(partition("0", "012", "01"))
     epoch = only(image).partition_epoch
     assert proposed(image, (0, 1, 2)).partition.partition_epoch == epoch + 1
@@ -216,7 +204,7 @@ def test_the_leader_proposes_with_the_partition_epoch_as_compare_and_swap() -> N
 
 
 def test_the_controller_fences_a_former_leader() -> None:
-    """controller errors: FENCED_LEADER_EPOCH."""
+    """FENCED_LEADER_EPOCH is 74."""
     image = cluster(partition("0", "012", "012"))
     with pytest.raises(StreamlogError) as caught:
         proposed(image, (0,), leader_epoch=only(image).leader_epoch - 1)
@@ -225,15 +213,15 @@ def test_the_controller_fences_a_former_leader() -> None:
 
 @pytest.mark.parametrize("state", ["fenced", "leaving"])
 def test_a_replica_that_is_fenced_or_shutting_down_is_ineligible(state: str) -> None:
-    """INELIGIBLE_REPLICA(107)."""
+    """INELIGIBLE_REPLICA is 107."""
     image = cluster(partition("0", "012", "01"), **{state: "2"})  # type: ignore[arg-type]
     with pytest.raises(StreamlogError) as caught:
         proposed(image, (0, 1, 2))
     assert caught.value.code == 107
 
 
-def test_the_proposal_that_costs_the_leader_its_leadership_is_answered_so() -> None:
-    """NEW_LEADER_ELECTED(108)."""
+def test_isr_change_that_replaces_the_leader_returns_new_leader_elected() -> None:
+    """NEW_LEADER_ELECTED is 108."""
     image = cluster(partition("0", "01", "01"))
     take(image, reassign(image, "t", {0: [2, 1]}).records)
     error = proposed(image, (0, 1, 2)).error
@@ -245,7 +233,6 @@ def test_the_proposal_that_costs_the_leader_its_leadership_is_answered_so() -> N
 
 
 def test_a_reassignment_has_adding_and_removing_sets() -> None:
-    """adding/removing sets."""
     image = cluster(partition("0", "01", "01"))
     take(image, reassign(image, "t", {0: [2, 1]}).records)
     assert (only(image).adding, only(image).removing) == ((2,), (0,))
@@ -254,7 +241,6 @@ def test_a_reassignment_has_adding_and_removing_sets() -> None:
 
 
 def test_a_reassignment_completes_when_all_targets_are_in_the_isr() -> None:
-    """completes when all targets in ISR."""
     image = cluster(partition("0", "01", "01"))
     take(image, reassign(image, "t", {0: [2, 3]}).records)
     assert proposed(image, (0, 1, 2)).partition.is_reassigning
@@ -263,7 +249,6 @@ def test_a_reassignment_completes_when_all_targets_are_in_the_isr() -> None:
 
 
 def test_a_reassignment_is_cancelable() -> None:
-    """cancelable."""
     image = cluster(partition("0", "01", "01"))
     take(image, reassign(image, "t", {0: [2, 3]}).records)
     proposed(image, (0, 1, 2))

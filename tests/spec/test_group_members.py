@@ -1,4 +1,4 @@
-"""Kafka's rules of groups as clients see them, sentence by sentence, and what consuming promises beside them."""
+"""Kafka's consumer group rules as clients see them, and streamlog's additional consumer guarantees."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ def held(member: Consumer) -> set[int]:
     return {tp.partition for tp in member.assignment}
 
 
-# -- 3.6.4 auto commit -------------------------------------------------------------------------------------
+# -- 4. auto commit ------------------------------------------------------------------------------------------
 
 
-def test_4_auto_commit_commits_the_records_of_the_earlier_poll(cluster: Cluster) -> None:
+def test_4_auto_commit_commits_the_records_of_the_previous_poll(cluster: Cluster) -> None:
     fill(cluster)
     group = cluster.consumer_group("g", ["t"], auto_commit_interval_ms=0)
     member = group.consumer()
@@ -52,23 +52,23 @@ def test_4_auto_commit_commits_the_records_of_the_earlier_poll(cluster: Cluster)
         assert sum(group.offsets().values()) == before
 
 
-def test_4_a_crash_means_redelivery_not_loss(cluster: Cluster) -> None:
+def test_4_crash_causes_redelivery_not_loss(cluster: Cluster) -> None:
     fill(cluster)
     group = cluster.consumer_group("g", ["t"], auto_commit_interval_ms=0)
     first = group.consumer()
     processed = [record.value for record in first.poll(1, max_records=10)]
     in_hand = [record.value for record in first.poll(1, max_records=10)]
-    engine_of(first).assignment.leave()  # as a process that dies: nothing more is committed
+    engine_of(first).assignment.leave()  # simulates a crash: nothing more is committed
     second = group.consumer(stop_at_end=True)
     again = [record.value for record in second]
     assert set(processed) | set(again) == {b"%d" % number for number in range(40)}
     assert set(in_hand) <= set(again), "what was in hand comes again"
 
 
-# -- 3.6.5 eager and cooperative ---------------------------------------------------------------------------
+# -- 5. eager and cooperative rebalancing --------------------------------------------------------------------
 
 
-def test_5_eager_members_give_up_all_they_have_and_then_rejoin(cluster: Cluster) -> None:
+def test_5_eager_members_revoke_all_partitions_before_rejoining(cluster: Cluster) -> None:
     revoked: list[set[int]] = []
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=RANGE)
     first = group.consumer(on_revoked=lambda partitions: revoked.append({tp.partition for tp in partitions}))
@@ -79,7 +79,7 @@ def test_5_eager_members_give_up_all_they_have_and_then_rejoin(cluster: Cluster)
     assert revoked == [{0, 1, 2, 3}]
 
 
-def test_5_cooperative_members_keep_what_they_own_and_revoke_only_what_moves(cluster: Cluster) -> None:
+def test_5_cooperative_members_revoke_only_the_partitions_that_move(cluster: Cluster) -> None:
     fill(cluster, 400)
     revoked: list[set[int]] = []
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=COOPERATIVE)
@@ -94,7 +94,7 @@ def test_5_cooperative_members_keep_what_they_own_and_revoke_only_what_moves(clu
     assert len(kept) == 2 and revoked == [{0, 1, 2, 3} - kept] and held(second) == revoked[0]
 
 
-def test_5_a_cooperative_member_goes_on_reading_while_the_group_rebalances(cluster: Cluster) -> None:
+def test_5_cooperative_member_keeps_consuming_during_a_rebalance(cluster: Cluster) -> None:
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=COOPERATIVE)
     first = group.consumer()
     rounds([first])
@@ -105,7 +105,7 @@ def test_5_a_cooperative_member_goes_on_reading_while_the_group_rebalances(clust
 
 
 @pytest.mark.parametrize("strategy", [RANGE, COOPERATIVE])
-def test_5_a_partition_is_never_owned_by_two_live_members_and_moves_through_nobodys_hands(
+def test_5_moving_partition_is_briefly_unowned_and_never_has_two_owners(
     cluster: Cluster, strategy: list[str]
 ) -> None:
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=strategy)
@@ -120,10 +120,10 @@ def test_5_a_partition_is_never_owned_by_two_live_members_and_moves_through_nobo
     assert unowned and held(first) | held(second) == {0, 1, 2, 3}
 
 
-# -- 3.6.6 lost --------------------------------------------------------------------------------------------
+# -- 6. lost partitions --------------------------------------------------------------------------------------
 
 
-def test_6_lost_is_called_when_the_member_was_dropped_and_committing_there_fails(cluster: Cluster) -> None:
+def test_6_on_lost_is_called_for_a_removed_member_and_cannot_commit(cluster: Cluster) -> None:
     calls: list[str] = []
 
     def lost(partitions: list[TopicPartition]) -> None:
@@ -142,7 +142,7 @@ def test_6_lost_is_called_when_the_member_was_dropped_and_committing_there_fails
     assert calls == ["lost"] and len(member.assignment) == 4
 
 
-# -- 3.6.9 what triggers a rebalance -----------------------------------------------------------------------
+# -- 9. rebalance triggers -----------------------------------------------------------------------------------
 
 
 def generation(member: Consumer) -> int:
@@ -151,7 +151,7 @@ def generation(member: Consumer) -> int:
 
 
 @pytest.mark.parametrize("trigger", ["join", "leave", "partitions", "subscription", "topic"])
-def test_9_triggers(cluster: Cluster, trigger: str) -> None:
+def test_9_membership_and_metadata_changes_trigger_a_rebalance(cluster: Cluster, trigger: str) -> None:
     cluster.create_topic("u")
     group = cluster.consumer_group("g", ["t", "later"])
     first, second = group.consumer(), group.consumer()
@@ -185,12 +185,12 @@ def test_9_topics_that_do_not_exist_yet_are_left_out(cluster: Cluster) -> None:
     assert {tp.topic for tp in member.assignment} == {"t"}
 
 
-# -- streamlog's own ------------------------------------------------------------------------------------
+# -- streamlog's additional guarantees -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("strategy", [RANGE, COOPERATIVE])
 @pytest.mark.parametrize("count", [2, 3, 4, 5])
-def test_members_polled_in_turn_by_one_thread_converge_within_three_rounds(
+def test_members_polled_round_robin_by_one_thread_converge_within_three_rounds(
     cluster: Cluster, strategy: list[str], count: int
 ) -> None:
     group = cluster.consumer_group("g", ["t"], partition_assignment_strategy=strategy)
@@ -202,10 +202,10 @@ def test_members_polled_in_turn_by_one_thread_converge_within_three_rounds(
 
 @pytest.mark.parametrize("partitions", [4, 12, 30])
 @pytest.mark.parametrize("count", range(1, 9))
-def test_cooperative_members_converge_within_three_rounds_and_a_grown_group_within_four(
+def test_cooperative_group_converges_in_three_rounds_or_four_after_growing(
     cluster: Cluster, count: int, partitions: int
 ) -> None:
-    # Four: what a member gives up at its turn of the third round goes to one that had its turn already.
+    # It takes four because a partition revoked in round three can go to a member that has already polled.
     cluster.create_topic("wide", partitions=partitions)
     for old in range(count):
         for newcomers_first in (False, True):
@@ -222,7 +222,7 @@ def test_cooperative_members_converge_within_three_rounds_and_a_grown_group_with
 
 
 def watched_rounds(members: list[Consumer], partitions: int, count: int) -> None:
-    """Poll in turn: nothing is ever owned twice (KIP-429), and in the end all is, evenly."""
+    """Poll round-robin, checking that no partition has two owners (KIP-429) and the result is balanced."""
     for _ in range(count if members else 0):
         for member in members:
             member.poll(0)
@@ -248,14 +248,14 @@ def test_a_join_continues_across_polls_and_poll_never_exceeds_its_timeout() -> N
         assert len(held(second)) == 2
 
 
-def test_while_iterating_the_position_is_the_last_handed_out_offset_plus_1(cluster: Cluster) -> None:
+def test_position_while_iterating_is_the_last_returned_offset_plus_1(cluster: Cluster) -> None:
     fill(cluster)
     with cluster.consumer_group("g", ["t"]).consumer(stop_at_end=True) as member:
         for record in member:
             assert member.position((record.topic, record.partition)) == record.offset + 1
 
 
-def test_auto_commit_never_passes_the_record_the_loop_body_still_holds(cluster: Cluster) -> None:
+def test_auto_commit_never_includes_the_record_being_processed(cluster: Cluster) -> None:
     fill(cluster, 400)
     group = cluster.consumer_group("g", ["t"], auto_commit_interval_ms=0)
     with group.consumer(stop_at_end=True) as member:
@@ -264,7 +264,7 @@ def test_auto_commit_never_passes_the_record_the_loop_body_still_holds(cluster: 
     assert sum(group.offsets().values()) == 400
 
 
-def test_leaving_on_an_exception_closes_without_auto_commit(cluster: Cluster) -> None:
+def test_exiting_with_an_exception_closes_without_auto_commit(cluster: Cluster) -> None:
     fill(cluster)
     group = cluster.consumer_group("g", ["t"])
     with pytest.raises(ZeroDivisionError), group.consumer() as member:
@@ -273,7 +273,7 @@ def test_leaving_on_an_exception_closes_without_auto_commit(cluster: Cluster) ->
     assert group.offsets() == {} and group.members() == []
 
 
-def test_break_loses_nothing(cluster: Cluster) -> None:
+def test_breaking_out_of_iteration_loses_no_records(cluster: Cluster) -> None:
     fill(cluster)
     group = cluster.consumer_group("g", ["t"])
     got: list[bytes | None] = []
@@ -295,7 +295,7 @@ def test_stop_at_end_captures_the_end_at_the_first_assignment(cluster: Cluster) 
         for _ in member:
             seen += 1
             if seen % 10 == 0:
-                fill(cluster, 4)  # somebody goes on writing
+                fill(cluster, 4)  # a producer keeps writing
     assert 40 <= seen <= 60
 
 
@@ -308,14 +308,14 @@ def test_blocking_commit_with_nothing_consumed_is_a_no_op(cluster: Cluster) -> N
     assert group.offsets() == {}
 
 
-def test_blocking_commit_drives_a_rebalance_and_retries(cluster: Cluster) -> None:
+def test_blocking_commit_completes_a_rebalance_and_retries(cluster: Cluster) -> None:
     fill(cluster)
     group = cluster.consumer_group("g", ["t"], enable_auto_commit=False)
     member = group.consumer()
-    member.commit({TopicPartition("t", 0): 3})  # has not even joined
+    member.commit({TopicPartition("t", 0): 3})  # the member has not joined yet
     assert group.offsets() == {TopicPartition("t", 0): 3}
     rounds([member])
-    cluster.topic("t").add_partitions(5)  # a rebalance is due
+    cluster.topic("t").add_partitions(5)  # triggers a rebalance
     positions = {tp: member.position(tp) for tp in member.assignment}
     member.commit()
     assert group.offsets() == positions

@@ -1,4 +1,4 @@
-"""Kafka's rules of groups on the broker's side, a test per sentence. The docstring is the sentence."""
+"""Kafka's broker-side consumer group rules, with one test per rule."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ RETENTION_MS = 10_080 * 60_000
 
 
 class Group:
-    """A machine, a clock, and what was answered."""
+    """A group state machine with a manual clock and a record of its replies."""
 
     def __init__(self, limits: GroupLimits | None = None) -> None:
         self.now_ms = 0
@@ -66,7 +66,7 @@ class Group:
     def join(
         self, member_id: str = "", *, protocols: str = "range", topics: str = "orders", **fields: Any
     ) -> int:
-        """Returns the token: the answer may come later."""
+        """Send a JoinGroup request and return its token, because the reply may arrive later."""
         token = self.token()
         metadata = encode_subscription(Subscription(tuple(topics.split(","))))
         pairs = tuple((name, metadata) for name in protocols.split(","))
@@ -111,7 +111,7 @@ class Group:
         )
 
     def stable(self, **fields: Any) -> str:
-        """One member, generation 1, synced."""
+        """Form a stable group with one member at generation 1 and return the member's ID."""
         member_id = self.joined(self.join(**fields)).member_id
         self.sync(member_id, 1, **{member_id: b"\x00\x00\x00\x00\x00\x00\xff\xff\xff\xff"})
         assert self.machine.state is State.STABLE
@@ -127,11 +127,11 @@ def accepted(reply: object) -> bool:
     return isinstance(reply, events.OffsetCommitReply) and set(reply.errors.values()) == {None}
 
 
-# -- 1 -----------------------------------------------------------------------------------------------------
+# -- 1. commit validation ------------------------------------------------------------------------------------
 
 
-def test_1_dead_group_refuses_commits() -> None:
-    """Dead -> COORDINATOR_NOT_AVAILABLE"""
+def test_1_dead_group_rejects_commits() -> None:
+    """The error is COORDINATOR_NOT_AVAILABLE."""
     group = Group()
     group.commit()
     group.post(events.DeleteGroup(token=group.token()))
@@ -140,7 +140,7 @@ def test_1_dead_group_refuses_commits() -> None:
 
 
 def test_1_commit_without_generation_in_an_empty_group_is_accepted_and_creates_it() -> None:
-    """generation<0 and Empty -> accept (simple/admin commit; creates the group)"""
+    """Standalone consumers and admin clients commit with a negative generation."""
     group = Group()
     assert group.machine.is_vacant
     assert accepted(group.commit())
@@ -148,15 +148,17 @@ def test_1_commit_without_generation_in_an_empty_group_is_accepted_and_creates_i
     assert accepted(group.commit("whoever", -1))
 
 
-def test_1_order_of_validation() -> None:
-    """otherwise member must exist (UNKNOWN_MEMBER_ID), instance id match (FENCED_INSTANCE_ID), generation
-    equal (ILLEGAL_GENERATION); generation<0 with members -> UNKNOWN_MEMBER_ID; CompletingRebalance ->
-    REBALANCE_IN_PROGRESS"""
+def test_1_commit_validates_member_instance_generation_and_state_in_that_order() -> None:
+    """The errors are UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, ILLEGAL_GENERATION and REBALANCE_IN_PROGRESS.
+
+    The last applies in CompletingRebalance. A commit without a member ID or generation gets UNKNOWN_MEMBER_ID
+    if the group has members.
+    """
     group = Group()
     member_id = group.joined(group.join(group_instance_id="i")).member_id
     assert group.machine.state is State.COMPLETING_REBALANCE
     cases = [
-        # member, generation, instance: each wrong in one thing less
+        # Member ID, generation, instance ID and the expected error, from the first check to the last.
         ("stranger", 9, None, UnknownMemberIdError),
         ("stranger", 9, "unknown instance", UnknownMemberIdError),
         ("stranger", 9, "i", FencedInstanceIdError),
@@ -172,8 +174,7 @@ def test_1_order_of_validation() -> None:
 
 
 def test_1_preparing_group_accepts_commits_of_its_generation() -> None:
-    """PreparingRebalance -> ACCEPTED for the current generation (so members can commit in
-    onPartitionsRevoked)"""
+    """This lets members commit in onPartitionsRevoked."""
     group = Group()
     member_id = group.stable()
     group.join()
@@ -183,14 +184,13 @@ def test_1_preparing_group_accepts_commits_of_its_generation() -> None:
     assert group.machine.committed("orders", 0) == OffsetAndMetadata(7)
 
 
-def test_1_unknown_group_with_a_generation() -> None:
-    """Unknown group with generation >=0 -> ILLEGAL_GENERATION (v>=9 GROUP_ID_NOT_FOUND)."""
+def test_1_commit_with_a_generation_to_an_unknown_group_is_rejected() -> None:
+    """The error is ILLEGAL_GENERATION, or GROUP_ID_NOT_FOUND from version 9 of the request."""
     assert isinstance(Group().commit("m1", 0), IllegalGenerationError)
-    assert isinstance(Group().commit("m1", 0, names_missing_group=True), GroupIdNotFoundError)
+    assert isinstance(Group().commit("m1", 0, reports_missing_group=True), GroupIdNotFoundError)
 
 
 def test_1_commit_refreshes_the_session() -> None:
-    """Commit refreshes the session."""
     group = Group()
     member_id = group.stable(session_timeout_ms=10_000)
     for _ in range(3):
@@ -200,24 +200,23 @@ def test_1_commit_refreshes_the_session() -> None:
     assert isinstance(group.commit(member_id, 1), UnknownMemberIdError)
 
 
-# -- 3 -----------------------------------------------------------------------------------------------------
+# -- 3. offset values ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("offset", [0, 5, 4, 2**63 - 1])
 def test_3_any_offset_is_stored(offset: int) -> None:
-    """any offset value is stored without checking the log (also backwards or beyond LEO)."""
+    """The offset is not checked against the log, so it can move backwards or past the log end."""
     group = Group()
     group.commit(offset=5)
     assert accepted(group.commit(offset=offset))
     assert group.machine.committed("orders", 0) == OffsetAndMetadata(offset)
 
 
-# -- 5 -----------------------------------------------------------------------------------------------------
+# -- 5. cooperative rebalancing ------------------------------------------------------------------------------
 
 
-def test_5_a_partition_is_never_owned_by_two_and_unowned_for_one_round() -> None:
-    """Cooperative: keep owned, two rebalances, revoke only what moves; a partition is never owned by two
-    live members; the moving partition is unowned for one round."""
+def test_5_moving_partition_is_unowned_for_one_round_and_never_has_two_owners() -> None:
+    """A cooperative move takes two rebalances, and members keep the partitions that do not move."""
     everything = tuple(TopicPartition("t", number) for number in range(4))
     members = {"C0": Subscription(("t",), owned=everything, generation=1), "C1": Subscription(("t",))}
     first = COOPERATIVE_STICKY.assign({"t": 4}, members)
@@ -227,22 +226,21 @@ def test_5_a_partition_is_never_owned_by_two_and_unowned_for_one_round() -> None
     assert second == {"C0": list(everything[:2]), "C1": list(everything[2:])}
 
 
-# -- 7 -----------------------------------------------------------------------------------------------------
+# -- 7. joining and syncing ----------------------------------------------------------------------------------
 
 
 def test_7_generation_increments_each_completed_rebalance() -> None:
-    """generation increments each completed rebalance"""
     group = Group()
     member_id = group.stable()
     for generation in range(2, 6):
         assert group.joined(group.join(member_id)).generation == generation
         group.sync(member_id, generation)
-    group.join()  # begun, not completed
+    group.join()  # starts a rebalance without completing it
     assert group.machine.view().generation == 5
 
 
-def test_7_first_answer_is_member_id_required() -> None:
-    """JoinGroup v4+ first answer MEMBER_ID_REQUIRED"""
+def test_7_first_join_response_is_member_id_required() -> None:
+    """This applies from version 4 of JoinGroup."""
     group = Group()
     token = group.join(require_known_member_id=True)
     error = group.replies[token]
@@ -253,7 +251,6 @@ def test_7_first_answer_is_member_id_required() -> None:
 
 
 def test_7_leader_assigns_in_sync_group() -> None:
-    """leader assigns in SyncGroup"""
     group = Group()
     leader = group.stable()
     second = group.join()
@@ -270,9 +267,8 @@ def test_7_leader_assigns_in_sync_group() -> None:
     assert group.replies[waiting] == events.SyncGroupReply("consumer", "range", b"yours")
 
 
-def test_7_protocol_by_votes_among_those_all_support() -> None:
-    """protocol chosen = by votes among protocols all members support, else
-    INCONSISTENT_GROUP_PROTOCOL(23)."""
+def test_7_protocol_is_chosen_by_vote_among_those_all_members_support() -> None:
+    """A member without a common protocol gets INCONSISTENT_GROUP_PROTOCOL (23)."""
     group = Group()
     first = group.joined(group.join(protocols="a,b,c")).member_id
     tokens = [group.join(protocols="d,c,b"), group.join(protocols="c,b")]
@@ -283,15 +279,15 @@ def test_7_protocol_by_votes_among_those_all_support() -> None:
     assert error.code == 23
 
 
-# -- 8 -----------------------------------------------------------------------------------------------------
+# -- 8. rebalance timeout ------------------------------------------------------------------------------------
 
 
-def test_8_member_not_rejoined_by_the_rebalance_timeout_is_dropped() -> None:
-    """rebalance timeout = max.poll.interval (classic) : member not rejoined by then is dropped."""
+def test_8_member_that_misses_the_rebalance_timeout_is_removed() -> None:
+    """In the classic protocol, the rebalance timeout is `max.poll.interval.ms`."""
     group = Group()
     slow = group.stable(session_timeout_ms=30_000, rebalance_timeout_ms=20_000)
     new = group.join(session_timeout_ms=30_000, rebalance_timeout_ms=5_000)
-    group.advance(19_999)  # the longest of the members' timeouts counts
+    group.advance(19_999)  # the longest timeout of all members applies
     assert isinstance(group.heartbeat(slow, 1), RebalanceInProgressError)
     assert new not in group.replies
     group.advance(1)
@@ -299,12 +295,11 @@ def test_8_member_not_rejoined_by_the_rebalance_timeout_is_dropped() -> None:
     assert isinstance(group.heartbeat(slow, 1), UnknownMemberIdError)
 
 
-# -- 9 -----------------------------------------------------------------------------------------------------
+# -- 9. rebalance triggers -----------------------------------------------------------------------------------
 
 
 def test_9_rebalance_triggers() -> None:
-    """rebalance triggers: join, leave, session expiry, subscription change, partition count or topic
-    (pattern) change."""
+    """A join, a leave, a session expiry or a change of subscription, partitions or topics triggers one."""
 
     def triggered(group: Group) -> bool:
         return group.machine.state in (State.PREPARING_REBALANCE, State.COMPLETING_REBALANCE)
@@ -342,17 +337,16 @@ def test_9_rebalance_triggers() -> None:
 
 
 def test_9_assignment_ignores_topics_that_do_not_exist() -> None:
-    """Assignment ignores topics that do not exist yet."""
     members = {"C0": Subscription(("t", "not yet"))}
     for assignor in (RANGE, ROUND_ROBIN, STICKY, COOPERATIVE_STICKY):
         assert assignor.assign({"t": 1}, members) == {"C0": [TopicPartition("t", 0)]}
 
 
-# -- 10 ----------------------------------------------------------------------------------------------------
+# -- 10. offset expiry ---------------------------------------------------------------------------------------
 
 
 def test_10_offsets_of_an_empty_group_expire() -> None:
-    """offset expiry (10080 min) applies to Empty group"""
+    """The default retention is 10,080 minutes."""
     group = Group()
     member_id = group.stable()
     group.commit(member_id, 1)
@@ -366,8 +360,7 @@ def test_10_offsets_of_an_empty_group_expire() -> None:
     assert group.machine.committed("orders", 0) is None
 
 
-def test_10_offsets_of_topics_nobody_subscribes_expire() -> None:
-    """or to topics no member subscribes"""
+def test_10_offsets_of_unsubscribed_topics_expire() -> None:
     group = Group()
     member_id = group.stable(session_timeout_ms=1_800_000)
     other = TopicPartition("other", 0)
@@ -388,11 +381,10 @@ def test_10_offsets_of_topics_nobody_subscribes_expire() -> None:
     assert group.machine.committed("other", 0) is None
 
 
-# -- 11: the fixtures are in tests/core/group/test_assignor.py, with the order of members ------------------------
+# -- 11. member order (assignment fixtures are in tests/core/group/test_assignor.py) -------------------------
 
 
-def test_11_members_sorted_by_instance_id_else_member_id() -> None:
-    """Members sorted by group.instance.id, else member id."""
+def test_11_members_are_sorted_by_instance_id_or_else_by_member_id() -> None:
     members = {
         "a": Subscription(("t",)),
         "b": Subscription(("t",), group_instance_id="2"),
@@ -403,10 +395,10 @@ def test_11_members_sorted_by_instance_id_else_member_id() -> None:
         assert [assigned[m][0].partition for m in ("c", "b", "a")] == [0, 1, 2], assignor.name
 
 
-def test_coordinator_partition() -> None:
-    """group coordinator: partition of `__consumer_offsets` = abs(hash(groupId)) % 50 (1.3)"""
-    # Java: "".hashCode() 0, "a" 97, "hello" 99162322, "polygenelubricants" Integer.MIN_VALUE (Utils.abs
-    # makes it 0).
+def test_coordinator_partition_matches_the_java_hash() -> None:
+    """A group belongs to partition `abs(hash(group_id)) % 50` of `__consumer_offsets`."""
+    # Java's hashCode() is 0 for "", 97 for "a", 99162322 for "hello", and Integer.MIN_VALUE for
+    # "polygenelubricants", which Utils.abs maps to 0.
     assert coordinator_partition("") == 0
     assert coordinator_partition("a") == 97 % 50
     assert coordinator_partition("hello") == 99162322 % 50
@@ -415,8 +407,8 @@ def test_coordinator_partition() -> None:
     assert coordinator_partition("hello", 7) == 99162322 % 7
 
 
-def test_errors_are_definite() -> None:
-    """Every refusal above says that nothing was stored."""
+def test_commit_rejections_are_definite_errors() -> None:
+    """Each of these errors guarantees that nothing was stored."""
     for error in (
         UnknownMemberIdError,
         FencedInstanceIdError,

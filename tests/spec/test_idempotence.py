@@ -1,4 +1,4 @@
-"""Idempotent producers by Kafka's rules: they write nothing twice and nothing out of order."""
+"""Kafka's rules for idempotent producers, which write no duplicates and preserve order."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.transaction.producer_state import ProducerState
 from streamlog.errors import InvalidProducerEpochError, OutOfOrderSequenceError
 from streamlog.format.batch import Batch, seal_columnar
@@ -45,7 +45,7 @@ def batch(
 
 
 class Partition:
-    """Topic `t` of a cluster of one broker, and a client that sends batches by hand."""
+    """Topic `t` on a single-broker cluster, with methods to send hand-built batches."""
 
     def __init__(self, path: Path, **config: str) -> None:
         self.path = path
@@ -85,11 +85,12 @@ def partition(tmp_path: Path) -> Iterator[Partition]:
     made.cluster.close()
 
 
-# -- 3.5.1 -------------------------------------------------------------------------------------------------------------
+# -- duplicate detection -------------------------------------------------------------------------------------
 
 
-def test_the_window_is_the_last_five_batches_of_a_producer_and_partition(partition: Partition) -> None:
-    """Dedup window = last 5 batches per (pid, partition)."""
+def test_deduplication_window_is_the_last_five_batches_per_producer_and_partition(
+    partition: Partition,
+) -> None:
     for number in range(7):
         partition.append(batch(number))
         partition.append(batch(number, producer_id=8))
@@ -97,8 +98,7 @@ def test_the_window_is_the_last_five_batches_of_a_producer_and_partition(partiti
     assert [partition.append(batch(number, producer_id=8)) for number in range(2, 7)] == [5, 7, 9, 11, 13]
 
 
-def test_it_is_keyed_by_the_exact_first_and_last_sequence_in_the_same_epoch(partition: Partition) -> None:
-    """Keyed by exact (firstSeq, lastSeq) with same epoch."""
+def test_duplicate_must_match_first_sequence_last_sequence_and_epoch(partition: Partition) -> None:
     partition.append(batch(0, 4))
     assert partition.append(batch(0, 4)) == 0
     for other in (batch(0, 3), batch(1, 4), batch(0, 5)):
@@ -107,8 +107,8 @@ def test_it_is_keyed_by_the_exact_first_and_last_sequence_in_the_same_epoch(part
 
 
 @pytest.mark.parametrize("kind", ["CreateTime", "LogAppendTime"])
-def test_a_hit_is_a_success_with_the_original_offsets_and_timestamp(tmp_path: Path, kind: str) -> None:
-    """Hit: success with ORIGINAL offsets and timestamp, nothing appended."""
+def test_duplicate_succeeds_with_the_original_offsets_and_timestamp(tmp_path: Path, kind: str) -> None:
+    """Nothing is appended."""
     partition = Partition(tmp_path / "c", **{"message.timestamp.type": kind})
     first = partition.produce(batch(0, 2))
     partition.append(batch(3))
@@ -118,15 +118,14 @@ def test_a_hit_is_a_success_with_the_original_offsets_and_timestamp(tmp_path: Pa
     partition.cluster.close()
 
 
-def test_the_same_numbers_with_another_payload_are_a_duplicate(partition: Partition) -> None:
-    """Same numbers, different payload: still treated as duplicate."""
+def test_same_sequence_with_a_different_payload_is_a_duplicate(partition: Partition) -> None:
     partition.append(batch(0, value=b"first"))
     assert partition.append(batch(0, value=b"second")) == 0
     assert partition.values() == [b"first"]
 
 
-def test_a_duplicate_waits_for_its_followers_as_the_first_did() -> None:
-    """acks=all of a retry means the same as of the first attempt (Kafka: the duplicate's last offset is waited for)."""
+def test_duplicate_waits_for_replication_like_the_original() -> None:
+    """As in Kafka, a retry with `acks="all"` waits until the duplicate's last offset is replicated."""
     with replicated() as replicas:
         replicas.cluster.network.drop(0, 1)
         replicas.cluster.network.drop(0, 2)
@@ -143,10 +142,10 @@ def post(replicas: Replicas, one: Batch, to: int = 0) -> Any:
     return replicas.broker(to).post(api.Produce([("t", 0, one)], -1, 30_000))
 
 
-# -- 3.5.2 -------------------------------------------------------------------------------------------------------------
+# -- sequence numbers ----------------------------------------------------------------------------------------
 
 
-def test_a_duplicate_does_not_wait_for_what_was_written_after_it() -> None:
+def test_duplicate_does_not_wait_for_later_batches() -> None:
     with replicated() as replicas:
         replicas.cluster.network.partition({0, "metadata"}, {1, 2})
         leader = replicas.broker(0)
@@ -158,57 +157,55 @@ def test_a_duplicate_does_not_wait_for_what_was_written_after_it() -> None:
         assert again.reply[0].base_offset == 0
 
 
-def test_the_next_sequence_is_the_one_after_the_last(partition: Partition) -> None:
-    """Next must be lastSeq+1, else OUT_OF_ORDER_SEQUENCE."""
+def test_sequence_must_follow_the_last_sequence(partition: Partition) -> None:
+    """Any other sequence gets OUT_OF_ORDER_SEQUENCE."""
     partition.append(batch(0, 9))
     for wrong in (11, 9, 500):
         assert isinstance(partition.produce(batch(wrong)).error, OutOfOrderSequenceError)
     assert partition.end == 10 and partition.append(batch(10)) == 10
 
 
-def test_the_sequence_after_the_largest_is_zero(partition: Partition) -> None:
-    """int32 wraps MAX -> 0."""
+def test_sequence_wraps_from_int32_max_to_zero(partition: Partition) -> None:
     partition.append(batch(LAST - 1, LAST))
     assert partition.append(batch(0)) == 2
     partition.append(batch(1, 2))
     assert partition.append(batch(LAST - 1, LAST)) == 0
 
 
-def test_a_batch_may_wrap_in_its_middle(partition: Partition) -> None:
+def test_sequence_can_wrap_within_a_batch(partition: Partition) -> None:
     partition.append(batch(LAST - 1, 1))
     assert partition.end == 4 and partition.append(batch(2)) == 4
     assert partition.append(batch(LAST - 1, 1)) == 0
 
 
-def test_what_is_older_than_the_window_is_out_of_order(partition: Partition) -> None:
-    """A batch older than the 5 window: OUT_OF_ORDER too (not DUPLICATE)."""
+def test_batch_older_than_the_window_is_out_of_order(partition: Partition) -> None:
+    """It is not reported as a duplicate."""
     for number in range(6):
         partition.append(batch(number))
     assert isinstance(partition.produce(batch(0)).error, OutOfOrderSequenceError)
 
 
-# -- 3.5.3 -------------------------------------------------------------------------------------------------------------
+# -- first sequence ------------------------------------------------------------------------------------------
 
 
-def test_a_new_epoch_starts_at_zero(partition: Partition) -> None:
-    """New epoch must start at seq 0."""
+def test_new_epoch_must_start_at_sequence_zero(partition: Partition) -> None:
     partition.append(batch(0, 4))
     for wrong in (1, 5):
         assert isinstance(partition.produce(batch(wrong, epoch=1)).error, OutOfOrderSequenceError)
     assert partition.append(batch(0, epoch=1)) == 5
 
 
-def test_who_is_unknown_begins_anywhere(partition: Partition) -> None:
-    """Unknown pid: any first seq accepted (state may be lost to retention)."""
+def test_unknown_producer_can_start_at_any_sequence(partition: Partition) -> None:
+    """Retention may have removed the producer's state."""
     assert partition.append(batch(41, producer_id=9)) == 0
     assert partition.append(batch(42, producer_id=9)) == 1
 
 
-# -- 3.5.4 -------------------------------------------------------------------------------------------------------------
+# -- epochs and recovery of producer state -------------------------------------------------------------------
 
 
-def test_a_lower_epoch_is_refused(partition: Partition) -> None:
-    """Lower epoch: INVALID_PRODUCER_EPOCH on produce."""
+def test_lower_epoch_is_rejected(partition: Partition) -> None:
+    """The error is INVALID_PRODUCER_EPOCH."""
     partition.append(batch(0, epoch=3))
     refused = partition.produce(batch(1, epoch=2)).error
     assert isinstance(refused, InvalidProducerEpochError)
@@ -216,7 +213,7 @@ def test_a_lower_epoch_is_refused(partition: Partition) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_state_survives_a_leader_change(seed: int) -> None:
+def test_producer_state_survives_a_leader_change(seed: int) -> None:
     with replicated(seed) as replicas:
         for number in range(3):
             replicas.outcome(post(replicas, batch(number)), 5)
@@ -231,8 +228,8 @@ def test_the_state_survives_a_leader_change(seed: int) -> None:
 
 
 @pytest.mark.parametrize("batches", [3, 300])
-def test_the_state_survives_a_restart(partition: Partition, batches: int) -> None:
-    """Restart (snapshot + replay)."""
+def test_producer_state_survives_a_restart(partition: Partition, batches: int) -> None:
+    """The state is restored from a snapshot and by replaying the log."""
     for number in range(batches):
         partition.append(batch(number))
     partition.restart()
@@ -242,8 +239,8 @@ def test_the_state_survives_a_restart(partition: Partition, batches: int) -> Non
 
 
 @pytest.mark.parametrize("batches", [8, 300, 600])
-def test_the_state_is_rebuilt_by_a_truncation(partition: Partition, batches: int) -> None:
-    """What was cut off is no duplicate, and what is left is known as it was."""
+def test_producer_state_is_rebuilt_after_truncation(partition: Partition, batches: int) -> None:
+    """Truncated batches no longer count as duplicates, but the remaining ones do."""
     for number in range(batches):
         partition.append(batch(number))
     left = batches - 3
@@ -253,8 +250,8 @@ def test_the_state_is_rebuilt_by_a_truncation(partition: Partition, batches: int
     assert partition.append(batch(left)) == left
 
 
-def test_it_is_kept_by_compaction(tmp_path: Path) -> None:
-    """Kept by compaction: last batch of each pid stays, maybe empty."""
+def test_producer_state_survives_compaction(tmp_path: Path) -> None:
+    """Compaction keeps the last batch of each producer, even if it is empty."""
     partition = Partition(tmp_path / "c", **{"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"})
     for number in range(3):
         partition.append(batch(number, producer_id=3, value=b"%d" % number))
@@ -283,26 +280,25 @@ def test_it_is_kept_by_compaction(tmp_path: Path) -> None:
     partition.cluster.close()
 
 
-# -- 3.5.5 -------------------------------------------------------------------------------------------------------------
+# -- followers -----------------------------------------------------------------------------------------------
 
 
-def test_followers_store_what_the_leader_has() -> None:
-    """Followers do not validate sequences, only store."""
+def test_followers_do_not_validate_sequences() -> None:
     with replicated() as replicas:
         replicas.outcome(post(replicas, batch(0)), 5)
-        for broker_id in (1, 2):  # they have forgotten: what comes next would be a gap
+        for broker_id in (1, 2):  # with this state, the next batch would look like a gap
             replicas.replica(broker_id).producers.states[7] = ProducerState(5, ())
         assert replicas.outcome(post(replicas, batch(1)), 5).base_offset == 1
         assert replicas.end(1) == replicas.end(2) == 2
         replicas.assert_alike()
 
 
-# -- what a user sees --------------------------------------------------------------------------------------------------
+# -- behavior visible to users -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_retry_after_a_lost_answer_writes_nothing_twice(seed: int) -> None:
-    """The leader appends, and its answer is lost with it: the next leader knows the batch again."""
+def test_retry_after_a_lost_response_writes_no_duplicate(seed: int) -> None:
+    """The leader fails after appending but before responding. The next leader recognizes the batch."""
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=3)
@@ -320,11 +316,11 @@ def test_a_retry_after_a_lost_answer_writes_nothing_twice(seed: int) -> None:
         assert [record.value for record in partition.read(0)] == [b"%d" % number for number in range(8)]
 
 
-def test_records_that_fail_leave_no_gap_behind() -> None:
-    """What is refused has used up no sequence: the records behind it are written."""
+def test_failed_records_leave_no_sequence_gap() -> None:
+    """A rejected batch uses no sequence numbers, so later records are written."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
-        # So records need keys.
+        # A compacted topic rejects records without keys.
         cluster.create_topic("t", replication_factor=3, config={"cleanup.policy": "compact"})
         with cluster.producer(linger_ms=0) as producer:
             producer.send("t", b"first", b"k").result(10)
@@ -338,8 +334,8 @@ def test_records_that_fail_leave_no_gap_behind() -> None:
         assert values == [b"first", b"0", b"2", b"3", b"5", b"6", b"8"]
 
 
-def test_a_leader_that_lost_what_it_acknowledged_does_not_stop_its_producers() -> None:
-    """An unclean election forgets acknowledged records and the sequences with them: a new epoch begins (KIP-360)."""
+def test_producer_recovers_after_the_leader_loses_acknowledged_records() -> None:
+    """An unclean election loses records and their sequences, so the producer bumps its epoch (KIP-360)."""
     simulation = Simulation(2)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2, config={"unclean.leader.election.enable": "true"})
@@ -359,11 +355,11 @@ def test_a_leader_that_lost_what_it_acknowledged_does_not_stop_its_producers() -
         assert [record.value for record in partition.read(0)] == [b"0", b"4"]
 
 
-# -- 3.11 --------------------------------------------------------------------------------------------------------------
+# -- worked examples -----------------------------------------------------------------------------------------
 
 
-def test_d1(partition: Partition) -> None:
-    """pid 7 epoch 0, batches seq 0-0 ... 5-5; resend 1-1: duplicate, original offset. Resend 0-0: OUT_OF_ORDER."""
+def test_d1_resend_is_a_duplicate_inside_the_window_and_out_of_order_outside_it(partition: Partition) -> None:
+    """After sequences 0 to 5, resending 1 returns its original offset and resending 0 is rejected."""
     for number in range(6):
         partition.append(batch(number, number))
     assert partition.append(batch(1, 1)) == 1
@@ -371,8 +367,8 @@ def test_d1(partition: Partition) -> None:
     assert partition.end == 6
 
 
-def test_d2(partition: Partition) -> None:
-    """Last seq 9, 11: OUT_OF_ORDER; epoch 1 seq 3: OUT_OF_ORDER, seq 0 ok; then epoch 0: INVALID_PRODUCER_EPOCH."""
+def test_d2_sequence_gaps_and_old_epochs_are_rejected(partition: Partition) -> None:
+    """After sequence 9, sequence 11 is out of order. Epoch 1 must start at 0, and then fences epoch 0."""
     partition.append(batch(0, 9))
     assert isinstance(partition.produce(batch(11)).error, OutOfOrderSequenceError)
     assert isinstance(partition.produce(batch(3, epoch=1)).error, OutOfOrderSequenceError)

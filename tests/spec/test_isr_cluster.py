@@ -1,4 +1,4 @@
-"""Kafka's rules of in-sync sets where a real cluster says more than the rules alone (those: test_isr.py)."""
+"""Kafka's ISR rules that need a whole cluster to test. test_isr.py tests the rules in isolation."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from streamlog.broker.remote_clients.serving_clients import offset_at
 from streamlog.broker.requests.api import LATEST, MAX_TIMESTAMP
 from streamlog.broker.requests.replica_requests import FetchPosition, FollowerFetch
+from streamlog.cluster.remote_clients.serving_clients import offset_at
 from streamlog.errors import (
     NotLeaderOrFollowerError,
     OffsetNotAvailableError,
@@ -19,12 +19,11 @@ from tests.spec.replicas import replicated
 SEEDS = pytest.mark.parametrize("seed", [1, 2, 3])
 
 
-# -- 3.1: ISR and follower progress -----------------------------------------------------------------------------------
+# -- ISR and follower progress -------------------------------------------------------------------------------
 
 
 @SEEDS
 def test_a_follower_always_behind_a_busy_leader_stays_in_sync(seed: int) -> None:
-    """3.1.1: a follower always one batch behind a busy leader stays in sync."""
     with replicated(seed, brokers=2, replica_lag_time_max_ms=3_000) as replicas:
         replicas.cluster.network.delay(0, 1, 500)
         level = 0
@@ -38,10 +37,10 @@ def test_a_follower_always_behind_a_busy_leader_stays_in_sync(seed: int) -> None
 
 
 @SEEDS
-def test_one_that_falls_behind_for_good_leaves(seed: int) -> None:
-    """3.1.1, the other side: who fetches, but never comes near, leaves after the lag time."""
+def test_follower_that_never_catches_up_leaves_the_isr(seed: int) -> None:
+    """It is removed after the lag time, although it keeps fetching."""
     with replicated(seed, brokers=2, replica_lag_time_max_ms=3_000, replica_fetch_max_bytes=1) as replicas:
-        replicas.cluster.network.delay(0, 1, 1_000)  # one batch in two seconds, of ten a second
+        replicas.cluster.network.delay(0, 1, 1_000)  # copies one batch per two seconds; ten per second arrive
         for number in range(100):
             replicas.post(b"%d" % number, acks=1)
             replicas.sleep(0.1)
@@ -50,12 +49,11 @@ def test_one_that_falls_behind_for_good_leaves(seed: int) -> None:
 
 
 @SEEDS
-def test_an_idle_topic_never_shrinks(seed: int) -> None:
-    """3.1.2: An idle topic with an equal LEO never shrinks, even if the follower stopped fetching (until it is fenced by
-    the controller session)."""
+def test_isr_of_an_idle_topic_does_not_shrink(seed: int) -> None:
+    """A follower at the log end stays in sync without fetching, until the controller fences it."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
-        replicas.cluster.network.drop(0, 2)  # from the leader; the controller still hears it
+        replicas.cluster.network.drop(0, 2)  # from the leader only; the controller is still reachable
         replicas.sleep(600)  # twenty times replica_lag_time_max_ms
         assert replicas.isr == {0, 1, 2}
         replicas.cluster.brokers[2].pause()
@@ -64,8 +62,8 @@ def test_an_idle_topic_never_shrinks(seed: int) -> None:
 
 
 @SEEDS
-def test_expanding_is_a_compare_and_swap_with_one_in_flight(seed: int) -> None:
-    """3.1.3: no ISR change in flight: while the controller does not answer nothing else is proposed."""
+def test_only_one_isr_change_is_in_flight(seed: int) -> None:
+    """The leader proposes nothing else until the controller responds."""
     with replicated(seed, replica_lag_time_max_ms=2_000, broker_session_timeout_ms=60_000) as replicas:
         replicas.append(b"a")
         replicas.cluster.network.drop(0, "metadata")
@@ -84,8 +82,8 @@ def test_expanding_is_a_compare_and_swap_with_one_in_flight(seed: int) -> None:
 
 
 @SEEDS
-def test_a_fetch_of_a_former_life_updates_nothing(seed: int) -> None:
-    """3.1.5: fetch with stale broker epoch -> NOT_LEADER_OR_FOLLOWER, state not updated."""
+def test_fetch_with_a_stale_broker_epoch_updates_nothing(seed: int) -> None:
+    """The error is NOT_LEADER_OR_FOLLOWER."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         epoch = replicas.broker(2).epoch
@@ -101,9 +99,8 @@ def test_a_fetch_of_a_former_life_updates_nothing(seed: int) -> None:
 
 
 @SEEDS
-def test_the_fenced_leave_after_their_session_not_after_the_lag_time(seed: int) -> None:
-    """3.1.6: a follower that is fenced (session 9 s) is dropped from ISR by the controller at once, not after lag
-    time."""
+def test_fenced_follower_leaves_the_isr_after_the_session_timeout_not_the_lag_time(seed: int) -> None:
+    """The controller removes the follower as soon as its 9-second session expires."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.cluster.brokers[2].pause()
@@ -116,8 +113,8 @@ def test_the_fenced_leave_after_their_session_not_after_the_lag_time(seed: int) 
 
 @SEEDS
 @pytest.mark.parametrize("fault", ["crash", "stop"])
-def test_who_goes_leaves_at_once(seed: int, fault: str) -> None:
-    """3.1.6: in controlled shutdown is dropped at once; and so is one whose connection breaks."""
+def test_stopped_or_crashed_broker_leaves_the_isr_immediately(seed: int, fault: str) -> None:
+    """Both a controlled shutdown and a broken connection remove it."""
     with replicated(seed) as replicas:
         getattr(replicas.cluster.brokers[2], fault)()
         begun_ms = replicas.simulation.now_ms
@@ -126,12 +123,12 @@ def test_who_goes_leaves_at_once(seed: int, fault: str) -> None:
         assert replicas.simulation.now_ms - begun_ms < 100
 
 
-# -- 3.2: the high watermark ------------------------------------------------------------------------------------------
+# -- the high watermark --------------------------------------------------------------------------------------
 
 
 @SEEDS
-def test_a_followers_mark_is_learnt_one_fetch_later(seed: int) -> None:
-    """3.2.3: follower HW = min(leader HW in response, own LEO); HW learned one fetch later."""
+def test_follower_learns_the_high_watermark_one_fetch_later(seed: int) -> None:
+    """Its high watermark is the smaller of the one in the fetch response and its own log end offset."""
     with replicated(seed, brokers=2) as replicas:
         replicas.cluster.network.delay(0, 1, 100)
         replicas.post(b"a")
@@ -144,16 +141,18 @@ def test_a_followers_mark_is_learnt_one_fetch_later(seed: int) -> None:
 
 
 @SEEDS
-def test_a_new_leader_does_not_tell_its_end_before_its_mark_has_come_there(seed: int) -> None:
-    """3.2.4: new leader starts with its own (lagging) HW; until HW >= epoch start offset, ListOffsets(latest) ->
-    OFFSET_NOT_AVAILABLE. Consumer offsets must not go backwards."""
+def test_new_leader_reports_no_end_offset_until_its_high_watermark_catches_up(seed: int) -> None:
+    """ListOffsets fails with OFFSET_NOT_AVAILABLE until the high watermark reaches the epoch's start.
+
+    A new leader starts with its own, lagging high watermark, and consumers must not see offsets go backwards.
+    """
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.sleep(1)
         behind_a = replicas.partition.read(0)[0].timestamp + 1
         replicas.cluster.network.delay(0, 1, 50)
         replicas.cluster.network.delay(0, 2, 50)
-        told = replicas.append(b"b") + 1  # committed; neither follower has heard
+        told = replicas.append(b"b") + 1  # committed, but neither follower knows that yet
         replicas.cluster.network.drop(1, 2)
         replicas.crash(0)
         leader = replicas.partition.leader
@@ -162,9 +161,9 @@ def test_a_new_leader_does_not_tell_its_end_before_its_mark_has_come_there(seed:
         with pytest.raises(OffsetNotAvailableError):
             consumer.end_offsets([("t", 0)])
         hosted = replicas.replica(leader)
-        with pytest.raises(OffsetNotAvailableError):  # nor that it has nothing so young
+        with pytest.raises(OffsetNotAvailableError):  # it cannot rule out a record this recent
             consumer.offsets_for_times({("t", 0): behind_a})
-        for time in (LATEST, MAX_TIMESTAMP, behind_a):  # what clients of listeners ask
+        for time in (LATEST, MAX_TIMESTAMP, behind_a):  # the lookups that Kafka clients send
             with pytest.raises(OffsetNotAvailableError):
                 offset_at(hosted.home, hosted, time)
         replicas.cluster.network.heal()
@@ -187,7 +186,7 @@ def test_a_new_leader_does_not_tell_its_end_before_its_mark_has_come_there(seed:
     ],
 )
 def test_acknowledged_records_are_never_missing_after_a_failover(ask: Any, answer: object) -> None:
-    """3.2.4: what the new leader does not know yet to be replicated is waited for, not left out."""
+    """Calls wait until the new leader knows that the records are replicated, instead of omitting them."""
     with replicated() as replicas:
         replicas.cluster.network.delay(0, 1, 50)
         replicas.cluster.network.delay(0, 2, 50)
@@ -195,12 +194,12 @@ def test_acknowledged_records_are_never_missing_after_a_failover(ask: Any, answe
         replicas.crash(0)
         leader = replicas.partition.leader
         assert replicas.high_watermark(leader) < 3, "it has heard already: nothing is shown"
-        assert "not served at the moment" in repr(replicas.partition), "which does not wait"
+        assert " unavailable " in repr(replicas.partition), "which does not wait"
         assert ask(replicas) == answer
 
 
-def test_below_min_isr_the_high_watermark_is_told_as_it_stands() -> None:
-    """3.2.4 and strict min ISR (3.3): nobody can say when it will move, so nobody waits."""
+def test_below_min_isr_the_current_high_watermark_is_reported_without_waiting() -> None:
+    """The strict minimum ISR can block the high watermark indefinitely, so calls do not wait for it."""
     with replicated(brokers=2, config={"min.insync.replicas": 2}) as replicas:
         replicas.cluster.network.delay(0, 1, 50)
         replicas.append(b"a")
@@ -215,8 +214,8 @@ def test_below_min_isr_the_high_watermark_is_told_as_it_stands() -> None:
 
 
 @SEEDS
-def test_what_a_consumer_may_fetch(seed: int) -> None:
-    """3.2.5: consumers read < HW; followers read to LEO. Fetch at HW..LEO -> empty, > LEO -> OFFSET_OUT_OF_RANGE."""
+def test_consumers_read_to_the_high_watermark_and_followers_to_the_log_end(seed: int) -> None:
+    """A fetch between the two offsets is empty. A fetch past the log end gets OFFSET_OUT_OF_RANGE."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.cluster.network.drop(0, 2)
@@ -229,8 +228,7 @@ def test_what_a_consumer_may_fetch(seed: int) -> None:
 
 
 @SEEDS
-def test_one_replica_has_its_mark_at_the_end_at_once(seed: int) -> None:
-    """3.2.6: RF=1: HW=LEO immediately after append."""
+def test_high_watermark_of_a_single_replica_advances_with_each_append(seed: int) -> None:
     with replicated(seed) as replicas:
         replicas.cluster.create_topic("one", replication_factor=1)
         with replicas.cluster.producer(acks=1) as producer:

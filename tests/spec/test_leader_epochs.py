@@ -1,4 +1,4 @@
-"""Leader epochs by KIP-101, KIP-279 and KIP-320, on real clusters. Brokers are 0, 1, 2 here; 0 leads first."""
+"""Leader epochs (KIP-101, KIP-279 and KIP-320) on simulated clusters. Broker 0 is the first leader."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def history(*entries: tuple[int, int]) -> EpochHistory:
 
 
 def ask(replicas: Replicas, leader: int, follower: int, offset: int, last: int, epoch: int) -> FetchAnswer:
-    """One follower's fetch, sent by hand."""
+    """Send a hand-built follower fetch and return the response."""
     partition = replicas.replica(leader)
     life = replicas.broker(follower).epoch
     position = FetchPosition(follower, life, "t", 0, partition.topic_id, offset, last, epoch, 0)
@@ -52,12 +52,12 @@ def ask(replicas: Replicas, leader: int, follower: int, offset: int, last: int, 
     return answer
 
 
-# -- 1 ----------------------------------------------------------------------------------------------------------------
+# -- epoch history -------------------------------------------------------------------------------------------
 
 
 @SEEDS
 def test_each_batch_is_stamped_with_the_leader_epoch(seed: int) -> None:
-    """3.4.1: each batch is stamped with the leader epoch; each replica keeps list (epoch, startOffset)."""
+    """Each replica also keeps a list of (epoch, start offset) entries."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.crash(0)
@@ -76,8 +76,8 @@ def test_each_batch_is_stamped_with_the_leader_epoch(seed: int) -> None:
 
 
 @SEEDS
-def test_a_new_leader_enters_its_epoch_at_once_even_without_data(seed: int) -> None:
-    """3.4.1: new leader assigns (newEpoch, LEO) immediately, even with no data."""
+def test_new_leader_records_its_epoch_before_any_data_is_written(seed: int) -> None:
+    """The new epoch starts at the leader's log end offset."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.crash(0)
@@ -92,7 +92,7 @@ def test_a_new_leader_enters_its_epoch_at_once_even_without_data(seed: int) -> N
 
 @SEEDS
 def test_the_epoch_list_is_durable(seed: int) -> None:
-    """3.4.1, across a crash of the broker: what was stored is what was known."""
+    """The list survives a broker crash."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.crash(0)
@@ -105,7 +105,7 @@ def test_the_epoch_list_is_durable(seed: int) -> None:
         assert replicas.epochs(1)[: len(before)] == before
 
 
-# -- 2 ----------------------------------------------------------------------------------------------------------------
+# -- detecting divergence ------------------------------------------------------------------------------------
 
 ENDS = """
 asked   answer       why
@@ -120,7 +120,7 @@ asked   answer       why
 
 @pytest.mark.parametrize("row", ENDS.strip().splitlines()[1:], ids=lambda row: row[20:].strip())
 def test_the_leader_computes_where_an_epoch_ended(row: str) -> None:
-    """3.4.2: leader computes endOffsetFor(epoch)."""
+    """This corresponds to Kafka's endOffsetFor(epoch)."""
     asked, *answer = row[:20].split()
     expected = UNDEFINED_END if answer == ["undefined"] else EpochEnd(int(answer[0]), int(answer[2]))
     assert history((2, 12), (3, 20), (4, 30), (7, 41)).end_of(int(asked), 50) == expected
@@ -128,7 +128,7 @@ def test_the_leader_computes_where_an_epoch_ended(row: str) -> None:
 
 @SEEDS
 def test_a_follower_never_truncates_to_its_high_watermark(seed: int) -> None:
-    """3.4.2: follower never truncates to its HW (old bug): restarted with a watermark behind its end it keeps its log."""
+    """A follower that restarts with its high watermark below its log end keeps its whole log."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.cluster.network.drop(0, 2)
@@ -144,8 +144,8 @@ def test_a_follower_never_truncates_to_its_high_watermark(seed: int) -> None:
 
 
 @SEEDS
-def test_a_diverging_answer_has_the_epochs_end_and_no_data(seed: int) -> None:
-    """3.4.2: endOffset < fetchOffset: answers divergingEpoch(epoch, endOffset), no data, no HW use."""
+def test_diverging_fetch_response_has_the_epoch_end_offset_and_no_data(seed: int) -> None:
+    """If the epoch ended before the fetch offset, the fetch does not count towards the high watermark."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.crash(0)
@@ -154,7 +154,7 @@ def test_a_diverging_answer_has_the_epochs_end_and_no_data(seed: int) -> None:
         leader = replicas.partition.leader
         assert leader is not None
         follower = 3 - leader
-        answer = ask(replicas, leader, follower, 2, 0, 1)  # it claims two records of epoch 0; there was one
+        answer = ask(replicas, leader, follower, 2, 0, 1)  # claims two records of epoch 0, but there was one
         assert answer.diverging == EpochEnd(0, 1) and answer.error is None
         progress = replicas.replica(leader).leadership.followers[follower]
         assert progress.last_fetch_ms < replicas.simulation.now_ms, "what diverges acknowledges nothing"
@@ -162,11 +162,10 @@ def test_a_diverging_answer_has_the_epochs_end_and_no_data(seed: int) -> None:
 
 
 @SEEDS
-def test_an_epoch_the_leader_never_had_diverges_and_brings_no_data(
+def test_fetch_with_an_epoch_unknown_to_the_leader_diverges_and_returns_no_data(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """3.4.2: leaderEpoch < fetched epoch: answers divergingEpoch(epoch, endOffset), no data: the follower's
-    epoch 1 the leader never had, which has records at that very offset."""
+    """The leader never had the follower's epoch 1, although it has records at the fetch offset."""
     seen: list[CopiedPart] = []
 
     def append(parts: list[CopiedPart]) -> AppendAsFollower:
@@ -195,8 +194,8 @@ def test_an_epoch_the_leader_never_had_diverges_and_brings_no_data(
         replicas.assert_alike()
 
 
-def test_a_high_watermark_beside_a_divergence_is_not_used() -> None:
-    """3.4.2: no HW use, also where nothing is left to be cut."""
+def test_high_watermark_in_a_diverging_response_is_ignored() -> None:
+    """This holds even if there is nothing to truncate."""
     with replicated() as replicas:
         replicas.append(b"a")
         replicas.cluster.network.drop(0, 2)
@@ -210,14 +209,14 @@ def test_a_high_watermark_beside_a_divergence_is_not_used() -> None:
         assert (replicas.high_watermark(1), replicas.end(1)) == (1, 2)
 
 
-def test_a_log_that_claims_an_epoch_the_leader_never_had_diverges_however_short_it_is() -> None:
-    """3.4.2: leaderEpoch < fetched epoch: answers divergingEpoch, though its end is not below the fetch offset."""
+def test_log_with_an_epoch_unknown_to_the_leader_diverges_regardless_of_length() -> None:
+    """The response has a diverging epoch even though that epoch does not end before the fetch offset."""
     leader = history((0, 0), (3, 4))
     assert diverging_end(leader, 9, 1, 2) == EpochEnd(0, 4)
     assert diverging_end(leader, 9, 0, 2) is None
 
 
-# -- 3 ----------------------------------------------------------------------------------------------------------------
+# -- truncation offset ---------------------------------------------------------------------------------------
 
 CUTS = """
 own epochs          own end  leader says   cut to   why
@@ -231,20 +230,22 @@ own epochs          own end  leader says   cut to   why
 
 
 @pytest.mark.parametrize("row", CUTS.strip().splitlines()[1:], ids=lambda row: row[51:].strip())
-def test_where_a_follower_truncates_to(row: str) -> None:
-    """3.4.3: min(leader endOffset, own end offset for that epoch, own LEO); if it does not know the epoch the leader
-    named, the end of its largest smaller epoch."""
+def test_follower_truncates_to_the_end_of_the_common_prefix(row: str) -> None:
+    """The target is the minimum of the leader's and follower's ends of the epoch and the follower's log end.
+
+    A follower that does not know the epoch uses the end of its largest smaller epoch.
+    """
     own = history(*(eval(entry) for entry in row[:20].split()))
     leader_end = EpochEnd(*eval(row[29:42]))
     assert truncation_target(own, int(row[20:29]), leader_end) == int(row[42:51])
 
 
-# -- 4 ----------------------------------------------------------------------------------------------------------------
+# -- fencing -------------------------------------------------------------------------------------------------
 
 
 @SEEDS
-def test_everything_is_fenced_by_the_current_leader_epoch(seed: int) -> None:
-    """3.4.4: older -> FENCED_LEADER_EPOCH, newer -> UNKNOWN_LEADER_EPOCH (retry)."""
+def test_fetches_are_fenced_by_the_current_leader_epoch(seed: int) -> None:
+    """An older epoch gets FENCED_LEADER_EPOCH, and a newer one gets the retriable UNKNOWN_LEADER_EPOCH."""
     with replicated(seed) as replicas:
         replicas.append(b"a")
         replicas.crash(0)
@@ -261,7 +262,7 @@ def test_everything_is_fenced_by_the_current_leader_epoch(seed: int) -> None:
 
 @SEEDS
 def test_truncation_on_every_epoch_change_not_only_on_leader_change(seed: int) -> None:
-    """3.4.4: truncate on every epoch change, not only on leader change (KAFKA-7164): the same leader, poorer."""
+    """The same broker leads again after losing records (KAFKA-7164)."""
     with replicated(seed, brokers=2) as replicas:
         replicas.append(b"a")
         assert replicas.broker(0).flushing.flush()
@@ -278,16 +279,16 @@ def test_truncation_on_every_epoch_change_not_only_on_leader_change(seed: int) -
         replicas.assert_alike()
 
 
-# -- 5, 6, 7: the scenarios -------------------------------------------------------------------------------------------
+# -- scenarios from the KIPs ---------------------------------------------------------------------------------
 
 
 @SEEDS
-def test_scenario_a_loss(seed: int) -> None:
-    """3.4.5 (KIP-101 #1): B has both, but HW=1; B restarts; A dies, B leads: it asked A, and keeps m1."""
+def test_scenario_a_restarted_follower_loses_no_committed_record(seed: int) -> None:
+    """KIP-101, scenario 1: a follower restarts with a stale high watermark, keeps m1, and then leads."""
     with replicated(seed, brokers=2) as replicas:
         replicas.append(b"m0")
         replicas.append(b"m1")
-        replicas.crash(1)  # its stored watermark is behind: what it learnt after the last append is not
+        replicas.crash(1)  # the high watermark learned after the last append was not stored
         replicas.start(1)
         replicas.sleep(2)
         assert replicas.isr == {0, 1}
@@ -296,9 +297,11 @@ def test_scenario_a_loss(seed: int) -> None:
 
 
 @SEEDS
-def test_scenario_b_divergence(seed: int) -> None:
-    """3.4.6 (KIP-101 #2): A, B crash; B had only m0, comes first as leader, writes m1'; A returns with m1 and HW 2:
-    epoch end = 1, A truncates m1, refetches m1'."""
+def test_scenario_b_returning_replica_truncates_its_divergent_record(seed: int) -> None:
+    """KIP-101, scenario 2: both brokers crash, and the one that has only m0 leads and writes m1'.
+
+    The other returns with m1 and a high watermark of 2. It truncates m1 and fetches m1'.
+    """
     with replicated(seed, brokers=2, config=UNCLEAN) as replicas:
         replicas.append(b"m0")
         replicas.crash(1)
@@ -315,8 +318,8 @@ def test_scenario_b_divergence(seed: int) -> None:
 
 
 @SEEDS
-def test_scenario_c_fast_leader_changes(seed: int) -> None:
-    """3.4.7 (KIP-279): A -> B -> A -> B; the follower holds an epoch the new leader never saw: two steps."""
+def test_scenario_c_logs_converge_after_fast_leader_changes(seed: int) -> None:
+    """KIP-279: the follower has an epoch that the new leader never saw, so it truncates in two steps."""
     with replicated(seed, brokers=2, config=UNCLEAN) as replicas:
         replicas.append(b"a")
         replicas.sleep(1)
@@ -339,12 +342,12 @@ def test_scenario_c_fast_leader_changes(seed: int) -> None:
         replicas.assert_alike()
 
 
-# -- 8: EpochDrivenReplicationProtocolAcceptanceTest --------------------------------------------------------------------
+# -- from Kafka's EpochDrivenReplicationProtocolAcceptanceTest -----------------------------------------------
 
 
 @SEEDS
 def test_should_follow_the_leader_epoch_basic_workflow(seed: int) -> None:
-    """3.4.8: epoch lists [(0,0)], bounce -> [(0,0),(1,1)], [(0,0),(1,1),(2,2)]."""
+    """Each restart of the leader adds one entry to the epoch list of both replicas."""
     with replicated(seed, brokers=2) as replicas:
         expected = []
         for epoch in range(3):
@@ -361,7 +364,7 @@ def test_should_follow_the_leader_epoch_basic_workflow(seed: int) -> None:
 
 @SEEDS
 def test_should_not_allow_divergent_logs(seed: int) -> None:
-    """3.4.8 shouldNotAllowDivergentLogs: both stop; the leader's disk loses half; it leads on; the other must follow."""
+    """shouldNotAllowDivergentLogs: both brokers stop, and the leader returns with half of its log lost."""
     with replicated(seed, brokers=2) as replicas:
         for number in range(5):
             replicas.append(b"%d" % number)
@@ -382,7 +385,7 @@ def test_should_not_allow_divergent_logs(seed: int) -> None:
 
 @SEEDS
 def test_offsets_should_not_go_backwards(seed: int) -> None:
-    """3.4.8 offsetsShouldNotGoBackwards: the same with batches of many records: half a batch never stays."""
+    """offsetsShouldNotGoBackwards: as above, with multi-record batches. No partial batch remains."""
     with replicated(seed, brokers=2) as replicas:
         replicas.append(*[b"%d" % number for number in range(25)])
         assert replicas.broker(0).flushing.flush()
@@ -401,7 +404,7 @@ def test_offsets_should_not_go_backwards(seed: int) -> None:
 
 @SEEDS
 def test_should_survive_fast_leader_change(seed: int) -> None:
-    """3.4.8 shouldSurviveFastLeaderChange: the leader bounces again and again under a producer."""
+    """shouldSurviveFastLeaderChange: the leader restarts repeatedly while a producer writes."""
     with replicated(seed, brokers=2) as replicas:
         sent = []
         with replicas.cluster.producer() as producer:
@@ -423,7 +426,7 @@ def test_should_survive_fast_leader_change(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_logs_should_not_diverge_on_unclean_leader_elections(seed: int) -> None:
-    """3.4.8 logsShouldNotDivergeOnUncleanLeaderElections: whoever comes leads, again and again; then both are alike."""
+    """logsShouldNotDivergeOnUncleanLeaderElections: replicas converge after repeated unclean elections."""
     chance = random.Random(seed)
     with replicated(seed, brokers=2, config=UNCLEAN) as replicas:
         for number in range(12):
@@ -449,11 +452,11 @@ def test_logs_should_not_diverge_on_unclean_leader_elections(seed: int) -> None:
         replicas.assert_alike()
 
 
-# -- 9 ----------------------------------------------------------------------------------------------------------------
+# -- unclean elections ---------------------------------------------------------------------------------------
 
 
 def unclean(replicas: Replicas) -> None:
-    """Broker 1, which never saw b, leads uncleanly, and writes c."""
+    """Prepare an unclean election: write a to both brokers, crash broker 1, and write b to broker 0."""
     replicas.append(b"a")
     replicas.crash(1)
     replicas.append(b"b")
@@ -461,7 +464,7 @@ def unclean(replicas: Replicas) -> None:
 
 @SEEDS
 def test_an_unclean_leader_is_alone_in_its_isr_and_recovering(seed: int) -> None:
-    """3.4.9: Unclean => ISR=[leader], leaderRecoveryState=RECOVERING; new leader's LEO may be lower."""
+    """The leader recovery state is RECOVERING, and the log end offset can be lower than before."""
     with replicated(seed, brokers=2, config=UNCLEAN) as replicas:
         unclean(replicas)
         replicas.crash(0)
@@ -477,8 +480,8 @@ def test_an_unclean_leader_is_alone_in_its_isr_and_recovering(seed: int) -> None
 
 @SEEDS
 @pytest.mark.parametrize("policy", ["earliest", "latest", "none"])
-def test_a_consumer_finds_the_truncation(seed: int, policy: str) -> None:
-    """3.4.9: with reset policy -> seeks to first diverging offset; policy none -> LogTruncationException."""
+def test_consumer_detects_log_truncation(seed: int, policy: str) -> None:
+    """It seeks to the first diverging offset, or raises `LogTruncationError` without a reset policy."""
     with replicated(seed, brokers=2, config=UNCLEAN) as replicas:
         unclean(replicas)
         consumer = replicas.cluster.consumer(auto_offset_reset=policy)
@@ -498,11 +501,14 @@ def test_a_consumer_finds_the_truncation(seed: int, policy: str) -> None:
             assert seen == [(1, b"c")]
 
 
-# -- 10 ---------------------------------------------------------------------------------------------------------------
+# -- invariants ----------------------------------------------------------------------------------------------
 
 
 def check_invariants(replicas: Replicas) -> int:
-    """WeakIsr, StrongIsr, LeaderInIsr of KafkaReplication.tla. Returns how many other replicas' records were compared."""
+    """Check WeakIsr, StrongIsr and LeaderInIsr of KafkaReplication.tla.
+
+    Return the number of other replicas whose records were compared.
+    """
     compared = 0
     of = replicas.cluster._backend.metadata.image.partition("t", 0)
     assert of.leader < 0 or of.leader in of.isr, "LeaderInIsr"
@@ -516,7 +522,7 @@ def check_invariants(replicas: Replicas) -> int:
         strong = [member for member in of.isr if member in _running(replicas)]
         for name, members in (("WeakIsr", weak), ("StrongIsr", strong)):
             if name == "WeakIsr" and partition.leadership.leader_epoch != of.leader_epoch:
-                continue  # of the true leader only
+                continue  # applies only to the current leader
             for member in members:
                 replicas.broker(member).partition("t", 0)
                 held = [entry for entry in replicas.stored(member) if entry[0] < mark]
@@ -531,8 +537,11 @@ def _running(replicas: Replicas) -> set[int]:
 
 @pytest.mark.parametrize("seed", [1, 2, *range(4, 11), 12])
 def test_invariants_of_the_tla_model(seed: int) -> None:
-    """3.4.10: WeakIsr, StrongIsr (everything below any presumed leader's HW is on every member of the true ISR),
-    LeaderInIsr."""
+    """Check WeakIsr, StrongIsr and LeaderInIsr under random faults.
+
+    StrongIsr requires every member of the true ISR to have all records below any presumed leader's high
+    watermark.
+    """
     chance = random.Random(seed)
     compared = 0
     with replicated(seed, replica_lag_time_max_ms=3_000, broker_session_timeout_ms=5_000) as replicas:
@@ -566,13 +575,12 @@ def test_invariants_of_the_tla_model(seed: int) -> None:
     assert compared, "another seed: nothing was committed that another replica held"
 
 
-# -- 11 ---------------------------------------------------------------------------------------------------------------
+# -- zombie leaders ------------------------------------------------------------------------------------------
 
 
 @SEEDS
-def test_a_zombie_leader_can_neither_shrink_nor_advance(seed: int) -> None:
-    """3.4.11: ISR update is a CAS at the controller: a zombie leader cannot shrink/expand, so it cannot advance HW
-    alone."""
+def test_zombie_leader_cannot_shrink_the_isr_or_advance_the_high_watermark(seed: int) -> None:
+    """An ISR update is a compare-and-swap at the controller, so a leader cannot make one alone."""
     with replicated(seed, replica_lag_time_max_ms=2_000) as replicas:
         replicas.append(b"a")
         replicas.cut(0)
@@ -588,12 +596,12 @@ def test_a_zombie_leader_can_neither_shrink_nor_advance(seed: int) -> None:
         assert replicas.isr == {0, 1, 2} and replicas.values() == [b"a"]
 
 
-# -- 12 ---------------------------------------------------------------------------------------------------------------
+# -- follower offset out of range ----------------------------------------------------------------------------
 
 
 @SEEDS
-def test_out_of_range_below_the_leaders_start(seed: int) -> None:
-    """3.4.12: leader start > own LEO -> drop all, start at leader start."""
+def test_follower_below_the_leader_log_start_restarts_from_there(seed: int) -> None:
+    """The follower discards its whole log."""
     with replicated(seed, brokers=2) as replicas:
         replicas.append(b"a")
         replicas.crash(1)
@@ -609,11 +617,13 @@ def test_out_of_range_below_the_leaders_start(seed: int) -> None:
 
 
 @SEEDS
-def test_out_of_range_since_the_leader_answered(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """3.4.12, between the answer and the reading of what it promises: nothing is appended behind a gap."""
+def test_deletion_during_a_fetch_leaves_no_gap_in_the_follower_log(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Records are deleted after the leader responds but before the follower reads them."""
     read = ReplicaFetcher._read
     with replicated(seed, brokers=2) as replicas:
-        # By the next fetch the gap would be gone again.
+        # Check continuously, because the next fetch would remove the gap.
         checks = Checks(replicas.simulation, replicas.cluster)
         checks.deleting("t", 0, 3)
         replicas.append(b"a")
@@ -625,7 +635,7 @@ def test_out_of_range_since_the_leader_answered(seed: int, monkeypatch: pytest.M
         def after_a_deletion(self: Any, source: Any, *rest: Any) -> Any:
             if not deleted:
                 deleted.append(source.post(api.DeleteRecords("t", 0, 3)))
-                replicas.sleep(0.5)  # until it is trimmed
+                replicas.sleep(0.5)  # wait until the log is trimmed
             return read(self, source, *rest)
 
         monkeypatch.setattr(ReplicaFetcher, "_read", after_a_deletion)
@@ -638,13 +648,12 @@ def test_out_of_range_since_the_leader_answered(seed: int, monkeypatch: pytest.M
 
 
 @SEEDS
-def test_out_of_range_behind_the_leaders_end(seed: int) -> None:
-    """3.4.12: leader LEO < own LEO -> truncate to it."""
+def test_follower_past_the_leader_log_end_truncates_to_it(seed: int) -> None:
     with replicated(seed, brokers=2) as replicas:
         for value in (b"a", b"b", b"c"):
             replicas.append(value)
         partition = replicas.replica(1)
-        replicas.cut(1)  # what it fetches next does not hide what the cut did
+        replicas.cut(1)  # keeps later fetches from hiding the truncation
         position = FetchPosition(
             1,
             -1,
@@ -665,14 +674,14 @@ def test_out_of_range_behind_the_leaders_end(seed: int) -> None:
         assert replicas.values(1) == [b"a"]
 
 
-def test_out_of_range_of_an_epoch_the_leader_never_saw_cuts_nothing() -> None:
-    """3.4.12: else keep and retry. The leader knows nothing of our epoch, yet reaches as far as we do."""
+def test_follower_with_an_epoch_newer_than_the_leader_truncates_nothing() -> None:
+    """The leader does not know the epoch but has as long a log, so the follower just retries."""
     assert diverging_end(history((0, 0)), 5, 3, 4) == UNDEFINED_END
     with replicated(brokers=2) as replicas:
         replicas.append(b"a")
         replicas.sleep(1)
         broker, partition = replicas.broker(1), replicas.replica(1)
-        partition.epochs = history((0, 0), (9, 0))  # as no controller ever gave it
+        partition.epochs = history((0, 0), (9, 0))  # an epoch that no controller assigned
         replicas.append(b"b", acks=1)
         replicas.sleep(1)
         assert replicas.values(1) == [b"a"] and broker.replication.truncations == 0

@@ -1,4 +1,4 @@
-"""docs/metrics.md: every metric against traffic whose numbers are known."""
+"""Check each metric in docs/metrics.md against known traffic."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 import streamlog
 from streamlog import TopicPartition
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.clock import ManualClock
 from streamlog.errors import (
     DeliveryError,
     DeserializationError,
@@ -21,6 +20,7 @@ from streamlog.errors import (
     ResourceNotFoundError,
     TopicAlreadyExistsError,
 )
+from streamlog.runtime.clock import ManualClock
 
 TOPICS = "kafka.server:type=BrokerTopicMetrics,name="
 REQUESTS = "kafka.network:type=RequestMetrics,name="
@@ -59,7 +59,7 @@ def read_all(cluster: streamlog.Cluster, topic: str = "orders") -> int:
 # -- brokers -------------------------------------------------------------------------------------------------
 
 
-def test_messages_and_bytes_in_are_those_of_the_batches_appended(cluster: streamlog.Cluster) -> None:
+def test_messages_and_bytes_in_count_appended_batches(cluster: streamlog.Cluster) -> None:
     cluster.create_topic("others", partitions=1)
     send(cluster, 30)
     send(cluster, 12, "others", compression="zstd")
@@ -76,7 +76,7 @@ def test_messages_and_bytes_in_are_those_of_the_batches_appended(cluster: stream
     assert metrics.value(TOPICS + "MessagesInPerSec", "MeanRate") > 0
 
 
-def test_messages_and_bytes_out_are_those_of_readers(cluster: streamlog.Cluster) -> None:
+def test_messages_and_bytes_out_count_fetched_batches(cluster: streamlog.Cluster) -> None:
     send(cluster, 30)
     size = cluster.topic("orders")[0].size_bytes
     assert read_all(cluster) == 30
@@ -89,7 +89,7 @@ def test_messages_and_bytes_out_are_those_of_readers(cluster: streamlog.Cluster)
         assert metrics.value(TOPICS + "FailedFetchRequestsPerSec", **topic) == 0
 
 
-def test_commits_of_groups_are_not_traffic_of_clients(cluster: streamlog.Cluster) -> None:
+def test_offset_commits_do_not_count_as_client_traffic(cluster: streamlog.Cluster) -> None:
     send(cluster, 5)
     with cluster.consumer_group("g", ["orders"]).consumer() as consumer:
         consumer.poll()
@@ -98,7 +98,9 @@ def test_commits_of_groups_are_not_traffic_of_clients(cluster: streamlog.Cluster
     assert cluster.metrics().value(TOPICS + "MessagesInPerSec", topic="__consumer_offsets") == 0
 
 
-def test_too_large_is_rejected_bytes_and_invalid_is_a_failed_request(cluster: streamlog.Cluster) -> None:
+def test_oversized_batch_counts_as_rejected_bytes_and_invalid_batch_as_failed_request(
+    cluster: streamlog.Cluster,
+) -> None:
     cluster.create_topic("small", config={"max.message.bytes": 1_000})
     cluster.create_topic("compacted", config={"cleanup.policy": "compact"})
     with cluster.producer(linger_ms=0) as producer:
@@ -109,7 +111,7 @@ def test_too_large_is_rejected_bytes_and_invalid_is_a_failed_request(cluster: st
     assert metrics.value(TOPICS + "FailedProduceRequestsPerSec") == 1
     assert metrics.value(TOPICS + "FailedProduceRequestsPerSec", topic="compacted") == 1
     rejected = metrics.value(TOPICS + "BytesRejectedPerSec", topic="small")
-    if rejected:  # refused by the broker; the producer may know the limit and refuse first
+    if rejected:  # rejected by the broker, unless the producer knows the limit and rejects it first
         assert rejected > 2_000 and metrics.value(TOPICS + "BytesRejectedPerSec") == rejected
     assert metrics.value(TOPICS + "MessagesInPerSec") == 0
 
@@ -121,7 +123,7 @@ def test_unknown_topics_leave_no_metrics(cluster: streamlog.Cluster) -> None:
     assert not [name for name in cluster.metrics() if "nowhere" in name]
 
 
-def test_requests_are_counted_timed_and_told_apart_by_error(cluster: streamlog.Cluster) -> None:
+def test_requests_are_counted_timed_and_tagged_by_error(cluster: streamlog.Cluster) -> None:
     with pytest.raises(TopicAlreadyExistsError):
         cluster.create_topic("orders")
     with cluster.producer(linger_ms=0) as producer:
@@ -152,7 +154,7 @@ def test_requests_are_counted_timed_and_told_apart_by_error(cluster: streamlog.C
         "CreatePartitions": 1,
         "IncrementalAlterConfigs": 1,
     }
-    del counts["FetchConsumer"]  # batches of one record are read together or not: counted below
+    del counts["FetchConsumer"]  # batches may be fetched together, so this is checked below
     for request, count in counts.items():
         assert metrics.value(REQUESTS + "RequestsPerSec", request=request) == count, request
         times = metrics[f"{REQUESTS}TotalTimeMs,request={request}"]
@@ -167,7 +169,7 @@ def test_requests_are_counted_timed_and_told_apart_by_error(cluster: streamlog.C
     assert metrics.value(REQUESTS + "ErrorsPerSec", request="Fetch", error="NONE") == 2
 
 
-def test_a_position_out_of_range_is_an_error_of_the_request_and_no_failed_fetch(
+def test_offset_out_of_range_counts_as_a_request_error_but_not_a_failed_fetch(
     cluster: streamlog.Cluster,
 ) -> None:
     send(cluster, 5)
@@ -183,12 +185,12 @@ def test_a_position_out_of_range_is_an_error_of_the_request_and_no_failed_fetch(
     assert metrics.value(name, "consumer-error-total") == 1
 
 
-def test_parked_joins_take_the_time_they_are_parked(cluster: streamlog.Cluster) -> None:
+def test_waiting_joins_are_counted_in_the_rebalance_purgatory(cluster: streamlog.Cluster) -> None:
     group = cluster.consumer_group("g", ["orders"])
     with group.consumer() as first, group.consumer() as second:
         first.poll(0)
         assert cluster.metrics().value(PURGATORY, delayedOperation="Rebalance") == 0
-        second.poll(0)  # waits for first to join again
+        second.poll(0)  # waits for the first member to rejoin
         assert cluster.metrics().value(PURGATORY, delayedOperation="Rebalance") == 1
         assert cluster.metrics().value(GROUP_STATES + "NumGroupsPreparingRebalance") == 1
         first.poll(0)
@@ -198,7 +200,7 @@ def test_parked_joins_take_the_time_they_are_parked(cluster: streamlog.Cluster) 
         assert metrics.value(REQUESTS + "RequestsPerSec", request="JoinGroup") == 3
 
 
-def test_partition_gauges_are_read_from_every_partition_loaded_or_not(tmp_path: Path) -> None:
+def test_partition_gauges_cover_loaded_and_unloaded_partitions(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c") as cluster:
         topic = cluster.create_topic("orders", partitions=3)
         with cluster.producer() as producer:
@@ -246,7 +248,7 @@ def test_replica_manager_and_controller_count_the_clusters_partitions(cluster: s
     assert cluster.metrics().value(CONTROLLER + "GlobalPartitionCount") == 1
 
 
-def test_opening_and_ten_thousand_partitions_register_nothing() -> None:
+def test_creating_ten_thousand_partitions_registers_no_metrics() -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         registry = cluster._backend.metrics
         before = len(registry._metrics)
@@ -254,11 +256,11 @@ def test_opening_and_ten_thousand_partitions_register_nothing() -> None:
         assert len(registry._metrics) == before
         metrics = cluster.metrics()
         assert metrics.value(REPLICAS + "PartitionCount") == 10_000
-        assert len(cluster._backend.broker.partitions) == 0  # asking loads nothing
+        assert len(cluster._backend.broker.partitions) == 0  # reading metrics loads no partitions
         assert len(registry._metrics) == before
 
 
-def test_a_flush_is_a_commit_that_reached_the_disk(tmp_path: Path) -> None:
+def test_flush_metric_counts_commits_synced_to_disk(tmp_path: Path) -> None:
     flushes = "kafka.log:type=LogFlushStats,name=LogFlushRateAndTimeMs"
     with streamlog.open(tmp_path / "full", sync="full") as cluster:
         cluster.create_topic("orders", partitions=1)
@@ -274,7 +276,7 @@ def test_a_flush_is_a_commit_that_reached_the_disk(tmp_path: Path) -> None:
         assert cluster.metrics().value(flushes, "Count") == 0
 
 
-def test_disk_io_is_the_processs(cluster: streamlog.Cluster) -> None:
+def test_disk_io_metrics_come_from_the_process_counters(cluster: streamlog.Cluster) -> None:
     facts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
     metrics = cluster.metrics()
     for name, field in (
@@ -343,7 +345,7 @@ def test_expired_offsets_are_counted() -> None:
     with streamlog.open(":memory:", offsets_retention_minutes=1) as cluster:
         cluster.create_topic("orders", partitions=2)
         group = cluster.consumer_group("g", ["orders"], enable_auto_commit=False)
-        with group.consumer() as consumer:  # so that there is a record of the group itself to forget, too
+        with group.consumer() as consumer:  # so that the group's own record must be removed too
             consumer.poll(0)
         group.reset_offsets({TopicPartition("orders", 0): 0, TopicPartition("orders", 1): 0})
         backend = cluster._backend
@@ -365,7 +367,7 @@ def test_a_reopened_cluster_counts_its_groups_and_no_rebalance(tmp_path: Path) -
     with streamlog.open(tmp_path / "c") as cluster:
         metrics = cluster.metrics()
         assert metrics.value(GROUP_STATES + "NumOffsets") == 2
-        # `h` is remembered until its offsets would expire.
+        # Group `h` is kept until its offsets would expire.
         assert metrics.value(GROUP_STATES + "NumGroupsEmpty") == 2
         assert metrics.value(GROUPS, "group-completed-rebalance-count") == 0
 
@@ -412,7 +414,7 @@ def test_producer_metrics(cluster: streamlog.Cluster) -> None:
         producer.close()
 
 
-def test_every_producer_has_its_own_until_it_is_closed(cluster: streamlog.Cluster) -> None:
+def test_producer_metrics_exist_per_producer_until_it_is_closed(cluster: streamlog.Cluster) -> None:
     with cluster.producer() as first, cluster.producer() as second:
         first.send("orders", b"x").result()
         metrics = cluster.metrics()
@@ -434,7 +436,7 @@ def test_every_producer_has_its_own_until_it_is_closed(cluster: streamlog.Cluste
 
 def test_fetch_metrics_and_lag(cluster: streamlog.Cluster) -> None:
     cluster.topic("orders").add_partitions(2)
-    # One batch a partition, however slow this machine is.
+    # Write one batch per partition, even on a slow machine.
     with cluster.producer(linger_ms=60_000) as producer:
         for partition, count in ((0, 10), (1, 30)):
             producer.send_many(
@@ -463,7 +465,7 @@ def test_fetch_metrics_and_lag(cluster: streamlog.Cluster) -> None:
     assert whole["records-lag-max"] == 0 and whole["records-lead-min"] == 10
     assert metrics.value(FETCHING, "records-consumed-total", **tags, topic="orders") == 36
     assert metrics.value(CONSUMER, "last-poll-seconds-ago", **tags) == 0
-    assert not [name for name in metrics if name.startswith(COORDINATION)]  # it has no group
+    assert not [name for name in metrics if name.startswith(COORDINATION)]  # the consumer has no group
     consumer.close()
     assert not [name for name in cluster.metrics() if "client-id" in name]
 
@@ -522,7 +524,7 @@ def test_errors_that_reach_the_user_are_counted(cluster: streamlog.Cluster) -> N
     assert 0 < metrics.value(CONSUMER, "consumer-error-rate", **tags) <= 2 / 30
 
 
-# -- the whole -----------------------------------------------------------------------------------------------
+# -- all metrics ---------------------------------------------------------------------------------------------
 
 
 def test_a_deleted_topic_has_no_metrics(cluster: streamlog.Cluster) -> None:
@@ -531,7 +533,7 @@ def test_a_deleted_topic_has_no_metrics(cluster: streamlog.Cluster) -> None:
     assert [name for name in cluster.metrics() if "topic=orders" in name]
     cluster.delete_topic("orders")
     assert not [name for name in cluster.metrics() if "topic=orders" in name]
-    assert cluster.metrics().value(TOPICS + "MessagesInPerSec") == 3  # what happened, happened
+    assert cluster.metrics().value(TOPICS + "MessagesInPerSec") == 3  # the cluster total is kept
     with pytest.raises(ResourceNotFoundError):
         cluster.metrics().value(TOPICS + "MessagesInPerSec", topic="orders")
     cluster.create_topic("orders", partitions=1)
@@ -550,7 +552,7 @@ def test_prometheus_text_has_the_same_numbers(cluster: streamlog.Cluster) -> Non
             float(line.rsplit(" ", 1)[1])
 
 
-def test_reading_by_many_threads_loses_no_count(cluster: streamlog.Cluster) -> None:
+def test_concurrent_reads_lose_no_counts(cluster: streamlog.Cluster) -> None:
     send(cluster, 100, linger_ms=0, batch_size=1_000)
     fetches = 200
 
@@ -570,7 +572,7 @@ def test_reading_by_many_threads_loses_no_count(cluster: streamlog.Cluster) -> N
     )
 
 
-def test_metrics_can_be_read_while_everything_changes(cluster: streamlog.Cluster) -> None:
+def test_metrics_can_be_read_while_topics_are_created_and_deleted(cluster: streamlog.Cluster) -> None:
     going = True
     errors: list[BaseException] = []
 

@@ -1,4 +1,4 @@
-"""`auto_offset_reset` by Kafka's rules, sentence by sentence. The log's own part is in test_offset_lookup.py."""
+"""Kafka's rules for `auto_offset_reset`. test_offset_lookup.py covers lookups in the log itself."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def send(cluster: Cluster, *timestamps: int, topic: str = "t") -> None:
-    """One batch."""
+    """Send one batch with a record for each timestamp."""
     with cluster.producer(linger_ms=10_000) as producer:
         for timestamp in timestamps:
             producer.send(topic, b"x", key=b"%d" % timestamp, timestamp=timestamp)
@@ -36,7 +36,7 @@ def consumer(cluster: Cluster, **options: Any) -> Consumer:
     return made
 
 
-# -- 1. specials -------------------------------------------------------------------------------------------
+# -- 1. earliest and latest ----------------------------------------------------------------------------------
 
 
 def test_1_latest_is_the_high_watermark_and_earliest_the_log_start(cluster: Cluster) -> None:
@@ -57,7 +57,7 @@ def test_1_latest_is_the_high_watermark_and_earliest_the_log_start(cluster: Clus
 @pytest.mark.parametrize(
     ("timestamp", "offset"), [(0, 0), (10, 0), (15, 1), (25, 1), (30, 1), (35, 3), (40, 3), (41, None)]
 )
-def test_2_the_first_in_offset_order_that_is_not_older(
+def test_2_lookup_returns_the_first_offset_at_or_after_the_timestamp(
     cluster: Cluster, timestamp: int, offset: int | None
 ) -> None:
     send(cluster, 10, 30, 20, 40)
@@ -65,13 +65,13 @@ def test_2_the_first_in_offset_order_that_is_not_older(
     assert (found and found.offset) == offset
 
 
-def test_2_at_or_behind_the_log_start(cluster: Cluster) -> None:
+def test_2_lookup_starts_at_the_log_start_offset(cluster: Cluster) -> None:
     send(cluster, 10, 30, 20, 40)
     cluster.topic("t")[0].delete_records(2)
     assert consumer(cluster).offsets_for_times({TP: 5}) == {TP: OffsetAndTimestamp(2, 20, 0)}
 
 
-def test_2_none_is_null(cluster: Cluster) -> None:
+def test_2_lookup_without_a_match_returns_none(cluster: Cluster) -> None:
     assert consumer(cluster).offsets_for_times({TP: 0}) == {TP: None}
     send(cluster, 10)
     assert consumer(cluster).offsets_for_times({TP: 11}) == {TP: None}
@@ -87,7 +87,7 @@ def test_2_log_append_time_applies_to_all_records(cluster: Cluster) -> None:
     assert one.offsets_for_times({TP: stamped + 1}) == {TP: None}
 
 
-def test_2_negative_times_are_refused(cluster: Cluster) -> None:
+def test_2_negative_timestamps_are_rejected(cluster: Cluster) -> None:
     with pytest.raises(ConfigError):
         consumer(cluster).offsets_for_times({TP: -1})
 
@@ -95,7 +95,7 @@ def test_2_negative_times_are_refused(cluster: Cluster) -> None:
 # -- 3. the log start --------------------------------------------------------------------------------------
 
 
-def test_3_the_log_start_moves_within_a_batch_and_what_is_below_is_invisible_at_once(
+def test_3_log_start_can_move_within_a_batch_and_hides_earlier_records_immediately(
     cluster: Cluster,
 ) -> None:
     send(cluster, 10, 30, 20, 40)
@@ -114,7 +114,7 @@ def test_3_the_log_start_moves_within_a_batch_and_what_is_below_is_invisible_at_
 
 
 @pytest.mark.parametrize(("policy", "position"), [("earliest", 1), ("latest", 4)])
-def test_4_it_runs_when_nothing_is_committed(cluster: Cluster, policy: str, position: int) -> None:
+def test_4_reset_applies_when_no_offset_is_committed(cluster: Cluster, policy: str, position: int) -> None:
     send(cluster, 10, 30, 20, 40)
     cluster.topic("t")[0].delete_records(1)
     for options in ({}, {"group_id": "g"}):
@@ -123,7 +123,7 @@ def test_4_it_runs_when_nothing_is_committed(cluster: Cluster, policy: str, posi
 
 @pytest.mark.parametrize("outside", [0, 99])
 @pytest.mark.parametrize(("policy", "offsets"), [("earliest", [1, 2, 3]), ("latest", [])])
-def test_4_it_runs_when_the_position_is_out_of_range_on_either_side(
+def test_4_reset_applies_when_the_position_is_out_of_range_on_either_side(
     cluster: Cluster, outside: int, policy: str, offsets: list[int]
 ) -> None:
     send(cluster, 10, 30, 20, 40)
@@ -138,7 +138,7 @@ def test_4_it_runs_when_the_position_is_out_of_range_on_either_side(
     ] == offsets
 
 
-def test_4_it_does_not_run_when_a_seek_gave_a_valid_one(cluster: Cluster) -> None:
+def test_4_reset_does_not_apply_after_a_valid_seek(cluster: Cluster) -> None:
     send(cluster, 10, 30, 20, 40)
     for policy in ("earliest", "latest", "none"):
         one = consumer(cluster, auto_offset_reset=policy)
@@ -147,7 +147,7 @@ def test_4_it_does_not_run_when_a_seek_gave_a_valid_one(cluster: Cluster) -> Non
             assert [record.offset for record in one.poll(0)] == list(range(offset, 4))
 
 
-def test_4_none_raises(cluster: Cluster) -> None:
+def test_4_policy_none_raises(cluster: Cluster) -> None:
     send(cluster, 10)
     with pytest.raises(NoOffsetForPartitionError):
         consumer(cluster, auto_offset_reset="none", group_id="g").poll(0)
@@ -184,7 +184,7 @@ def test_4_latest_skips_the_first_records_of_new_partitions(cluster: Cluster) ->
     assert [record.value for record in got] == [b"seen"]
 
 
-def test_4_by_duration_looks_up_now_minus_so_long(cluster: Cluster) -> None:
+def test_4_by_duration_starts_at_now_minus_the_duration(cluster: Cluster) -> None:
     now_ms = time.time_ns() // 1_000_000
     send(cluster, now_ms - 7_200_000, now_ms - 1_800_000, now_ms)
     assert [record.offset for record in consumer(cluster, auto_offset_reset="by_duration:PT1H").poll(1)] == [
@@ -198,7 +198,7 @@ def test_4_by_duration_looks_up_now_minus_so_long(cluster: Cluster) -> None:
     ]
 
 
-def test_4_by_duration_without_such_a_record_asks_again_each_poll(cluster: Cluster) -> None:
+def test_4_by_duration_without_a_match_retries_on_each_poll(cluster: Cluster) -> None:
     now_ms = time.time_ns() // 1_000_000
     send(cluster, now_ms - 7_200_000)
     for position in (None, 99):
@@ -228,7 +228,7 @@ def test_4_by_duration_does_not_fall_back_on_a_commit_that_is_out_of_range(clust
 # -- 5. committed, paused, beyond the end ------------------------------------------------------------------
 
 
-def test_5_committed_0_is_not_nothing_committed(cluster: Cluster) -> None:
+def test_5_committed_offset_0_differs_from_no_commit(cluster: Cluster) -> None:
     send(cluster, 10, 20)
     one = consumer(cluster, group_id="g", auto_offset_reset="latest")
     assert one.committed(TP) is None
@@ -247,7 +247,7 @@ def test_5_the_position_survives_pause(cluster: Cluster) -> None:
     assert [record.offset for record in one.poll(1)] == [1, 2]
 
 
-def test_5_a_seek_beyond_the_end_fires_the_policy_at_the_poll(cluster: Cluster) -> None:
+def test_5_seek_past_the_end_triggers_a_reset_at_the_next_poll(cluster: Cluster) -> None:
     send(cluster, 10)
     one = consumer(cluster)
     one.seek(TP, 5)
@@ -267,8 +267,9 @@ def test_6_records_below_the_position_are_dropped(cluster: Cluster) -> None:
 
 @pytest.fixture
 def gaps(cluster: Cluster) -> Cluster:
-    """A compacted topic of batches [a0 b1], [a2 b3], [a4 b5 a6], where only b5 and a6, or what cleaning
-    leaves, survive.
+    """A cluster with a compacted topic written as the batches [a0 b1], [a2 b3], [a4 b5 a6] and [z7].
+
+    Only b5, a6 and z7 survive compaction.
     """
     cluster.create_topic("c", config={"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
     for batch in ((b"a", b"b"), (b"a", b"b"), (b"a", b"b", b"a"), (b"z",)):
@@ -279,7 +280,7 @@ def gaps(cluster: Cluster) -> Cluster:
     return cluster
 
 
-def test_6_the_position_after_a_poll_is_behind_the_batch_though_its_tail_is_gone(gaps: Cluster) -> None:
+def test_6_position_advances_past_compacted_batches(gaps: Cluster) -> None:
     tp = TopicPartition("c", 0)
     one = gaps.consumer(max_partition_fetch_bytes=1)
     one.assign([tp])

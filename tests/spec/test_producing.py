@@ -1,4 +1,4 @@
-"""What producing promises, and the options of Kafka's producers, sentence by sentence as far as one broker shows them."""
+"""Producer guarantees and Kafka's producer options, as far as a single broker can show them."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ def topic(cluster: Cluster) -> Topic:
     return cluster.topic("t")
 
 
-# -- promises ----------------------------------------------------------------------------------------------
+# -- guarantees ----------------------------------------------------------------------------------------------
 
 
-def test_leaving_a_with_producer_flushes(cluster: Cluster, topic: Topic) -> None:
+def test_exiting_the_producer_context_flushes(cluster: Cluster, topic: Topic) -> None:
     with cluster.producer(linger_ms=60_000) as producer:
         producer.send("t", b"x", partition=0)
         assert topic[0].high_watermark == 0
@@ -45,21 +45,19 @@ def test_leaving_a_with_producer_flushes(cluster: Cluster, topic: Topic) -> None
 
 
 @pytest.mark.parametrize("how", ["flush", "leave"])
-def test_flush_and_leaving_raise_if_any_send_failed_whose_future_nobody_read(
-    cluster: Cluster, how: str
-) -> None:
+def test_flush_and_exit_raise_for_failed_sends_whose_future_was_not_read(cluster: Cluster, how: str) -> None:
     producer = cluster.producer(linger_ms=60_000)
     read = producer.send("keyed", b"read")
     producer.send("keyed", b"unread")
     assert isinstance(read.exception(), InvalidRecordError)
     with pytest.raises(DeliveryError) as caught:
         producer.flush() if how == "flush" else producer.__exit__(None, None, None)
-    assert isinstance(caught.value.__cause__, InvalidRecordError)  # first cause,
-    assert caught.value.count == 1  # count,
+    assert isinstance(caught.value.__cause__, InvalidRecordError)  # the first error
+    assert caught.value.count == 1  # the number of failures
     assert [record.value for record in caught.value.failed] == [b"unread"]  # the failed records
 
 
-def test_if_another_exception_is_in_flight_it_is_attached_to_that_one(cluster: Cluster) -> None:
+def test_delivery_error_is_attached_to_an_exception_already_propagating(cluster: Cluster) -> None:
     with pytest.raises(ZeroDivisionError) as caught, cluster.producer(linger_ms=60_000) as producer:
         producer.send("keyed", b"x")
         1 / 0  # noqa: B018
@@ -77,7 +75,7 @@ def test_a_full_buffer_blocks_up_to_max_block_ms(cluster: Cluster, topic: Topic)
     producer.close()
 
 
-def test_result_on_an_unsent_record_sends_at_once(cluster: Cluster) -> None:
+def test_result_on_an_unsent_record_sends_it_immediately(cluster: Cluster) -> None:
     with cluster.producer(linger_ms=60_000) as producer:
         assert producer.send("t", b"x").result(timeout=10).offset == 0
 
@@ -85,7 +83,7 @@ def test_result_on_an_unsent_record_sends_at_once(cluster: Cluster) -> None:
 # -- Kafka's options --------------------------------------------------------------------------------------
 
 
-def test_acks_other_than_0_1_all_are_refused(cluster: Cluster) -> None:
+def test_acks_other_than_0_1_or_all_are_rejected(cluster: Cluster) -> None:
     for acks in (2, -2, "some"):
         with pytest.raises(ConfigError):
             cluster.producer(acks=acks)
@@ -93,8 +91,8 @@ def test_acks_other_than_0_1_all_are_refused(cluster: Cluster) -> None:
         cluster.producer(acks=acks).close()
 
 
-def test_acks_0_tells_no_offset_but_still_every_failure(cluster: Cluster, topic: Topic) -> None:
-    """Kafka answers nothing: the client sees offset -1. What fails is told all the same (differences from Kafka)."""
+def test_acks_0_reports_no_offset_but_still_reports_failures(cluster: Cluster, topic: Topic) -> None:
+    """The offset is -1, as in Kafka, which sends no response. Unlike Kafka, streamlog reports failures."""
     with cluster.producer(acks=0) as producer:
         metadata = producer.send("t", b"x", partition=1, timestamp=7).result()
         assert (metadata.topic, metadata.partition, metadata.offset, metadata.timestamp) == ("t", 1, -1, 7)
@@ -106,7 +104,7 @@ def test_acks_0_tells_no_offset_but_still_every_failure(cluster: Cluster, topic:
         assert producer.send("t", b"x", partition=1).result().offset == topic[1].log_end_offset - 1
 
 
-def test_idempotence_conflicts(cluster: Cluster) -> None:
+def test_idempotence_is_disabled_or_rejected_with_conflicting_options(cluster: Cluster) -> None:
     assert cluster.producer().config.enable_idempotence
     assert not cluster.producer(acks=1).config.enable_idempotence
     assert not cluster.producer(retries=0).config.enable_idempotence
@@ -123,7 +121,7 @@ def test_delivery_timeout_must_cover_linger_and_request_timeout(cluster: Cluster
     )
 
 
-def test_a_full_batch_goes_at_once(cluster: Cluster, topic: Topic) -> None:
+def test_full_batch_is_sent_immediately(cluster: Cluster, topic: Topic) -> None:
     with cluster.producer(linger_ms=60_000, batch_size=100) as producer:
         producer.send("t", b"x" * 60, partition=0)
         assert topic[0].high_watermark == 0
@@ -165,21 +163,21 @@ def test_callbacks_run_in_another_thread_in_order_per_partition(cluster: Cluster
     assert len(threads) == 1 and threading.get_ident() not in threads
 
 
-def test_an_explicit_partition_beats_the_partitioner(cluster: Cluster) -> None:
+def test_explicit_partition_overrides_the_partitioner(cluster: Cluster) -> None:
     with cluster.producer(partitioner=lambda topic, key, value, count: 0) as producer:
         assert producer.send("t", b"x", key=b"k", partition=2).result().partition == 2
         assert producer.send("t", b"x", key=b"k").result().partition == 0
 
 
-def test_murmur2_places_keys_over_all_partitions_as_java_does(cluster: Cluster) -> None:
+def test_murmur2_partitions_keys_like_the_java_client(cluster: Cluster) -> None:
     with cluster.producer(partitioner="murmur2") as producer:
-        for key, partition in ((b"user-1", 2), (b"foobar", 0), (b"key", 1)):  # as Java places them
+        for key, partition in ((b"user-1", 2), (b"foobar", 0), (b"key", 1)):  # Java's results
             assert producer.send("t", b"x", key=key).result().partition == partition
             [metadata] = producer.send_many("t", [(key, b"x")]).result()
             assert metadata.partition == partition == (murmur2(key) & 0x7FFFFFFF) % 3
 
 
-def test_an_empty_key_is_hashed_only_none_is_keyless(cluster: Cluster) -> None:
+def test_empty_key_is_hashed_and_only_none_counts_as_no_key(cluster: Cluster) -> None:
     for partitioner in ("murmur2", "crc32"):
         with cluster.producer(partitioner=partitioner, batch_size=0) as producer:
             assert len({producer.send("t", b"x", key=b"").result().partition for _ in range(30)}) == 1
@@ -193,7 +191,7 @@ def test_without_a_key_records_stick_to_a_partition_for_a_batch(cluster: Cluster
         partitions = [future.result().partition for future in futures]
     runs = [
         partitions[start : start + 10] for start in range(0, 600, 10)
-    ]  # ten would miss one of three in 20 runs
+    ]  # with only ten batches, one run in 20 would miss a partition
     assert all(len(set(run)) == 1 for run in runs) and len(set(partitions)) == 3
 
 

@@ -1,4 +1,4 @@
-"""The options replica.*, each by what it changes."""
+"""The effect of each `replica.*` option."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ SEEDS = pytest.mark.parametrize("seed", [1, 2, 3])
 
 
 def fetches(replicas: Replicas, follower: int) -> int:
-    """How many fetches it has sent to broker 0."""
+    """Return the number of fetches that the follower has sent to broker 0."""
     fetchers = replicas.cluster._backend.peers._fetchers[follower].get(0, {})
     return sum(fetcher.counts.requests for fetcher in fetchers.values())
 
 
 @SEEDS
 @pytest.mark.parametrize("wait_ms", [200, 5_000])
-def test_fetch_wait_max_ms(seed: int, wait_ms: int) -> None:
-    """replica.fetch.wait.max.ms: how long an idle follower stays silent: so late it hears of the high watermark."""
+def test_fetch_wait_max_ms_bounds_the_delay_of_high_watermark_updates(seed: int, wait_ms: int) -> None:
+    """An idle follower learns the high watermark only when `replica.fetch.wait.max.ms` has passed."""
     with replicated(seed, replica_fetch_wait_max_ms=wait_ms) as replicas:
         replicas.post(b"a", acks=1)
         while replicas.high_watermark(0) == 0:
@@ -37,14 +37,14 @@ def test_fetch_wait_max_ms(seed: int, wait_ms: int) -> None:
 
 
 def test_fetch_wait_max_ms_is_at_most_the_lag_time() -> None:
-    """Longer, every idle follower would leave the ISR."""
+    """With a longer wait, every idle follower would leave the ISR."""
     with pytest.raises(ConfigError, match=r"replica_fetch_wait_max_ms.*<= replica.lag.time.max.ms = 1000"):
         streamlog.open(":memory:", replica_fetch_wait_max_ms=1_001, replica_lag_time_max_ms=1_000)
 
 
 @SEEDS
-def test_fetch_min_bytes(seed: int) -> None:
-    """replica.fetch.min.bytes: wait until so many bytes are there, at most replica.fetch.wait.max.ms."""
+def test_fetch_waits_for_fetch_min_bytes(seed: int) -> None:
+    """It waits for at most `replica.fetch.wait.max.ms`."""
     with replicated(
         seed, brokers=2, replica_fetch_min_bytes=5_000, replica_fetch_wait_max_ms=2_000
     ) as replicas:
@@ -62,8 +62,10 @@ def test_fetch_min_bytes(seed: int) -> None:
 
 @SEEDS
 @pytest.mark.parametrize(("bytes_max", "at_least", "at_most"), [(1, 20, 100), (1_048_576, 1, 5)])
-def test_fetch_max_bytes(seed: int, bytes_max: int, at_least: int, at_most: int) -> None:
-    """replica.fetch.max.bytes: most bytes of one partition in a fetch; a single batch travels whatever its size."""
+def test_fetch_max_bytes_limits_each_partition_of_a_fetch(
+    seed: int, bytes_max: int, at_least: int, at_most: int
+) -> None:
+    """A single batch is returned regardless of its size."""
     with replicated(seed, brokers=2, replica_fetch_max_bytes=bytes_max) as replicas:
         replicas.crash(1)
         for _ in range(20):
@@ -76,8 +78,10 @@ def test_fetch_max_bytes(seed: int, bytes_max: int, at_least: int, at_most: int)
 
 @SEEDS
 @pytest.mark.parametrize(("bytes_max", "at_least", "at_most"), [(1, 20, 100), (10_485_760, 1, 8)])
-def test_fetch_response_max_bytes(seed: int, bytes_max: int, at_least: int, at_most: int) -> None:
-    """replica.fetch.response.max.bytes: most bytes of one fetch, over all its partitions."""
+def test_fetch_response_max_bytes_limits_the_whole_fetch(
+    seed: int, bytes_max: int, at_least: int, at_most: int
+) -> None:
+    """The limit applies to the total over all partitions."""
     with replicated(seed, brokers=2, replica_fetch_response_max_bytes=bytes_max) as replicas:
         cluster = replicas.cluster
         cluster.create_topic("many", partitions=20, replication_factor=2)
@@ -93,8 +97,8 @@ def test_fetch_response_max_bytes(seed: int, bytes_max: int, at_least: int, at_m
 
 
 @SEEDS
-def test_num_replica_fetchers(seed: int) -> None:
-    """num.replica.fetchers: threads with which a broker copies from each of the others; a partition has one of them."""
+def test_num_replica_fetchers_sets_the_threads_per_source_broker(seed: int) -> None:
+    """Each partition is assigned to one of the threads."""
     with replicated(seed, num_replica_fetchers=2) as replicas:
         cluster = replicas.cluster
         cluster.create_topic("many", partitions=30, replication_factor=3)
@@ -117,8 +121,8 @@ def test_num_replica_fetchers(seed: int) -> None:
 
 @SEEDS
 @pytest.mark.parametrize("broker", [None, 1])
-def test_num_replica_fetchers_while_records_are_written(seed: int, broker: int | None) -> None:
-    """num.replica.fetchers is changed at once, up and down, and nothing is lost or copied twice."""
+def test_num_replica_fetchers_can_change_while_records_are_written(seed: int, broker: int | None) -> None:
+    """An increase or decrease applies immediately, and no record is lost or copied twice."""
     with replicated(seed) as replicas:
         cluster = replicas.cluster
         cluster.create_topic("many", partitions=30, replication_factor=3)
@@ -142,8 +146,10 @@ def test_num_replica_fetchers_while_records_are_written(seed: int, broker: int |
 
 @SEEDS
 @pytest.mark.parametrize("messages_max", [None, 5])
-def test_lag_max_messages(seed: int, messages_max: int | None) -> None:
-    """replica.lag.max.messages: legacy, off; where it is on, a burst takes a healthy follower out, and it comes back."""
+def test_lag_max_messages_removes_a_healthy_follower_during_a_burst(
+    seed: int, messages_max: int | None
+) -> None:
+    """The legacy option `replica.lag.max.messages` is off by default. The follower rejoins afterwards."""
     with ExitStack() as stack:
         options = {}
         if messages_max is not None:

@@ -1,4 +1,4 @@
-"""What the metrics of replication and the controller tell, before, during and after a fault; simulated, so exact."""
+"""Replication and controller metrics before, during and after faults. Simulation makes them exact."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def send(cluster: Cluster, count: int, partition: int = 1, **options: Any) -> No
             producer.send("t", b"%d" % number, partition=partition).result()
 
 
-# Partition 1 is led by broker 1, 0 by 0, 2 by 2. Broker 1 crashes (two leaders of its followers shrink the ISR, one is
-# elected), comes back (expands, three of them), and gets its leadership back.
+# Broker n leads partition n. Broker 1 crashes, which shrinks the ISR of two partitions and elects a new
+# leader for the third. It then returns, which expands all three ISRs, and finally regains its leadership.
 TABLE = [
     # metric                                   before  crashed  back  given back
     (REPLICAS + "PartitionCount", 9, 6, 9, 9),
@@ -89,7 +89,7 @@ TABLE = [
 ]
 
 
-def test_every_row_before_during_and_after_a_crash(cluster: Cluster, simulation: Simulation) -> None:
+def test_metrics_before_during_and_after_a_crash(cluster: Cluster, simulation: Simulation) -> None:
     send(cluster, 10)
     send(cluster, 1, 0)
     send(cluster, 1, 2)
@@ -109,7 +109,7 @@ def test_every_row_before_during_and_after_a_crash(cluster: Cluster, simulation:
     assert table == TABLE
 
 
-def test_copied_bytes_come_in_where_they_went_out(cluster: Cluster, simulation: Simulation) -> None:
+def test_replication_bytes_in_equal_replication_bytes_out(cluster: Cluster, simulation: Simulation) -> None:
     send(cluster, 10)
     simulation.sleep(1)
     size = cluster.topic("t")[1].size_bytes
@@ -130,7 +130,7 @@ def test_copied_bytes_come_in_where_they_went_out(cluster: Cluster, simulation: 
     assert metrics.value(FETCHERS + "MinFetchRate") > 0
 
 
-def test_a_follower_that_is_cut_off_lags_and_the_purgatory_holds_what_waits(
+def test_isolated_follower_lags_and_produce_requests_wait_in_the_purgatory(
     cluster: Cluster, simulation: Simulation
 ) -> None:
     send(cluster, 3)
@@ -146,7 +146,7 @@ def test_a_follower_that_is_cut_off_lags_and_the_purgatory_holds_what_waits(
             tags = {"clientId": "ReplicaFetcherThread-0-1", "topic": "t", "partition": 1}
             assert metrics.value(LAG, broker=2, **tags) == 5 == metrics.value(FETCHERS + "MaxLag")
             assert metrics.value(LAG, broker=0, **tags) == 0
-            # After the session the controller fences it, the rest is in sync, and the record acknowledged.
+            # When its session expires, the controller fences the follower and the record is acknowledged.
             simulation.sleep(12)
             metrics = cluster.metrics()
             assert future.done() and metrics.value(PURGATORY) == 0
@@ -159,7 +159,7 @@ def test_a_follower_that_is_cut_off_lags_and_the_purgatory_holds_what_waits(
     assert metrics.value(FETCHERS + "MaxLag") == 0 == metrics.value(CONTROLLER + "FencedBrokerCount")
 
 
-def test_a_paused_controller_is_none_until_another_takes_over(
+def test_no_controller_is_active_until_a_paused_one_is_replaced(
     cluster: Cluster, simulation: Simulation
 ) -> None:
     assert cluster.metrics().value(RAFT, "current-leader") == 0
@@ -198,7 +198,7 @@ def test_without_a_leader_a_partition_is_offline_and_an_unclean_election_is_coun
     assert metrics.value(ELECTIONS + "UncleanLeaderElectionsPerSec") == 1
 
 
-def test_reassigning_and_refused_in_sync_sets(cluster: Cluster, simulation: Simulation) -> None:
+def test_reassignments_and_failed_isr_updates_are_counted(cluster: Cluster, simulation: Simulation) -> None:
     cluster.create_topic("moving", replication_factor=1)
     leader = cluster.topic("moving")[0].leader
     assert leader is not None
@@ -217,7 +217,7 @@ def test_reassigning_and_refused_in_sync_sets(cluster: Cluster, simulation: Simu
     assert cluster.metrics().value(REPLICAS + "FailedIsrUpdatesPerSec") == 1
 
 
-def test_counts_outlive_the_broker_they_are_of(cluster: Cluster, simulation: Simulation) -> None:
+def test_counters_survive_a_broker_restart(cluster: Cluster, simulation: Simulation) -> None:
     send(cluster, 10)
     simulation.sleep(1)
     before = cluster.metrics()
@@ -231,7 +231,7 @@ def test_counts_outlive_the_broker_they_are_of(cluster: Cluster, simulation: Sim
             assert after[name]["Count"] >= before[name]["Count"], name
 
 
-def test_a_partition_damaged_at_its_leader_fails_alone(
+def test_corrupt_partition_on_the_leader_does_not_affect_other_partitions(
     cluster: Cluster, simulation: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from streamlog.broker.replication import fetcher
@@ -249,7 +249,7 @@ def test_a_partition_damaged_at_its_leader_fails_alone(
     send(cluster, 2, acks=1)
     cluster.create_topic("other", replication_factor=3)
     with cluster.producer(delivery_timeout_ms=60_000) as producer:
-        producer.send("other", b"x").result(30)  # the same fetchers go on with what is whole
+        producer.send("other", b"x").result(30)  # the same fetchers still copy intact partitions
     assert cluster.metrics().value(FETCHERS + "FailedPartitionsCount") == 2
     cluster.delete_topic("t")
     simulation.sleep(1)

@@ -1,4 +1,4 @@
-"""Retention by Kafka's rules, with "batch" read for "segment"."""
+"""Kafka's retention rules, applied to batches instead of segments."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ def log_of(environment: Environment, timestamps: Sequence[int], size_bytes: int 
     return owned
 
 
-def test_r1_nothing_is_deleted_while_that_would_go_below_retention_bytes(environment: Environment) -> None:
-    """R1: retention.bytes 250, segments 100,100,100(active): nothing deleted (50-100<0)."""
+def test_r1_retention_never_shrinks_the_log_below_retention_bytes(environment: Environment) -> None:
+    """Deleting one of three 100-byte batches would leave less than 250 bytes."""
     assert plan(log_of(environment, [0, 0, 0]), retention_bytes=250) == 0
 
 
-def test_r2_only_the_first_batch_goes(environment: Environment) -> None:
-    """R2: retention.bytes 200, same: first deleted only; logStartOffset = base of second."""
+def test_r2_size_retention_deletes_only_the_excess_batch(environment: Environment) -> None:
+    """The log start offset moves to the base offset of the second batch."""
     owned = log_of(environment, [0, 0, 0])
     assert plan(owned, retention_bytes=200) == 1
     assert owned.delete_head(1).batches == 1
@@ -48,24 +48,19 @@ def test_r2_only_the_first_batch_goes(environment: Environment) -> None:
     assert plan(owned, retention_bytes=200) == 1
 
 
-def test_r3_the_scan_by_time_stops_at_the_first_survivor(environment: Environment) -> None:
-    """R3: retention.ms 60, now 100, largestTs [10,50,20]: first deleted; third survives though older than
-    60.
-    """
+def test_r3_time_retention_stops_at_the_first_unexpired_batch(environment: Environment) -> None:
+    """The third batch has expired, but it is kept because the second has not."""
     assert plan(log_of(environment, [10, 50, 20]), now_ms=100, retention_ms=60) == 1
 
 
-def test_r4_nothing_above_the_high_watermark_goes(environment: Environment) -> None:
-    """R4: R3 with largestTs [10,...] but HW < base of segment 2: nothing deleted."""
+def test_r4_nothing_above_the_high_watermark_is_deleted(environment: Environment) -> None:
     owned = log_of(environment, [10, 50, 20])
     assert plan(owned, now_ms=100, retention_ms=60, high_watermark=0) == 0
     assert plan(owned, now_ms=100, retention_ms=60, high_watermark=1) == 1
 
 
-def test_r5_a_timestamp_in_the_future_keeps_itself_and_everything_behind(environment: Environment) -> None:
-    """R5: producer writes ts = now+2 days, retention 1 day: kept until now > ts + retention; blocks every
-    later one.
-    """
+def test_r5_future_timestamp_retains_its_batch_and_all_later_batches(environment: Environment) -> None:
+    """They are kept until `now > timestamp + retention.ms`."""
     day = 86_400_000
     owned = log_of(environment, [0, 2 * day, 0, 0])
     assert plan(owned, now_ms=day + 1, retention_ms=day) == 1
@@ -74,25 +69,22 @@ def test_r5_a_timestamp_in_the_future_keeps_itself_and_everything_behind(environ
 
 
 @pytest.mark.parametrize(("now_ms", "start"), [(69, 0), (70, 0), (71, 1)])
-def test_delete_iff_now_minus_largest_timestamp_is_greater_than_retention(
+def test_batch_is_deleted_only_when_its_age_exceeds_retention_ms(
     environment: Environment, now_ms: int, start: int
 ) -> None:
-    """Delete segment iff `now - segment.largestTimestamp > retention.ms` (record timestamps, not file
-    time).
-    """
+    """The age is `now - largestTimestamp`, based on record timestamps and not on file times."""
     assert plan(log_of(environment, [10, 1000]), now_ms=now_ms, retention_ms=60) == start
 
 
-def test_the_largest_timestamp_of_a_batch_counts(environment: Environment) -> None:
-    """Delete segment iff `now - segment.largestTimestamp > retention.ms`."""
+def test_age_of_a_batch_is_based_on_its_largest_timestamp(environment: Environment) -> None:
     owned = OwnedLog(environment)
     owned.append((None, b"v", 500), (None, b"v", 10))
     assert plan(owned, now_ms=561, retention_ms=60) == 2
     assert plan(owned, now_ms=560, retention_ms=60) == 0
 
 
-def test_the_newest_batch_may_go_too(environment: Environment) -> None:
-    """Active segment can go too (it is rolled first)."""
+def test_newest_batch_can_be_deleted(environment: Environment) -> None:
+    """Kafka can also delete the active segment, after rolling it."""
     owned = log_of(environment, [10, 20])
     assert plan(owned, now_ms=1000, retention_ms=60) == 2
     owned.delete_head(2)
@@ -100,25 +92,25 @@ def test_the_newest_batch_may_go_too(environment: Environment) -> None:
     assert owned.append((None, b"v", 5)) == 2
 
 
-def test_minus_one_means_none(environment: Environment) -> None:
-    """retention.ms: -1 = none; retention.bytes: -1."""
+def test_minus_one_disables_retention(environment: Environment) -> None:
+    """This applies to both `retention.ms` and `retention.bytes`."""
     assert plan(log_of(environment, [0, 0]), now_ms=1 << 60) == 0
 
 
-def test_zero_bytes_keep_nothing(environment: Environment) -> None:
-    """Delete oldest segment only while `size - retention >= segment.size`."""
+def test_retention_bytes_zero_deletes_everything(environment: Environment) -> None:
+    """The oldest batch is deleted while `size - retention.bytes` is at least the size of that batch."""
     assert plan(log_of(environment, [0, 0, 0]), retention_bytes=0) == 3
 
 
-def test_time_and_size_add_up(environment: Environment) -> None:
-    """Time first, then size over what is left (UnifiedLog.deleteOldSegments)."""
+def test_time_and_size_retention_both_apply(environment: Environment) -> None:
+    """As in Kafka's UnifiedLog.deleteOldSegments, time applies first and size applies to the remainder."""
     owned = log_of(environment, [10, 90, 90, 90])
     assert plan(owned, now_ms=100, retention_ms=60, retention_bytes=200) == 2
     assert plan(owned, now_ms=100, retention_ms=60, retention_bytes=300) == 1
 
 
 def test_retention_counts_from_the_log_start(environment: Environment) -> None:
-    """logStartOffset moves by DeleteRecords mid-segment: the batch that holds it may go as a whole later."""
+    """DeleteRecords can move the log start into a batch. Retention later deletes that batch as a whole."""
     owned = OwnedLog(environment)
     owned.append(*[(None, b"v", 10)] * 5)
     owned.append((None, b"v", 90))
@@ -127,17 +119,16 @@ def test_retention_counts_from_the_log_start(environment: Environment) -> None:
     assert plan(owned, now_ms=100, retention_ms=60) == 5
 
 
-def test_a_compact_only_topic_ignores_retention_but_loses_what_is_below_its_start(
+def test_compact_only_topic_ignores_retention_but_deletes_below_the_log_start(
     environment: Environment,
 ) -> None:
-    """3.7.7: compact only: retention.* ignored but segments below logStartOffset go."""
     owned = log_of(environment, [10, 20])
     assert plan(owned, now_ms=1 << 50, retention_ms=-1, retention_bytes=-1) == 0
     assert owned.delete_head(1).batches == 1
 
 
-def test_a_batch_without_timestamps_lives_as_long_as_its_predecessors(environment: Environment) -> None:
-    """Kafka takes the file's time for a segment without timestamps; here the running maximum stands in."""
+def test_batch_without_timestamps_expires_with_its_predecessors(environment: Environment) -> None:
+    """Kafka uses the file time for such a segment. streamlog uses the running maximum timestamp."""
     owned = OwnedLog(environment)
     owned.append(seal("columnar", [(None, b"v", -1)]))
     assert plan(owned, now_ms=1 << 50, retention_ms=60) == 0
@@ -172,11 +163,11 @@ def test_the_plan_reads_no_further_than_the_first_survivor(environment: Environm
         (350, 4, 1 << 20, None),
         (0, 4, 1 << 20, 4),
         (0, 2, 1 << 20, 2),
-        (0, 4, 150, 2),  # a slice of deleting
+        (0, 4, 150, 2),  # limited to one deletion slice
         (0, 4, 1, 1),
     ],
 )
-def test_retention_by_size_along_with_an_append(
+def test_size_retention_target_during_an_append(
     environment: Environment, retention_bytes: int, high_watermark: int, bytes_max: int, target: int | None
 ) -> None:
     owned = log_of(environment, [0, 0, 0, 0])

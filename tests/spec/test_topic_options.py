@@ -1,4 +1,4 @@
-"""Topic options and what the broker does by them: compression.type, deletion (KIP-390, KIP-322)."""
+"""Topic options that the broker enforces: `compression.type` and deletion (KIP-390, KIP-322)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WORDS = b"the same words again and again, " * 20
 
 
 def stored(cluster: Cluster, topic: str) -> list[tuple[Codec, int]]:
-    """Codec and record count of every batch of partition 0."""
+    """Return the codec and record count of each batch in partition 0."""
     broker = cluster._backend.broker
     _, batches = broker.reader.read(broker.partition(topic, 0), 0, 1 << 30)
     return [(batch.codec, batch.record_count) for batch in batches]
@@ -28,7 +28,7 @@ def stored(cluster: Cluster, topic: str) -> list[tuple[Codec, int]]:
 
 
 @pytest.mark.parametrize("chosen", ["none", "gzip", "zstd"])
-def test_producer_keeps_what_the_producer_chose(chosen: str) -> None:
+def test_compression_type_producer_keeps_the_original_codec(chosen: str) -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         cluster.create_topic("t")
         with cluster.producer(compression=chosen) as producer:
@@ -40,10 +40,10 @@ def test_producer_keeps_what_the_producer_chose(chosen: str) -> None:
     ("option", "codec"), [("uncompressed", Codec.NONE), ("gzip", Codec.GZIP), ("zstd", Codec.ZSTD)]
 )
 @pytest.mark.parametrize("chosen", ["none", "gzip", "zstd"])
-def test_any_other_value_recodes(option: str, codec: Codec, chosen: str) -> None:
+def test_other_compression_types_override_the_producer_codec(option: str, codec: Codec, chosen: str) -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         topic = cluster.create_topic("t", config={"compression.type": option})
-        # A level is the producer's codec's own: gzip knows no level 12.
+        # The level applies only to the producer's codec: gzip has no level 12.
         level = {"zstd": 12}.get(chosen)
         with cluster.producer(compression=chosen, compression_level=level) as producer:
             producer.send_many("t", [(b"k", WORDS), (None, None)])
@@ -57,8 +57,8 @@ def test_any_other_value_recodes(option: str, codec: Codec, chosen: str) -> None
 
 
 @pytest.mark.parametrize("chosen", [Codec.NONE, Codec.GZIP, Codec.ZSTD])
-def test_the_broker_recodes_for_who_did_not_ask(chosen: Codec) -> None:
-    """A batch as another client would send it, straight into the inbox."""
+def test_broker_recompresses_batches_from_other_clients(chosen: Codec) -> None:
+    """Put a batch directly into the broker's inbox, as another client would send it."""
     with streamlog.open(":memory:", sync="off") as cluster:
         topic = cluster.create_topic("t", config={"compression.type": "zstd"})
         batch = seal_columnar(None, [WORDS, b"x"], timestamps=5, codec=chosen)
@@ -67,7 +67,7 @@ def test_the_broker_recodes_for_who_did_not_ask(chosen: Codec) -> None:
         assert [record.value for record in topic[0].read(0)] == [WORDS, b"x"]
 
 
-def test_a_batch_that_recoding_makes_too_large_is_refused() -> None:
+def test_batch_that_is_too_large_after_recompression_is_rejected() -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
         config = {"compression.type": "uncompressed", "max.message.bytes": 1_000}
         topic = cluster.create_topic("t", config=config)
@@ -78,7 +78,7 @@ def test_a_batch_that_recoding_makes_too_large_is_refused() -> None:
         assert topic[0].log_end_offset == 0
 
 
-def test_the_codec_follows_the_option_from_the_next_batch_on() -> None:
+def test_compression_type_change_applies_from_the_next_batch() -> None:
     with streamlog.open(":memory:", sync="off", config={"compression.type": "gzip"}) as cluster:
         topic = cluster.create_topic("t")  # the cluster's default
         with cluster.producer() as producer:
@@ -92,7 +92,7 @@ def test_the_codec_follows_the_option_from_the_next_batch_on() -> None:
 # -- delete.topic.enable -----------------------------------------------------------------------------------
 
 
-def test_deleting_is_refused_where_it_is_disabled() -> None:
+def test_topic_deletion_is_rejected_when_disabled() -> None:
     with streamlog.open(":memory:", sync="off", config={"delete.topic.enable": "false"}) as cluster:
         topic = cluster.create_topic("t")
         for delete in (lambda: cluster.delete_topic("t"), topic.delete, lambda: cluster.delete_topic("none")):

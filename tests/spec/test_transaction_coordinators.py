@@ -1,6 +1,6 @@
-"""Kafka's rules of transactions, as their coordinator and its producers see them.
+"""Kafka's transaction rules from the perspective of the coordinator and its producers.
 
-What partitions make of them: test_transactions.
+test_transactions.py covers the perspective of a partition.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.coordinators.coordinator_client import call_transaction, find_coordinator
 from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.broker.requests.api import AddPartitions, EndTxn, InitProducerId, Produce, TransactionRequest
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.cluster.coordinator_client import call_transaction, find_coordinator
 from streamlog.core.group.group_events import LeaveGroup, LeavingMember, OffsetCommit, TxnOffsetCommit
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX, State, TransactionState
 from streamlog.errors import (
@@ -40,7 +40,7 @@ Stamp = tuple[int, int]
 
 
 class Client:
-    """Three brokers, and requests about one transactional id."""
+    """A client that sends requests for one transactional ID to a cluster of three brokers."""
 
     def __init__(self, cluster: Any, simulation: Simulation) -> None:
         self.cluster, self.simulation = cluster, simulation
@@ -58,7 +58,7 @@ class Client:
         event = EndTxn(*stamp, is_commit, wait_ms=within_ms)
         return call_transaction(
             self.backend, "x", event, within_ms + 100
-        )  # the answer comes when that time is over
+        )  # the response can arrive as late as within_ms
 
     def write(self, stamp: Stamp, value: bytes, sequence: int = 0) -> StreamlogError | None:
         batch: Batch = seal_columnar(
@@ -103,15 +103,15 @@ def client(request: pytest.FixtureRequest) -> Iterator[Client]:
         yield Client(cluster, simulation)
 
 
-# -- 3.5.6 -------------------------------------------------------------------------------------------------------------
+# -- InitProducerId ------------------------------------------------------------------------------------------
 
 
-def test_init_takes_the_next_epoch(client: Client) -> None:
+def test_init_bumps_the_epoch(client: Client) -> None:
     first = client.init()
     assert client.init() == (first[0], first[1] + 1)
 
 
-def test_init_aborts_what_is_open_and_then_takes_another_epoch(client: Client) -> None:
+def test_init_aborts_the_open_transaction_and_bumps_the_epoch_again(client: Client) -> None:
     old = client.init()
     client.add(old)
     client.write(old, b"left open")
@@ -120,7 +120,7 @@ def test_init_aborts_what_is_open_and_then_takes_another_epoch(client: Client) -
     assert client.read() == []
 
 
-def test_init_has_to_ask_again_while_the_one_before_is_being_completed(
+def test_init_must_retry_while_the_previous_transaction_is_completing(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = client.init()
@@ -133,7 +133,7 @@ def test_init_has_to_ask_again_while_the_one_before_is_being_completed(
     assert client.init() == (old[0], old[1] + 2)
 
 
-def test_used_up_epochs_bring_another_producer_id(client: Client) -> None:
+def test_exhausted_epochs_allocate_a_new_producer_id(client: Client) -> None:
     first = client.init()
     transactions = find_coordinator(client.backend, TransactionRequest, "x").coordinators.transactions
     transactions.find("x").machine.state = TransactionState(first[0], PRODUCER_EPOCH_MAX, 10_000)
@@ -153,10 +153,10 @@ def test_the_older_producer_is_fenced_by_coordinator_and_partition(client: Clien
     assert isinstance(client.write(old, b"late", 1), InvalidProducerEpochError)
 
 
-# -- 3.5.7, 3.5.8 ------------------------------------------------------------------------------------------------------
+# -- EndTxn --------------------------------------------------------------------------------------------------
 
 
-def test_every_end_takes_another_epoch(client: Client) -> None:
+def test_ending_a_transaction_bumps_the_epoch(client: Client) -> None:
     stamp = client.init()
     for number in range(3):
         after = client.transact(stamp, b"%d" % number, is_commit=number != 1)
@@ -173,7 +173,9 @@ def test_every_end_takes_another_epoch(client: Client) -> None:
         ("committed", InvalidTxnStateError, None),
     ],
 )
-def test_the_table_of_retries(client: Client, before: str, retry_abort: Any, retry_commit: Any) -> None:
+def test_retried_end_succeeds_only_with_the_original_outcome(
+    client: Client, before: str, retry_abort: Any, retry_commit: Any
+) -> None:
     stamp = client.init()
     if before == "empty":
         client.init()
@@ -193,11 +195,11 @@ def test_the_table_of_retries(client: Client, before: str, retry_abort: Any, ret
     )
 
 
-# -- 3.5.11 ------------------------------------------------------------------------------------------------------------
+# -- crash recovery ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_after_prepare_the_outcome_stands_whatever_crashes(
+def test_prepared_outcome_survives_a_crash_of_all_brokers(
     client: Client, monkeypatch: pytest.MonkeyPatch, is_commit: bool
 ) -> None:
     stamp = client.init(timeout_ms=3_000)
@@ -219,10 +221,10 @@ def test_after_prepare_the_outcome_stands_whatever_crashes(
     assert client.read() == ([b"x"] if is_commit else [])
 
 
-# -- 3.5.16 ------------------------------------------------------------------------------------------------------------
+# -- timeouts and expiry -------------------------------------------------------------------------------------
 
 
-def test_what_is_open_longer_than_its_timeout_is_aborted_and_its_epoch_is_over(client: Client) -> None:
+def test_timed_out_transaction_is_aborted_and_its_epoch_is_fenced(client: Client) -> None:
     stamp = client.init(timeout_ms=2_000)
     client.add(stamp)
     client.write(stamp, b"slow")
@@ -235,7 +237,7 @@ def test_what_is_open_longer_than_its_timeout_is_aborted_and_its_epoch_is_over(c
     assert isinstance(client.write(stamp, b"slower", 1), InvalidProducerEpochError)
 
 
-def test_the_time_goes_on_at_the_next_coordinator(client: Client) -> None:
+def test_transaction_timeout_continues_after_coordinator_failover(client: Client) -> None:
     stamp = client.init(timeout_ms=4_000)
     client.add(stamp)
     client.simulation.sleep(2)
@@ -249,7 +251,7 @@ def test_the_time_goes_on_at_the_next_coordinator(client: Client) -> None:
 
 
 @pytest.mark.parametrize("state", ["empty", "ended", "open"])
-def test_an_id_that_nobody_uses_for_long_is_forgotten(client: Client, state: str) -> None:
+def test_unused_transactional_id_expires(client: Client, state: str) -> None:
     stamp = client.init(timeout_ms=800_000)
     if state == "ended":
         stamp = client.transact(stamp, b"x")
@@ -259,7 +261,7 @@ def test_an_id_that_nobody_uses_for_long_is_forgotten(client: Client, state: str
     client.simulation.jump_wall_clock(week_ms - 60_000)
     client.simulation.sleep(10)
     client.simulation.jump_wall_clock(60_000)
-    client.simulation.sleep(700)  # looked for every ten minutes
+    client.simulation.sleep(700)  # expiry is checked every ten minutes
     for _ in range(2):
         if state == "open":
             client.add(stamp, ("t", 0))
@@ -267,7 +269,7 @@ def test_an_id_that_nobody_uses_for_long_is_forgotten(client: Client, state: str
             with pytest.raises(InvalidProducerIdMappingError):
                 client.add(stamp)
             broker = client.cluster.brokers[find_coordinator(client.backend, TransactionRequest, "x").id]
-            broker.crash()  # the next coordinator does not know it, either
+            broker.crash()  # the expiry must also hold at the next coordinator
             client.simulation.sleep(15)
             broker.start()
     if state != "open":
@@ -275,7 +277,7 @@ def test_an_id_that_nobody_uses_for_long_is_forgotten(client: Client, state: str
         assert other[0] != stamp[0] and other[1] == 0
 
 
-# -- 3.5.17 ------------------------------------------------------------------------------------------------------------
+# -- transactional offsets -----------------------------------------------------------------------------------
 
 
 def commit_offsets(client: Client, stamp: Stamp, offset: int, **member: Any) -> Any:
@@ -329,10 +331,10 @@ def test_generation_and_member_are_checked(client: Client, member: dict[str, Any
         assert group.offsets() == {T0: 7}
 
 
-# -- 3.5.18, 3.5.19 ----------------------------------------------------------------------------------------------------
+# -- producer and consumer behavior --------------------------------------------------------------------------
 
 
-def test_what_is_abortable_leaves_the_producer_usable_and_what_is_fatal_does_not(client: Client) -> None:
+def test_producer_is_usable_after_an_abortable_error_but_not_after_a_fatal_one(client: Client) -> None:
     with client.cluster.producer(transactional_id="x", transaction_timeout_ms=2_000) as producer:
         with pytest.raises(TransactionAbortableError), producer.transaction():
             producer.send("t", b"too slow").result()
@@ -348,7 +350,7 @@ def test_what_is_abortable_leaves_the_producer_usable_and_what_is_fatal_does_not
     assert client.read() == [b"good"]
 
 
-def test_after_an_abort_the_consumer_stands_where_it_stood(client: Client) -> None:
+def test_abort_rewinds_the_consumer(client: Client) -> None:
     client.cluster.create_topic("in", replication_factor=3)
     with client.cluster.producer() as plain:
         plain.send_many("in", [(None, b"%d" % number) for number in range(6)])
@@ -382,16 +384,16 @@ def test_a_member_that_lost_its_partitions_cannot_commit(client: Client) -> None
             pass
         producer.send("t", b"x")
         gone = LeavingMember(engine_of(consumer).membership.member_id)
-        client.backend.call_group("g", LeaveGroup(token=0, members=(gone,)))  # as if its session had ended
+        client.backend.call_group("g", LeaveGroup(token=0, members=(gone,)))  # as if its session had expired
     producer.close()
     assert client.read() == [] and group.offsets() == {}
 
 
-# -- 3.5.20 ------------------------------------------------------------------------------------------------------------
+# -- delayed and duplicate requests --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_delayed_or_doubled_end_changes_nothing_of_a_later_transaction(
+def test_delayed_or_duplicate_end_does_not_affect_a_later_transaction(
     client: Client, is_commit: bool
 ) -> None:
     first = client.init()
@@ -407,7 +409,7 @@ def test_a_delayed_or_doubled_end_changes_nothing_of_a_later_transaction(
     assert client.read() == [b"first", b"second"]
 
 
-def test_a_delayed_or_doubled_produce_changes_nothing(client: Client) -> None:
+def test_delayed_or_duplicate_produce_has_no_effect(client: Client) -> None:
     first = client.init()
     client.add(first)
     assert client.write(first, b"first") is None
@@ -419,7 +421,7 @@ def test_a_delayed_or_doubled_produce_changes_nothing(client: Client) -> None:
     assert client.read() == [b"first", b"second"]
 
 
-def test_a_request_that_names_no_time_out_is_bounded(client: Client) -> None:
+def test_request_without_its_own_timeout_is_still_bounded(client: Client) -> None:
     stamp = client.init()
     client.add(stamp)
     for broker in client.cluster.brokers:

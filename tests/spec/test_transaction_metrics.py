@@ -1,4 +1,4 @@
-"""Metrics of groups, lags, errors and transactions, step by step of known traffic; simulated, so exact."""
+"""Group, lag, error and transaction metrics under known traffic. Simulation makes them exact."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import streamlog
 from streamlog import Cluster, TopicPartition
 from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.broker.coordinators.transaction_coordinator import TransactionCoordinator
-from streamlog.broker.metrics.measuring_transactions import LATE_MS
+from streamlog.cluster.metrics_transactions import LATE_MS
 from streamlog.errors import OffsetOutOfRangeError, ProducerFencedError, ResourceNotFoundError
 from streamlog.testing import Simulation
 
@@ -45,9 +45,9 @@ def cluster(simulation: Simulation, brokers: int) -> Iterator[Cluster]:
         yield cluster
 
 
-# Ten records are in `in`. A transaction reads four of them, writes three to `out`, and commits its offset; the next one
-# writes two and is aborted; one more is open when another producer takes the id, which aborts it. Read by two consumers
-# that stand at 0: `read_committed`, and not. Markers take an offset each.
+# Topic `in` has ten records. The first transaction reads four, writes three to `out` and commits its offset.
+# The second writes two and aborts. The third is still open when another producer takes over the ID, which
+# aborts it. Two consumers stay at offset 0, one per isolation level. Each marker takes an offset.
 TABLE: list[tuple[str, str | None, int, int, int, int, int]] = [
     # metric, attribute                                        idle  open  committed  aborted  fenced
     (IDS + "Empty", "transactional-id-count", 1, 0, 0, 0, 1),
@@ -79,7 +79,7 @@ def value(cluster: Cluster, name: str, attribute: str | None) -> float:
 
 
 def steps(cluster: Cluster, simulation: Simulation) -> Iterator[str]:
-    """The traffic; a look at the metrics comes after each step."""
+    """Generate the traffic, yielding after each step so that the caller can read the metrics."""
     for isolation in ("read_committed", "read_uncommitted"):
         reader = cluster.consumer(isolation_level=isolation)
         reader.assign([OUT])
@@ -114,7 +114,7 @@ def steps(cluster: Cluster, simulation: Simulation) -> Iterator[str]:
 
 
 @BROKERS
-def test_transactions_step_by_step(cluster: Cluster, simulation: Simulation, brokers: int) -> None:
+def test_transaction_metrics_at_each_step(cluster: Cluster, simulation: Simulation, brokers: int) -> None:
     found: dict[str, list[float]] = {}
     for _ in steps(cluster, simulation):
         for name, attribute, *_ in TABLE:
@@ -128,10 +128,10 @@ def test_transactions_step_by_step(cluster: Cluster, simulation: Simulation, bro
 
 
 @BROKERS
-def test_offsets_and_rebalances_are_counted_wherever_they_are_replicated(
+def test_offset_commits_and_rebalances_are_counted_with_and_without_replication(
     cluster: Cluster, simulation: Simulation, brokers: int
 ) -> None:
-    """Where an answer waits for followers, too."""
+    """They are also counted when the response has to wait for followers."""
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     with group.consumer() as consumer:
         consumer.poll(0.5)
@@ -156,7 +156,7 @@ def test_offsets_and_rebalances_are_counted_wherever_they_are_replicated(
 
 
 @pytest.mark.parametrize("brokers", [3])
-def test_a_transaction_over_several_brokers_asks_for_every_part(
+def test_transaction_across_brokers_counts_each_request_type(
     cluster: Cluster, simulation: Simulation, brokers: int
 ) -> None:
     before = cluster.metrics()
@@ -176,7 +176,7 @@ def test_a_transaction_over_several_brokers_asks_for_every_part(
     ):
         assert metrics.value(REQUESTS + request) - before.value(REQUESTS + request) == count, request
     written = metrics.value(ERRORS + "WriteTxnMarkers,error=NONE")
-    assert written == 2  # in `out`, and where the group lives
+    assert written == 2  # one in `out` and one in the group's offsets partition
     assert metrics.value(GROUPS, "offset-commit-count") == 1
 
 
@@ -186,7 +186,7 @@ def test_markers_that_are_not_written_yet_are_pending(
 ) -> None:
     producer = cluster.producer(transactional_id="t", max_block_ms=2_000)
     with monkeypatch.context() as patch:
-        patch.setattr(MarkerSender, "ask", lambda *_: None)  # lost on the way
+        patch.setattr(MarkerSender, "ask", lambda *_: None)  # the request is lost
         with producer.transaction():
             producer.send("out", b"x").result()
         metrics = cluster.metrics()
@@ -224,7 +224,9 @@ def test_a_marker_for_a_partition_without_a_leader_has_no_destination(
 
 
 @BROKERS
-def test_every_replica_knows_its_producers(cluster: Cluster, simulation: Simulation, brokers: int) -> None:
+def test_producer_id_count_includes_every_replica(
+    cluster: Cluster, simulation: Simulation, brokers: int
+) -> None:
     assert cluster.metrics().value(REPLICAS + "ProducerIdCount") == 0
     for number in range(2):
         with cluster.producer(transactional_id=f"t{number}") as producer, producer.transaction():
@@ -239,7 +241,7 @@ def test_every_replica_knows_its_producers(cluster: Cluster, simulation: Simulat
 
 
 @BROKERS
-def test_a_transaction_nobody_ends_is_late(
+def test_hanging_transaction_is_counted_as_late(
     cluster: Cluster, simulation: Simulation, brokers: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     late = REPLICAS + "PartitionsWithLateTransactionsCount"
@@ -247,14 +249,14 @@ def test_a_transaction_nobody_ends_is_late(
     transaction = producer.transaction()
     with transaction:
         producer.send("out", b"x").result()
-        # A coordinator that forgets to abort it.
+        # Simulate a coordinator that fails to abort the transaction.
         monkeypatch.setattr(TransactionCoordinator, "on_tick", lambda *_: None)
         monkeypatch.setattr(TransactionCoordinator, "next_deadline_ms", lambda *_: None)
         allowed_s = (cluster._backend.config.transaction_max_timeout_ms + LATE_MS) / 1_000
         simulation.sleep(allowed_s - 10)
         assert cluster.metrics().value(late) == 0
         simulation.sleep(20)
-        assert cluster.metrics().value(late) == 1  # at its leader alone
+        assert cluster.metrics().value(late) == 1  # counted only on the leader
         monkeypatch.undo()
         transaction.abort()
     simulation.sleep(1)
@@ -292,7 +294,7 @@ def test_errors_of_producers_and_consumers(cluster: Cluster, simulation: Simulat
 
 
 @pytest.mark.parametrize("brokers", [1])
-def test_groups_of_the_new_protocol_do_not_exist(cluster: Cluster, brokers: int) -> None:
+def test_new_consumer_group_protocol_has_no_metrics(cluster: Cluster, brokers: int) -> None:
     for attribute in ("consumer-group-count", "consumer-group-rebalance-count"):
         with pytest.raises(ResourceNotFoundError):
             cluster.metrics().value(GROUPS, attribute)

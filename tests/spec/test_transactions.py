@@ -1,6 +1,6 @@
-"""Kafka's rules of transactions, as a partition sees them.
+"""Kafka's transaction rules from the perspective of a partition.
 
-Batches and markers are sent by hand, as a client and a coordinator would.
+The tests send hand-built batches and markers in place of a client and a coordinator.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ LAYOUTS = pytest.mark.parametrize("seal", [seal_columnar, seal_v2_columns], ids=
 
 @pytest.fixture(autouse=True)
 def no_coordinator(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The part of the coordinator is played by the test."""
+    """Bypass the coordinator, because the test takes its role."""
     monkeypatch.setattr(producing, "_join_transaction", lambda *_: None)
 
 
 class Client:
-    """Sends to partition 0 of `t` and reads it, at both isolation levels."""
+    """A client that writes to partition 0 of `t` and reads it at either isolation level."""
 
     seal: Any = staticmethod(seal_columnar)
 
@@ -77,7 +77,7 @@ class Client:
         return produced.base_offset
 
     def end(self, producer: int, epoch: int, is_commit: bool, coordinator_epoch: int = 0) -> None:
-        """Write a marker; `epoch` is the one of the records."""
+        """Write a marker for the records that were written with `epoch`."""
         (produced,) = self.broker.call(
             api.WriteMarkers(producer, epoch + 1, coordinator_epoch, is_commit, [("t", 0)])
         )
@@ -91,7 +91,7 @@ class Client:
         self.end(producer, epoch, False)
 
     def read(self, isolation_level: str = "read_committed", offset: int = 0) -> tuple[list[int], int]:
-        """Offsets of what comes, and the position behind it."""
+        """Return the offsets of the consumed records and the final position."""
         with self.cluster.consumer(isolation_level=isolation_level, stop_at_end=True) as consumer:
             consumer.assign([("t", 0)])
             consumer.seek(("t", 0), offset)
@@ -99,7 +99,7 @@ class Client:
             return offsets, consumer.position(("t", 0))
 
     def ends(self) -> tuple[int, int]:
-        """End offsets, read_uncommitted and read_committed."""
+        """Return the end offsets for read_uncommitted and read_committed."""
         found = []
         for isolation_level in ("read_uncommitted", "read_committed"):
             with self.cluster.consumer(isolation_level=isolation_level) as consumer:
@@ -119,7 +119,7 @@ def client(tmp_path: Path) -> Iterator[Client]:
 
 
 def t1(client: Client) -> None:
-    """Txn A data@0, plain@1, abort marker@2, txn B open data@3, plain@4."""
+    """Write A's record (0), a plain record (1), A's abort (2), B's open record (3) and a plain record (4)."""
     assert client.send(b"a", A) == 0
     assert client.send(b"plain") == 1
     client.abort(A)
@@ -127,12 +127,13 @@ def t1(client: Client) -> None:
     assert client.send(b"plain") == 4
 
 
-# -- 3.11 --------------------------------------------------------------------------------------------------------------
+# -- worked examples -----------------------------------------------------------------------------------------
 
 
 @LAYOUTS
-def test_t1(client: Client, seal: Any) -> None:
-    """HW 5: LSO 3; read_committed gets offset 1 only; position 3; read_uncommitted gets 0,1,3,4; endOffsets 5 / 3."""
+def test_t1_read_committed_skips_aborted_records_and_stops_at_an_open_transaction(
+    client: Client, seal: Any
+) -> None:
     client.seal = seal
     t1(client)
     assert client.last_stable_offset == 3
@@ -142,7 +143,7 @@ def test_t1(client: Client, seal: Any) -> None:
 
 
 @LAYOUTS
-def test_t2_at_once_where_nobody_else_has_to_have_it(client: Client, seal: Any) -> None:
+def test_t2_commit_is_visible_immediately_without_followers(client: Client, seal: Any) -> None:
     client.seal = seal
     t1(client)
     client.commit(B)
@@ -152,8 +153,8 @@ def test_t2_at_once_where_nobody_else_has_to_have_it(client: Client, seal: Any) 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_t2(seed: int) -> None:
-    """Commit marker B@5, HW still 5: LSO 3 (marker not below HW); HW 6: LSO 6, read_committed gets 3,4; position 6."""
+def test_t2_commit_is_visible_only_after_its_marker_is_replicated(seed: int) -> None:
+    """The last stable offset stays at 3 until the high watermark passes the marker at offset 5."""
     with replicated(seed) as replicas:
         client = Client(replicas.cluster)
         t1(client)
@@ -171,11 +172,11 @@ def test_t2(seed: int) -> None:
         replicas.assert_alike()
 
 
-# -- 3.5.7, 3.5.10 -----------------------------------------------------------------------------------------------------
+# -- markers and epochs --------------------------------------------------------------------------------------
 
 
-def test_a_marker_carries_the_next_epoch_and_the_old_one_is_over(client: Client) -> None:
-    """TV2: markers carry epoch > data epoch."""
+def test_marker_bumps_the_epoch_and_fences_the_old_one(client: Client) -> None:
+    """In transaction protocol version 2, a marker has a higher epoch than its records."""
     client.send(b"a", A)
     client.commit(A)
     with pytest.raises(InvalidProducerEpochError):
@@ -183,20 +184,20 @@ def test_a_marker_carries_the_next_epoch_and_the_old_one_is_over(client: Client)
     assert client.send(b"next", A, 1) == 2
 
 
-def test_a_marker_of_the_present_epoch_is_refused_but_for_a_retry(client: Client) -> None:
-    """Marker with epoch <= current refused except idempotent retry (KAFKA-19999)."""
+def test_marker_with_the_current_epoch_is_rejected_unless_it_is_a_retry(client: Client) -> None:
+    """Only an idempotent retry may reuse the current epoch (KAFKA-19999)."""
     client.send(b"a", A)
     client.commit(A)
-    client.commit(A)  # the answer was lost
+    client.commit(A)  # a retry after a lost response
     assert client.ends() == (2, 2), "nothing was written twice"
     client.send(b"b", A, 1)
     with pytest.raises(InvalidProducerEpochError):
-        client.commit(A)  # delayed: it must not decide about the transaction that came after
+        client.commit(A)  # a delayed marker must not end the next transaction
     assert client.read() == ([0], 2)
 
 
-def test_a_delayed_abort_does_not_tear_the_next_transaction(client: Client) -> None:
-    """It names an epoch that is over."""
+def test_delayed_abort_does_not_affect_the_next_transaction(client: Client) -> None:
+    """The marker carries an old epoch."""
     client.send(b"a", A)
     client.commit(A)
     client.send(b"b", A, 1)
@@ -216,25 +217,24 @@ def test_a_coordinator_that_was_replaced_is_fenced(client: Client) -> None:
     client.end(A, 1, True, coordinator_epoch=5)
 
 
-def test_a_record_outside_of_the_transaction_that_is_open_is_refused(client: Client) -> None:
-    """Non-transactional record of same pid inside open txn on that partition: INVALID_TXN_STATE."""
+def test_non_transactional_record_during_an_open_transaction_is_rejected(client: Client) -> None:
+    """This applies to the same producer ID and partition. The error is INVALID_TXN_STATE."""
     client.send(b"a", A)
     with pytest.raises(InvalidTxnStateError):
         client.send(b"plain", A, transactional=False)
 
 
-def test_a_transaction_of_an_unknown_producer_begins_at_zero(client: Client) -> None:
-    """TV2 transactional with no state: must be 0."""
+def test_transaction_of_an_unknown_producer_must_start_at_sequence_zero(client: Client) -> None:
+    """Transaction protocol version 2 requires this."""
     client.sequences[A, 0] = 3
     with pytest.raises(OutOfOrderSequenceError):
         client.send(b"a", A)
 
 
-# -- 3.5.12, 3.5.13 ----------------------------------------------------------------------------------------------------
+# -- the last stable offset ----------------------------------------------------------------------------------
 
 
-def test_markers_are_records_that_take_an_offset_and_are_never_seen(client: Client) -> None:
-    """Markers are real records: each takes one offset; LEO counts them; consumers never see them."""
+def test_markers_take_an_offset_but_are_invisible_to_consumers(client: Client) -> None:
     client.send(b"a", A)
     client.commit(A)
     assert client.send(b"plain") == 2
@@ -253,7 +253,7 @@ def test_the_last_stable_offset_is_the_first_offset_of_the_earliest_open_transac
     assert client.last_stable_offset == 5 and client.read() == ([0, 2], 5)
 
 
-def test_it_is_the_same_after_a_restart(tmp_path: Path) -> None:
+def test_transaction_state_survives_a_restart(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("t")
         client = Client(cluster)
@@ -269,7 +269,7 @@ def test_it_is_the_same_after_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_it_is_the_same_at_the_next_leader(seed: int) -> None:
+def test_transaction_state_survives_a_leader_change(seed: int) -> None:
     with replicated(seed) as replicas:
         client = Client(replicas.cluster)
         t1(client)
@@ -287,7 +287,7 @@ def test_it_is_the_same_at_the_next_leader(seed: int) -> None:
         assert client.read("read_uncommitted") == ([0, 1, 3, 4], 6)
 
 
-def test_a_reader_beside_the_owner_sees_the_same(tmp_path: Path) -> None:
+def test_read_only_cluster_sees_the_same_transaction_state_as_the_owner(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("t")
         client = Client(cluster)
@@ -299,11 +299,10 @@ def test_a_reader_beside_the_owner_sees_the_same(tmp_path: Path) -> None:
             assert reader.read() == ([1, 3, 4], 6)
 
 
-# -- 3.5.14, 3.5.15 ----------------------------------------------------------------------------------------------------
+# -- read_committed ------------------------------------------------------------------------------------------
 
 
 def test_committed_records_of_a_producer_that_aborted_before_are_read(client: Client) -> None:
-    """A same pid can later commit."""
     client.send(b"a", A)
     client.abort(A)
     client.send(b"b", A, 1)
@@ -315,7 +314,7 @@ def test_committed_records_of_a_producer_that_aborted_before_are_read(client: Cl
 
 
 @pytest.mark.parametrize("start", range(7))
-def test_a_reader_may_begin_anywhere_in_an_aborted_transaction(client: Client, start: int) -> None:
+def test_consumer_can_start_anywhere_in_an_aborted_transaction(client: Client, start: int) -> None:
     for number in range(3):
         client.send(b"a%d" % number, A)
         client.send(b"plain")
@@ -323,8 +322,8 @@ def test_a_reader_may_begin_anywhere_in_an_aborted_transaction(client: Client, s
     assert client.read(offset=start) == ([offset for offset in (1, 3, 5) if offset >= start], 7)
 
 
-def test_order_is_offset_order_so_one_hung_transaction_holds_all_back(client: Client) -> None:
-    """Non-transactional records always pass, but wait behind LSO."""
+def test_hanging_transaction_blocks_all_later_records(client: Client) -> None:
+    """Records are delivered in offset order, so even plain records wait for the last stable offset."""
     client.send(b"hung", A)
     for _ in range(5):
         client.send(b"plain")
@@ -335,7 +334,7 @@ def test_order_is_offset_order_so_one_hung_transaction_holds_all_back(client: Cl
     assert client.read() == ([1, 2, 3, 4, 5, 6], 9)
 
 
-def test_many_small_ones_are_read_as_they_were_decided(client: Client) -> None:
+def test_only_committed_records_of_many_small_transactions_are_read(client: Client) -> None:
     expected = []
     epochs = {A: 0, B: 0}
     for number in range(120):
@@ -348,7 +347,7 @@ def test_many_small_ones_are_read_as_they_were_decided(client: Client) -> None:
     assert client.read() == (expected, 240)
 
 
-# -- what becomes of aborted transactions --------------------------------------------------------------------------------
+# -- cleanup of aborted transactions -------------------------------------------------------------------------
 
 
 def index(client: Client) -> list[tuple[int, int, int]]:
@@ -357,7 +356,7 @@ def index(client: Client) -> list[tuple[int, int, int]]:
         return [tuple(each) for each in aborted_between(snapshot, partition.log_id, 0)]
 
 
-def test_the_index_goes_with_the_records(client: Client) -> None:
+def test_aborted_transaction_index_follows_truncation_and_deletion(client: Client) -> None:
     for epoch in range(4):
         client.send(b"a", A, epoch)
         client.abort(A, epoch)
@@ -370,7 +369,7 @@ def test_the_index_goes_with_the_records(client: Client) -> None:
     until(lambda: index(client) == [(A, 4, 5), (A, 6, 7)])
 
 
-def test_compaction_takes_aborted_records_and_stops_at_an_open_transaction(tmp_path: Path) -> None:
+def test_compaction_removes_aborted_records_and_stops_at_an_open_transaction(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("t", config={"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
         client = Client(cluster)
@@ -392,8 +391,8 @@ def test_compaction_takes_aborted_records_and_stops_at_an_open_transaction(tmp_p
         assert client.read() == ([0, 5, 7], 9)
 
 
-def test_a_follower_that_is_cut_knows_what_is_left(tmp_path: Path) -> None:
-    """The marker of a leader that was deposed is cut off: at its followers the transaction is open."""
+def test_truncating_a_marker_reopens_the_transaction_on_a_follower(tmp_path: Path) -> None:
+    """A deposed leader becomes a follower and truncates the marker that it wrote."""
     with replicated(3, brokers=2) as replicas:
         client = Client(replicas.cluster)
         client.send(b"a", A)

@@ -1,4 +1,4 @@
-"""The laws of turns (docs/internals/turns.md), a test for each, and for each sentence of the read protocol."""
+"""One test for each law of turns and each rule of the read protocol in docs/internals/turns.md."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions import deletion
 from streamlog.broker.partitions.maintenance import SwapCompacted
 from streamlog.broker.requests import api
 from streamlog.broker.turns import turn as turns
 from streamlog.broker.turns.turn import Pending
-from streamlog.clock import ManualClock
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.errors import NotLeaderOrFollowerError, ReentrantCallError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.storage import cleaner
 from tests.broker.builders import (
     Add,
@@ -50,7 +50,7 @@ def cluster(tmp_path: Path) -> Iterator[BrokerCluster]:
     cluster.close()
 
 
-# -- "whoever gets the turn lock runs the turn" --------------------------------------------------------------------------
+# -- the thread that acquires the turn lock runs the turn ----------------------------------------------------
 
 
 def test_an_uncontended_caller_runs_its_own_turn(ledger: Ledger) -> None:
@@ -60,7 +60,7 @@ def test_an_uncontended_caller_runs_its_own_turn(ledger: Ledger) -> None:
     assert ran_in == [threading.get_ident()]
 
 
-def test_contended_callers_ride_along_in_one_commit(ledger: Ledger) -> None:
+def test_contending_callers_share_one_commit(ledger: Ledger) -> None:
     entered, go = threading.Event(), threading.Event()
 
     def slow(owner: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -97,8 +97,8 @@ def test_law_1_a_thread_holds_at_most_one_turn_lock(cluster: BrokerCluster) -> N
     assert "nested" in cluster.topics
 
 
-def test_law_1_the_runner_itself_only_enqueues_and_a_blocking_call_raises() -> None:
-    """A logging handler, as the runner meets it: here inside the decision of a turn."""
+def test_law_1_reentrant_call_only_enqueues_and_raises_if_it_blocks() -> None:
+    """Simulate a logging handler that produces a record from inside the decision step of a turn."""
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("logs")
         broker = cluster._backend.broker
@@ -120,8 +120,8 @@ def test_law_1_the_runner_itself_only_enqueues_and_a_blocking_call_raises() -> N
 # -- law 2 ---------------------------------------------------------------------------------------------------------------
 
 
-def test_law_2_nothing_of_the_users_runs_inside(caplog: pytest.LogCaptureFixture) -> None:
-    """Callbacks, their exceptions' log lines, serializers, partitioners and listeners: none holds the turn."""
+def test_law_2_no_user_code_runs_inside_a_turn(caplog: pytest.LogCaptureFixture) -> None:
+    """Callbacks, log handlers, serializers and listeners all run without the turn lock."""
     held: dict[str, list[bool]] = {}
 
     with streamlog.open(":memory:") as cluster:
@@ -171,8 +171,8 @@ def test_law_2_replies_and_callbacks_leave_through_the_outbox(ledger: Ledger) ->
 # -- law 3 ---------------------------------------------------------------------------------------------------------------
 
 
-def test_law_3_commit_apply_publish_reply(cluster: BrokerCluster) -> None:
-    """At the moment of each step, what the earlier ones promise already holds."""
+def test_law_3_order_is_commit_apply_publish_reply(cluster: BrokerCluster) -> None:
+    """At each step, the guarantees of the earlier steps already hold."""
     order: list[str] = []
     broker, partition = cluster.broker, cluster.partition("t", 0)
     publish = type(partition).publish
@@ -199,7 +199,7 @@ def test_law_3_commit_apply_publish_reply(cluster: BrokerCluster) -> None:
     assert order == ["publish", "reply"]
 
 
-def test_law_3_whoever_has_an_ack_can_read_the_record(cluster: BrokerCluster) -> None:
+def test_law_3_acknowledged_record_is_readable(cluster: BrokerCluster) -> None:
     def work(number: int) -> None:
         for index in range(50):
             value = b"%d-%d" % (number, index)
@@ -213,8 +213,8 @@ def test_law_3_whoever_has_an_ack_can_read_the_record(cluster: BrokerCluster) ->
 # -- law 4 ---------------------------------------------------------------------------------------------------------------
 
 
-def test_law_4_after_letting_go_the_runner_looks_again(ledger: Ledger) -> None:
-    """A request that comes while its caller cannot get the lock is served by the runner."""
+def test_law_4_runner_rechecks_the_inbox_after_releasing_the_lock(ledger: Ledger) -> None:
+    """The runner serves a request whose caller could not acquire the lock."""
     late: list[Pending] = []
 
     def meanwhile(owner: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -226,7 +226,7 @@ def test_law_4_after_letting_go_the_runner_looks_again(ledger: Ledger) -> None:
     assert late[0].result() == 0
 
 
-def test_law_4_a_turn_drains_only_what_was_there_at_its_start(ledger: Ledger) -> None:
+def test_law_4_turn_drains_only_the_requests_queued_at_its_start(ledger: Ledger) -> None:
     def feed(owner: Ledger, turn: turns.Turn, pending: Pending) -> None:
         owner.post(Add("next turn"))
         turn.reply(pending, None)
@@ -236,7 +236,9 @@ def test_law_4_a_turn_drains_only_what_was_there_at_its_start(ledger: Ledger) ->
     assert [len(requests) for requests in ledger.turns] == [1, 1]
 
 
-def test_law_4_within_a_byte_and_a_time_budget(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_law_4_turn_has_a_byte_budget_and_a_time_budget(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pendings = [ledger.enqueue(Add(value), cost_bytes=turns.TURN_BYTES_MAX) for value in range(3)]
     ledger.advance()
     assert [len(requests) for requests in ledger.turns] == [1, 1, 1]
@@ -250,7 +252,7 @@ def test_law_4_within_a_byte_and_a_time_budget(ledger: Ledger, monkeypatch: pyte
 # -- law 5 ---------------------------------------------------------------------------------------------------------------
 
 
-def test_law_5_posts_between_brokers_never_block_a_full_inbox_drops(tmp_path: Path) -> None:
+def test_law_5_post_between_brokers_is_dropped_instead_of_blocking_on_a_full_inbox(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path, requests_max=2)
     entered, go = threading.Event(), threading.Event()
 
@@ -296,7 +298,7 @@ def test_law_6_decisions_see_an_overlay_that_is_dropped_on_abort(cluster: Broker
     assert produce(cluster, "t", 0, b"b").base_offset == 0
 
 
-def test_law_6_a_dropped_turn_forgets_no_deadline_and_parks_nobody(
+def test_law_6_aborted_turn_keeps_deadlines_and_leaves_no_waiting_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)  # only the test ticks
@@ -341,7 +343,7 @@ def test_law_6_a_dropped_turn_forgets_no_deadline_and_parks_nobody(
 @pytest.mark.parametrize(
     "reached", [False, True], ids=["not committed: run again", "committed: applied from its own list"]
 )
-def test_law_7_a_turn_cut_short_in_the_commit(
+def test_law_7_turn_interrupted_during_commit_is_applied_exactly_once(
     cluster: BrokerCluster, reached: bool, kind: type[BaseException]
 ) -> None:
     strikes = [1]
@@ -380,7 +382,7 @@ def test_law_7_a_turn_cut_short_in_the_commit(
 # -- law 8 ---------------------------------------------------------------------------------------------------------------
 
 
-def test_law_8_the_cleaner_recodes_outside_and_swaps_in_a_turn(tmp_path: Path) -> None:
+def test_law_8_cleaner_rewrites_batches_outside_a_turn_and_swaps_them_inside_one(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("k", 1, 1, {"cleanup.policy": "compact"})
     for value in (b"1", b"2", b"3"):
@@ -402,7 +404,7 @@ def test_law_8_the_cleaner_recodes_outside_and_swaps_in_a_turn(tmp_path: Path) -
     cluster.close()
 
 
-def test_law_8_a_swap_whose_partition_moved_on_is_void(cluster: BrokerCluster) -> None:
+def test_law_8_swap_is_discarded_after_a_truncation(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"a", b"b")
     produce(cluster, "t", 0, b"c")
     partition = cluster.partition("t", 0)
@@ -415,7 +417,7 @@ def test_law_8_a_swap_whose_partition_moved_on_is_void(cluster: BrokerCluster) -
     assert values_of(cluster, "t", 0) == [(0, b"a"), (1, b"b")]
 
 
-def test_law_8_deleting_is_sliced(cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_law_8_deletion_runs_in_slices(cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deletion, "SLICE_BATCHES", 2)
     for value in range(11):
         produce(cluster, "t", 0, b"%d" % value)
@@ -424,7 +426,7 @@ def test_law_8_deleting_is_sliced(cluster: BrokerCluster, monkeypatch: pytest.Mo
     assert values_of(cluster, "t", 0) == []
     partition = cluster.partition("t", 0)
     while cluster.broker.deletions.trimming:
-        pass  # the broker's own thread works it off
+        pass  # the broker's own thread does the work
     assert cluster.broker.turns_total - turns_before >= 6
     assert partition.state.size_bytes == 0
     assert deletion.SLICE_BYTES <= 8 * 1024 * 1024
@@ -462,7 +464,7 @@ def test_a_turn_ends_by_publishing_an_immutable_view(cluster: BrokerCluster) -> 
 
 
 @pytest.mark.parametrize("change", ["epoch", "start", "truncation"])
-def test_if_the_view_differs_after_opening_the_snapshot_the_reader_tries_again(
+def test_reader_retries_if_the_view_changes_while_it_opens_the_snapshot(
     cluster: BrokerCluster, change: str
 ) -> None:
     for value in (b"a", b"b", b"c"):
@@ -492,7 +494,7 @@ def test_if_the_view_differs_after_opening_the_snapshot_the_reader_tries_again(
         assert view is partition.view
 
 
-def test_an_append_in_between_does_not_make_the_reader_try_again(cluster: BrokerCluster) -> None:
+def test_concurrent_append_does_not_make_the_reader_retry(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"a")
     partition = cluster.partition("t", 0)
     environment, opened_ = cluster.broker.environment, []
@@ -520,8 +522,8 @@ def test_a_partition_that_is_not_served_has_no_view(cluster: BrokerCluster) -> N
         cluster.broker.reader.read(partition, 0, 100)
 
 
-def test_parking_registers_looks_again_and_then_waits(cluster: BrokerCluster) -> None:
-    """News between the look and the wait are not lost: the wait returns at once."""
+def test_watcher_registers_and_rechecks_before_waiting(cluster: BrokerCluster) -> None:
+    """A record that arrives between the check and the wait is not missed: the wait returns immediately."""
     partition = cluster.partition("t", 0)
     watcher = cluster.watcher()
     watcher.watch(partition, "subject")
@@ -562,8 +564,8 @@ def test_log_ids_are_never_used_twice(tmp_path: Path) -> None:
     assert len(set(seen)) == len(seen)
 
 
-def test_a_truncation_is_not_read_between_its_commit_and_its_publishing(cluster: BrokerCluster) -> None:
-    """The bytes are gone already, and the old view still promises them: the reader must not take that for a hole."""
+def test_reader_waits_for_a_committed_truncation_to_be_published(cluster: BrokerCluster) -> None:
+    """The old view still covers the deleted bytes. The reader must not mistake that for a gap."""
     for value in (b"a", b"b", b"c"):
         produce(cluster, "t", 0, value)
     partition = cluster.partition("t", 0)
@@ -599,7 +601,7 @@ def test_a_truncation_that_is_not_committed_leaves_the_partition_readable(cluste
     assert in_thread(lambda: values_of(cluster, "t", 0)).result() == [(0, b"a"), (1, b"b")]
 
 
-def test_bytes_at_the_head_go_in_a_later_turn_than_the_start_above_them(tmp_path: Path) -> None:
+def test_head_bytes_are_deleted_in_a_later_turn_than_the_log_start_moves(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "r")
     cluster.create_topic("small", 1, 1, {"retention.bytes": "500"})
     partition = cluster.partition("small", 0)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from streamlog.sql.functions.moments import to_ms, to_timestamp
+from streamlog.sql.functions.timestamps import to_ms, to_timestamp
 from tests.sql.material import fill, fill_duckdb
 
 LINES = (Path(__file__).parent / "questions.sql").read_text().splitlines()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from threading import Thread
@@ -306,11 +307,11 @@ def test_changes_come_as_they_happen(cluster):
 
 
 def test_changes_are_grouped_by_headers_too(cluster):
-    with cluster.producer() as producer:
-        for host in (b"a", b"b", b"a"):
-            producer.send("clicks", b"{}", headers=[("host", host)])
-    query = "SELECT headers['host'] AS host, COUNT(*) AS n FROM clicks GROUP BY headers['host'] EMIT CHANGES LIMIT 2"
-    assert rows(cluster, query) == [("a", 2), ("b", 1)]
+    query = "SELECT headers['host'] AS host, COUNT(*) AS n FROM clicks GROUP BY headers['host'] EMIT CHANGES"
+    with cluster.producer() as producer, closing(iter(cluster.sql(query))) as changes:
+        for host, count in ("a", 1), ("b", 1), ("a", 2):  # one at a time, because a batch combines updates
+            producer.send("clicks", b"{}", headers=[("host", host.encode())]).result()
+            assert tuple(next(changes)) == (host, count)
 
 
 def test_queries_go_on_after_reopening(tmp_path):
@@ -358,6 +359,7 @@ def test_queries_run_beside_the_program(cluster):
     cluster.sql("CREATE TABLE busy AS SELECT page, n FROM per_page WHERE n > 2")
     thread = Thread(target=cluster.sql.run)
     thread.start()
+    until(lambda: cluster.sql._context.workers._run)  # `stop()` has no effect before `run()` has started
     try:
         until(lambda: len(cluster.sql("SELECT * FROM per_page")) == 2)
         cluster.sql("INSERT INTO clicks VALUES ('eve', '/cart', 100)")
@@ -377,9 +379,10 @@ def test_queries_are_paused_ended_and_dropped(cluster):
     assert rows(cluster, "SHOW QUERIES") == [
         ("per_page", "paused", "SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     ]
-    assert rows(cluster, "SELECT * FROM per_page") == []
+    cluster.sql("INSERT INTO clicks (id, page) VALUES ('ann', '/while-paused')")
+    assert ("/while-paused", 1) not in rows(cluster, "SELECT * FROM per_page")
     cluster.sql("RESUME ALL")
-    assert len(cluster.sql("SELECT * FROM per_page")) == 2
+    assert rows(cluster, "SELECT * FROM per_page") == [("/", 2), ("/cart", 2), ("/while-paused", 1)]
     with pytest.raises(SqlError, match="the query per_page uses clicks: TERMINATE it first"):
         cluster.sql("DROP STREAM clicks")
     cluster.sql("DROP TABLE per_page DELETE TOPIC; DROP STREAM clicks")

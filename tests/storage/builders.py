@@ -1,4 +1,4 @@
-"""What storage tests share: batches in both layouts, and a log with its owner's bookkeeping."""
+"""Shared helpers for storage tests: batches in both layouts, and a log that maintains its checkpoint."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Item = tuple[bytes | None, bytes | None, int]  # key, value, timestamp
 
 
 def seal(layout: str, items: Sequence[Item], **options: Any) -> Batch:
-    """A batch of (key, value, timestamp) in one of the layouts."""
+    """Build a batch of (key, value, timestamp) items in the given layout."""
     if layout == "v2":
         return seal_v2([Record(key=k, value=v, timestamp=t) for k, v, t in items], **options)
     keys, values, timestamps = ([item[index] for item in items] for index in range(3))
@@ -29,7 +29,7 @@ def seal(layout: str, items: Sequence[Item], **options: Any) -> Batch:
 
 
 def sized(size_bytes: int, timestamp: int = 0) -> Batch:
-    """A batch of one record that has exactly this many bytes."""
+    """Build a single-record batch of exactly `size_bytes` bytes."""
     batch = seal("columnar", [(None, b"", timestamp)])
     for length in range(size_bytes):
         batch = seal("columnar", [(None, b"x" * length, timestamp)])
@@ -44,7 +44,7 @@ def marker(kind: ControlType, producer_id: int, timestamp: int = 0, producer_epo
 
 
 class OwnedLog:
-    """A log and the numbers its leader keeps; every call is a transaction."""
+    """A log with the checkpoint that its leader would maintain. Each call uses its own transaction."""
 
     def __init__(self, environment: Environment, log_id: int = 7, layout: str = "columnar") -> None:
         self.environment = environment
@@ -55,7 +55,7 @@ class OwnedLog:
             self.checkpoint = log.load_checkpoint(snapshot, log_id) or self.checkpoint
 
     def append(self, *items: Item | Batch, **options: Any) -> int:
-        """Append a given batch, or one batch of items; its base offset."""
+        """Append the given batch, or one batch made of the items, and return its base offset."""
         given = items[0]
         batch = given if isinstance(given, Batch) else seal(self.layout, items, **options)  # type: ignore[arg-type]
         old = self.checkpoint
@@ -105,7 +105,7 @@ class OwnedLog:
         return cut
 
     def compact(self, now_ms: int = 0, **options: Any) -> cleaner.Compaction:
-        """One whole pass, as a broker would do it; the cleaner's checkpoint is used and saved."""
+        """Run a full compaction pass as a broker would, loading and saving the cleaner checkpoint."""
         first_dirty = options.pop("first_dirty_offset", None)
         lag_ms = options.pop("min_compaction_lag_ms", 0)
         stable = options.pop("last_stable_offset", self.checkpoint.high_watermark)
@@ -143,7 +143,7 @@ class OwnedLog:
             return log.read(snapshot, self.log_id, start, end, bytes_max)
 
     def records(self, start: int | None = None) -> list[tuple[int, bytes | None, bytes | None]]:
-        """(offset, key, value) of the data records from `start` on."""
+        """Return (offset, key, value) for each data record from `start` on."""
         start = self.checkpoint.log_start_offset if start is None else start
         return [
             (record.offset, record.key, record.value)
@@ -161,7 +161,7 @@ class OwnedLog:
 
 
 class SyncedNames:
-    """Which names in which directories a power loss would leave, by the syncs since this was made."""
+    """A tracker of the directory entries synced since its creation, which would survive a power loss."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._names: dict[tuple[int, int], set[str]] = {}
@@ -176,7 +176,7 @@ class SyncedNames:
         monkeypatch.setattr(os, "fsync", fsync)
 
     def missing(self, base: Path) -> list[str]:
-        """What is below `base` and would not be found again; locks are made anew."""
+        """Return the paths under `base` that a power loss would lose, except lock files, which are recreated."""
         lost = []
         for place, directories, files in os.walk(base):
             facts = os.stat(place)

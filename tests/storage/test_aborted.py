@@ -1,4 +1,4 @@
-"""The index of aborted transactions: found by where they reach, deleted with their markers."""
+"""The index of aborted transactions: lookup by offset range and deletion by marker offset."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def filled(environment: Environment) -> Environment:
         (13, 100, []),
     ],
 )
-def test_those_that_reach_into_a_range(
+def test_lookup_returns_transactions_that_overlap_the_range(
     filled: Environment, start: int, end: int, found: list[AbortedTransaction]
 ) -> None:
     with filled.snapshot() as snapshot:
         assert aborted_between(snapshot, 7, start, end) == found
 
 
-def test_they_go_by_their_markers(filled: Environment) -> None:
+def test_entries_are_deleted_by_marker_offset(filled: Environment) -> None:
     transaction = filled.write()
     delete_aborted(transaction, 7, 0, 9)
     assert aborted_between(transaction, 7, 0) == [LONG, LATER]
@@ -56,13 +56,13 @@ def test_they_go_by_their_markers(filled: Environment) -> None:
     transaction.abort()
 
 
-def test_they_are_no_unknown_keys(filled: Environment) -> None:
+def test_verification_recognizes_index_keys(filled: Environment) -> None:
     assert {problem.what for problem in verify_environment(filled).problems} == {"the checkpoint is missing"}
 
 
-def test_a_torn_entry_is_named(filled: Environment, tmp_path: Path) -> None:
+def test_truncated_entry_raises_corrupt_store_error(filled: Environment, tmp_path: Path) -> None:
     transaction = filled.write()
     transaction.put(pack_key(7, ABORTED_BASE + 9), b"torn")
-    with pytest.raises(CorruptStoreError, match="marker at 9 has 4 bytes"):
+    with pytest.raises(CorruptStoreError, match=r"entry at offset 9 .* has 4 bytes"):
         aborted_between(transaction, 7, 0)
     transaction.abort()

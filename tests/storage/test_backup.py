@@ -1,6 +1,4 @@
-"""streamlog/storage/backup.py: a copy is whole or not there. What it holds is tested in test_env.py (row
-23).
-"""
+"""`streamlog.storage.backup`: a backup is either complete or absent. test_env.py also tests its contents."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
 )
 from streamlog.storage import backup, env
-from streamlog.storage.backup import at_one_instant, copy_into
+from streamlog.storage.backup import consistent_snapshots, copy_into
 from streamlog.storage.env import Environment, Snapshot
 
 
@@ -39,7 +37,7 @@ def test_a_failed_copy_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_failure_has_a_name(
+def test_backup_to_a_full_disk_raises_disk_full_error(
     environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Environment, "_live_engine", lambda self: FailingEngine())
@@ -55,16 +53,16 @@ def test_nothing_is_overwritten(environment: Environment, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("copies_snapshots", [True, False])
-def test_a_snapshot_is_copied_by_any_build_of_the_engine(
+def test_snapshot_is_copied_with_any_lmdb_build(
     environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copies_snapshots: bool
 ) -> None:
-    """The system's liblmdb copies no snapshots: there it is written anew, in several transactions."""
+    """The system liblmdb cannot copy a snapshot, so the data is rewritten in several transactions."""
     if copies_snapshots and not env.COPIES_SNAPSHOTS:
         pytest.skip("this build of lmdb cannot")
     monkeypatch.setattr(env, "COPIES_SNAPSHOTS", copies_snapshots)
-    monkeypatch.setattr(backup, "WRITTEN_AT_ONCE_BYTES", 50_000)
+    monkeypatch.setattr(backup, "COMMIT_EVERY_BYTES", 50_000)
     stored = {b"%03d" % number: b"v" * number * 20 for number in range(300)}
-    for round_number in range(2):  # what is written over leaves free pages
+    for round_number in range(2):  # overwriting leaves free pages
         transaction = environment.write()
         for key, value in stored.items():
             transaction.put(key, value if round_number else value * 3)
@@ -82,7 +80,7 @@ def test_a_snapshot_is_copied_by_any_build_of_the_engine(
     copy.close()
 
 
-def test_a_snapshot_that_cannot_be_written_anew_leaves_nothing(
+def test_failed_snapshot_rewrite_leaves_nothing(
     environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transaction = environment.write()
@@ -95,8 +93,8 @@ def test_a_snapshot_that_cannot_be_written_anew_leaves_nothing(
     assert not (tmp_path / "copy").exists()
 
 
-def test_snapshots_of_one_instant(tmp_path: Path) -> None:
-    """A writer counts up in one environment after the other; at any instant the first is ahead by one at most."""
+def test_snapshots_of_several_environments_are_consistent(tmp_path: Path) -> None:
+    """A writer increments each environment in order, so the first is never ahead by more than one."""
     environments = [Environment.open(tmp_path / str(number), sync="off") for number in range(3)]
     done = threading.Event()
 
@@ -114,7 +112,7 @@ def test_snapshots_of_one_instant(tmp_path: Path) -> None:
     seen = set()
     try:
         while len(seen) < 50:
-            snapshots = at_one_instant(environments)
+            snapshots = consistent_snapshots(environments)
             numbers = [int(snapshot.get(b"k") or 0) for snapshot in snapshots]
             for snapshot in snapshots:
                 snapshot.close()
@@ -126,15 +124,17 @@ def test_snapshots_of_one_instant(tmp_path: Path) -> None:
     assert [environment.close() for environment in environments] == [True] * 3
 
 
-def test_without_one_of_them_no_snapshot_stays_open(tmp_path: Path) -> None:
+def test_no_snapshot_leaks_if_an_environment_is_closed(tmp_path: Path) -> None:
     environments = [Environment.open(tmp_path / str(number), sync="off") for number in range(2)]
     environments[1].close()
     with pytest.raises(ClosedError):
-        at_one_instant(environments)
+        consistent_snapshots(environments)
     assert environments[0].close(), "a snapshot would have kept it open"
 
 
-def test_without_a_moment_of_rest_the_search_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consistent_snapshot_times_out_under_continuous_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     environments = [Environment.open(tmp_path / str(number), sync="off") for number in range(2)]
     look = Environment.snapshot
 
@@ -146,7 +146,7 @@ def test_without_a_moment_of_rest_the_search_ends(tmp_path: Path, monkeypatch: p
         return snapshot
 
     monkeypatch.setattr(Environment, "snapshot", look_and_write)
-    monkeypatch.setattr(backup, "LOOKS_MAX", 100)
-    with pytest.raises(StreamlogTimeoutError, match="written to without a pause"):
-        at_one_instant(environments)
+    monkeypatch.setattr(backup, "SNAPSHOT_ATTEMPTS_MAX", 100)
+    with pytest.raises(StreamlogTimeoutError, match="being written to continuously"):
+        consistent_snapshots(environments)
     assert [environment.close() for environment in environments] == [True] * 2

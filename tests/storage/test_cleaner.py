@@ -1,5 +1,6 @@
-"""streamlog/storage/cleaner.py: bounds, slices, accounting. The rules are in
-tests/spec/test_{retention,compaction}.py.
+"""`streamlog.storage.cleaner`: limits, slicing and size accounting.
+
+The retention and compaction rules are tested in tests/spec/test_{retention,compaction}.py.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def work(end_offset: int, **changes: Any) -> CompactionWork:
 
 
 def apply_all(owned: OwnedLog, compaction: Compaction) -> list[int]:
-    """Sizes of the plans' replacements."""
+    """Apply all plans and return the number of replacements in each."""
     sizes = []
     for plan in compaction.plans():
         transaction = owned.environment.write()
@@ -41,7 +42,7 @@ def apply_all(owned: OwnedLog, compaction: Compaction) -> list[int]:
 
 
 @pytest.mark.parametrize("codec", [Codec.NONE, Codec.ZSTD])
-def test_size_accounting_is_exact_and_the_log_stays_sound(owned: OwnedLog, codec: Codec) -> None:
+def test_size_accounting_is_exact_and_the_log_stays_valid(owned: OwnedLog, codec: Codec) -> None:
     choose = random.Random(5)
     for _ in range(60):
         owned.append(
@@ -63,7 +64,7 @@ def test_size_accounting_is_exact_and_the_log_stays_sound(owned: OwnedLog, codec
         assert verify_log(owned.environment, 7, compacted=True) == []
 
 
-def test_a_pass_comes_in_slices_and_holds_no_snapshot_meanwhile(owned: OwnedLog) -> None:
+def test_compaction_runs_in_slices_and_holds_no_snapshot_between_them(owned: OwnedLog) -> None:
     for number in range(40):
         owned.append((b"a", b"%d" % number, 0))
     size = owned.headers()[0].header.size_bytes
@@ -78,14 +79,14 @@ def test_a_pass_comes_in_slices_and_holds_no_snapshot_meanwhile(owned: OwnedLog)
     assert (compaction.records_read, compaction.records_kept) == (40, 1)
 
 
-def test_others_come_to_run_after_every_large_batch(owned: OwnedLog) -> None:
-    """One batch is a megabyte at most; the interpreter alone would let nobody in for five milliseconds."""
+def test_compaction_yields_after_every_large_batch(owned: OwnedLog) -> None:
+    """A batch is at most 1 MB. Without yielding, other threads wait for the 5 ms switch interval."""
     for number in range(40):
-        owned.append((b"a", b"%d" % number * cleaner.BYTES_AT_ONCE, 0))
+        owned.append((b"a", b"%d" % number * cleaner.YIELD_EVERY_BYTES, 0))
     ways: list[int] = []
     with owned.environment.snapshot() as snapshot:
         cleaner.measure_dirty(snapshot, 7, 0, 40, 0, lambda: ways.append(0))
-        assert not ways  # so few headers are one piece
+        assert not ways  # this few headers are read without yielding
     compaction = Compaction(
         owned.environment, 7, work(40), lambda: ways.append(owned.environment.stats().snapshots)
     )
@@ -94,8 +95,8 @@ def test_others_come_to_run_after_every_large_batch(owned: OwnedLog) -> None:
     assert not any(ways), "with no snapshot open meanwhile"
 
 
-def test_others_come_to_run_now_and_then_among_small_batches(owned: OwnedLog) -> None:
-    """Beside busy threads each time costs milliseconds."""
+def test_compaction_yields_only_occasionally_between_small_batches(owned: OwnedLog) -> None:
+    """Each yield costs milliseconds when other threads are busy."""
     for number in range(400):
         owned.append((b"a", b"%d" % number, 0))
     ways: list[int] = []
@@ -103,7 +104,7 @@ def test_others_come_to_run_now_and_then_among_small_batches(owned: OwnedLog) ->
     assert 2 * 2 < len(ways) < 400 / 20
 
 
-def test_a_pass_that_is_dropped_half_way_has_lost_nothing(owned: OwnedLog) -> None:
+def test_abandoned_compaction_loses_no_data(owned: OwnedLog) -> None:
     for number in range(40):
         owned.append((b"%d" % (number % 5), b"%d" % number, 0))
     newest = {key: value for _, key, value in owned.records()}
@@ -119,7 +120,7 @@ def test_a_pass_that_is_dropped_half_way_has_lost_nothing(owned: OwnedLog) -> No
     assert len(owned.records()) == 5
 
 
-def test_applying_a_plan_twice_changes_nothing(owned: OwnedLog) -> None:
+def test_applying_a_plan_is_idempotent(owned: OwnedLog) -> None:
     owned.append((b"a", b"1", 0), (b"b", b"1", 0))
     owned.append((b"a", b"2", 0))
     owned.append((b"c", b"2", 0))
@@ -138,7 +139,7 @@ def test_a_clean_log_gives_no_plans(owned: OwnedLog) -> None:
     assert list(Compaction(owned.environment, 7, work(5)).plans()) == []
 
 
-def test_the_map_of_keys_is_bounded_and_the_next_pass_goes_on(owned: OwnedLog) -> None:
+def test_key_map_is_bounded_and_the_next_pass_continues(owned: OwnedLog) -> None:
     for number in range(30):
         owned.append((b"%d" % (number % 10), b"%d" % number, 0))
     compaction = Compaction(owned.environment, 7, work(30, map_bytes_max=4 * cleaner.MAP_ENTRY_BYTES))
@@ -159,7 +160,7 @@ def test_the_map_of_keys_is_bounded_and_the_next_pass_goes_on(owned: OwnedLog) -
     assert [offset for offset, _, _ in owned.records()] == list(range(20, 30))
 
 
-def test_a_batch_with_more_keys_than_the_map_holds_is_cleaned_all_the_same(owned: OwnedLog) -> None:
+def test_batch_with_more_keys_than_the_map_holds_is_still_cleaned(owned: OwnedLog) -> None:
     owned.append(*[(b"%d" % number, b"v", 0) for number in range(20)])
     owned.append((b"0", b"new", 0))
     compaction = Compaction(owned.environment, 7, work(21, map_bytes_max=1))
@@ -167,16 +168,16 @@ def test_a_batch_with_more_keys_than_the_map_holds_is_cleaned_all_the_same(owned
     assert compaction.cleaned_end_offset == 20
 
 
-def test_long_keys_are_told_apart_by_a_digest_that_no_short_key_can_be() -> None:
+def test_long_key_digest_cannot_collide_with_a_short_key() -> None:
     long_key = b"k" * 1000
     (digest,) = cleaner._fingerprints([long_key])
     assert digest is not None and len(digest) == 17
     again, short, other, empty, none = cleaner._fingerprints([digest, digest[:16], b"k" * 999, b"", None])
-    assert again != digest  # 17 bytes are digested too
+    assert again != digest  # 17-byte keys are hashed too
     assert (short, empty, none) == (digest[:16], b"", None) and other != digest
 
 
-def test_of_a_key_that_a_batch_has_twice_the_later_stays(owned: OwnedLog) -> None:
+def test_last_record_wins_for_a_duplicate_key_in_one_batch(owned: OwnedLog) -> None:
     owned.append((b"a", b"1", 0), (b"b", b"1", 0), (None, b"1", 0), (b"a", None, 0), (b"b", b"2", 0))
     owned.append((b"b", b"3", 0), (b"c", b"1", 0), (b"c", b"2", 0))
     apply_all(owned, Compaction(owned.environment, 7, work(8)))
@@ -217,7 +218,7 @@ def test_a_corrupt_batch_stops_the_pass_before_it_does_harm(owned: OwnedLog) -> 
     assert len(owned.headers()) == 5
 
 
-def test_the_running_maximum_survives_recoding(owned: OwnedLog) -> None:
+def test_running_max_timestamp_survives_reencoding(owned: OwnedLog) -> None:
     owned.append((b"a", b"v", 100), (b"b", b"v", 5))
     owned.append((b"a", b"v", 7))
     owned.append((b"c", b"v", 8))
@@ -226,7 +227,7 @@ def test_the_running_maximum_survives_recoding(owned: OwnedLog) -> None:
     assert (stored.running_max_timestamp, stored.header.max_timestamp) == (100, 5)
 
 
-def test_a_recoded_batch_is_whole_on_disk(owned: OwnedLog) -> None:
+def test_reencoded_batch_is_valid_on_disk(owned: OwnedLog) -> None:
     owned.append((b"a", b"v", 1), (b"b", b"v", 2), (b"a", b"w", 3))
     owned.append((b"c", b"v", 4))
     owned.compact()
@@ -236,7 +237,7 @@ def test_a_recoded_batch_is_whole_on_disk(owned: OwnedLog) -> None:
     assert (batch.leader_epoch, batch.base_offset, batch.record_count) == (3, 0, 2)
 
 
-def test_the_cleaners_checkpoint(environment: Environment) -> None:
+def test_cleaner_checkpoint_round_trips_and_is_validated(environment: Environment) -> None:
     checkpoint = cleaner.CleanerCheckpoint(1 << 60, 12)
     transaction = environment.write()
     assert cleaner.load_cleaner_checkpoint(transaction, 7) is None

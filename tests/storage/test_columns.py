@@ -1,4 +1,4 @@
-"""Columns straight from stored bytes: the same as the records that are there."""
+"""Columns read directly from stored bytes must match the stored records."""
 
 from __future__ import annotations
 
@@ -39,9 +39,7 @@ def environment(tmp_path: Path) -> Iterator[Environment]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_every_mixture_of_batches_gives_the_columns_of_its_records(
-    environment: Environment, seed: int
-) -> None:
+def test_columns_match_records_for_any_mix_of_batches(environment: Environment, seed: int) -> None:
     chance = random.Random(seed)
     kinds = [singles_alike, singles_of_lengths, singles_v2, large_ones]
     batches: list[Batch] = []
@@ -62,7 +60,7 @@ def test_every_mixture_of_batches_gives_the_columns_of_its_records(
             start = progress[0]
 
 
-def test_a_damaged_batch_ends_the_columns_before_it_and_is_an_error_when_it_comes_first(
+def test_read_stops_before_a_corrupt_batch_and_raises_if_it_is_first(
     environment: Environment,
 ) -> None:
     end = store(environment, single(0), seal_columnar([b"a", b"b"], [b"1", b"2"], timestamps=[5, 9]))
@@ -79,7 +77,7 @@ def test_a_damaged_batch_ends_the_columns_before_it_and_is_an_error_when_it_come
             read_columns(snapshot, LOG_ID, "t", 3, 1, end, 1 << 20)
 
 
-def test_a_batch_under_a_wrong_key_is_damage(environment: Environment) -> None:
+def test_batch_under_the_wrong_key_is_corrupt(environment: Environment) -> None:
     store(environment, seal_columnar([b"a", b"b"], [b"1", b"2"], timestamps=[5, 9]))
     transaction = environment.write()
     stored = transaction.get(pack_key(LOG_ID, 1)) or b""

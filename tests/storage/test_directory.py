@@ -1,4 +1,4 @@
-"""streamlog/storage/directory.py: FORMAT, LOCK and the directory in memory."""
+"""`streamlog.storage.directory`: the FORMAT and LOCK files, and in-memory directories."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_new_directory_gets_a_format_and_a_lock(tmp_path: Path) -> None:
     again.close()
 
 
-def test_the_places_inside(tmp_path: Path) -> None:
+def test_metadata_and_broker_paths(tmp_path: Path) -> None:
     opened = ClusterDirectory.open(tmp_path)
     assert opened.metadata_path == str(tmp_path / "metadata")
     assert opened.broker_path(2) == str(tmp_path / "broker-2")
@@ -95,25 +95,27 @@ def test_the_places_inside(tmp_path: Path) -> None:
     opened.close()
 
 
-# -- what is not ours
+# -- Foreign and invalid directories -------------------------------------------------------------------------
 
 
-def test_a_directory_of_somebody_else_is_not_touched(tmp_path: Path) -> None:
+def test_foreign_directory_is_not_modified(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("important")
-    with pytest.raises(NotAStreamlogDirectoryError, match=r"thesis\.txt.*not touched"):
+    with pytest.raises(NotAStreamlogDirectoryError, match=r"thesis\.txt.*nothing was modified"):
         ClusterDirectory.open(tmp_path)
     assert os.listdir(tmp_path) == ["thesis.txt"]
 
 
-def test_an_empty_volume_is_an_empty_directory(tmp_path: Path) -> None:
+def test_directory_with_only_lost_and_found_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     assert filesystem.is_new(tmp_path)
     ClusterDirectory.open(tmp_path).close()
     assert sorted(os.listdir(tmp_path)) == ["FORMAT", "LOCK", "lost+found"]
 
 
-def test_two_processes_make_the_same_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other one comes between two looks."""
+def test_concurrent_creation_raises_cluster_locked_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other opener creates the cluster between two checks."""
     listed = os.listdir
     others: list[ClusterDirectory] = []
 
@@ -129,16 +131,16 @@ def test_two_processes_make_the_same_directory(tmp_path: Path, monkeypatch: pyte
     others[0].close()
 
 
-def test_a_cluster_is_not_made_inside_another(tmp_path: Path) -> None:
+def test_cluster_cannot_be_created_inside_another(tmp_path: Path) -> None:
     outer = ClusterDirectory.open(tmp_path / "outer")
     Path(outer.metadata_path).mkdir()
-    with pytest.raises(NotAStreamlogDirectoryError, match="would lie inside the cluster"):
+    with pytest.raises(NotAStreamlogDirectoryError, match="is inside the cluster directory"):
         ClusterDirectory.open(tmp_path / "outer" / "deep" / "inner")
     assert not (tmp_path / "outer" / "deep").exists()
     outer.close()
 
 
-def test_a_file_or_nothing_is_no_cluster(tmp_path: Path) -> None:
+def test_file_or_missing_cluster_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(NotAStreamlogDirectoryError, match="is a file"):
         ClusterDirectory.open(tmp_path / "file")
@@ -148,18 +150,18 @@ def test_a_file_or_nothing_is_no_cluster(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["file"]
 
 
-def test_a_creation_that_was_cut_short_is_finished(tmp_path: Path) -> None:
+def test_interrupted_creation_is_completed(tmp_path: Path) -> None:
     (tmp_path / "LOCK").write_text("")
     (tmp_path / "FORMAT.new").write_text("streamlo")
     ClusterDirectory.open(tmp_path).close()
     assert read_format(tmp_path) is not None
 
 
-def test_a_newer_format_is_refused_and_left_alone(tmp_path: Path) -> None:
+def test_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     (tmp_path / "FORMAT").write_text("streamlog-store 2\nwritten-by 7.0\n")
     for read_only in (False, True):
         with pytest.raises(
-            UnsupportedFormatError, match=r"format 2, written by streamlog 7\.0.*Upgrade"
+            UnsupportedFormatError, match=r"format 2, written by streamlog 7\.0.*upgrade streamlog"
         ) as caught:
             ClusterDirectory.open(tmp_path, read_only=read_only)
         assert caught.value.format == 2
@@ -169,13 +171,13 @@ def test_a_newer_format_is_refused_and_left_alone(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text", ["", "\n", "streamlog-store", "streamlog-store one\n", "PK\3\4", "streamlog-store -1"]
 )
-def test_a_damaged_format_is_named(tmp_path: Path, text: str) -> None:
+def test_invalid_format_file_raises_corrupt_store_error(tmp_path: Path, text: str) -> None:
     (tmp_path / "FORMAT").write_text(text)
-    with pytest.raises(CorruptStoreError, match="FORMAT should begin"):
+    with pytest.raises(CorruptStoreError, match="FORMAT is corrupt: expected it to start with"):
         ClusterDirectory.open(tmp_path)
 
 
-def test_a_directory_without_write_permission(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unwritable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "access", lambda *_: False)
     with pytest.raises(ReadOnlyError, match='mode="r"'):
         ClusterDirectory.open(tmp_path)
@@ -183,17 +185,17 @@ def test_a_directory_without_write_permission(tmp_path: Path, monkeypatch: pytes
         ClusterDirectory.open("/proc/nowhere/data")
 
 
-def test_a_network_file_system_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_network_file_system_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(filesystem, "file_system_type", lambda path: "nfs")
     with pytest.raises(NetworkFileSystemError):
         ClusterDirectory.open(tmp_path / "data")
     ClusterDirectory.open(tmp_path / "data", allow_network_fs=True).close()
 
 
-# -- the lock
+# -- Locking -------------------------------------------------------------------------------------------------
 
 
-def test_this_process_cannot_own_it_twice(tmp_path: Path) -> None:
+def test_one_process_cannot_lock_a_directory_twice(tmp_path: Path) -> None:
     opened = ClusterDirectory.open(tmp_path)
     with pytest.raises(ClusterLockedError, match="this process") as caught:
         ClusterDirectory.open(tmp_path)
@@ -205,17 +207,17 @@ def test_this_process_cannot_own_it_twice(tmp_path: Path) -> None:
     ClusterDirectory.open(tmp_path).close()
 
 
-def test_an_owner_with_our_pid_in_another_container_is_not_this_process(
+def test_same_pid_in_another_container_is_not_taken_for_this_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = ClusterDirectory.open(tmp_path)
     monkeypatch.setattr(ownership, "PID_NAMESPACE", str(tmp_path))
-    with pytest.raises(ClusterLockedError, match=rf"open in process {os.getpid()} .*stop it"):
+    with pytest.raises(ClusterLockedError, match=rf"open in process {os.getpid()} .*stop that process"):
         ClusterDirectory.open(tmp_path)
     opened.close()
 
 
-def test_another_process_is_told_who_owns_it_and_what_to_do(tmp_path: Path) -> None:
+def test_lock_error_names_the_owner_and_suggests_alternatives(tmp_path: Path) -> None:
     holder = Holder("disk", tmp_path / "data")
     try:
         with pytest.raises(ClusterLockedError) as caught:
@@ -230,10 +232,10 @@ def test_another_process_is_told_who_owns_it_and_what_to_do(tmp_path: Path) -> N
         holder.kill()
 
 
-def test_the_lock_dies_with_its_owner(tmp_path: Path) -> None:
+def test_lock_is_released_when_its_owner_dies(tmp_path: Path) -> None:
     holder = Holder("disk", tmp_path)
     holder.kill()
-    assert read_owner(tmp_path).pid == holder.process.pid  # the file is still there and means nothing
+    assert read_owner(tmp_path).pid == holder.process.pid  # the stale file remains but holds no lock
     opened = ClusterDirectory.open(tmp_path)
     assert opened.owner().pid == os.getpid()
     opened.close()
@@ -245,13 +247,13 @@ def test_a_forked_child_does_not_keep_a_dead_parents_lock(tmp_path: Path) -> Non
     holder.process.kill()
     holder.process.wait()
     try:
-        ClusterDirectory.open(tmp_path).close()  # the child is alive: it reads our pipe
+        ClusterDirectory.open(tmp_path).close()  # the child is still alive, reading the pipe
     finally:
         holder.kill()
 
 
-def test_closing_frees_the_lock_though_a_child_has_a_copy_of_it(tmp_path: Path) -> None:
-    """As one has that another thread starts just now (`subprocess`), until its program runs."""
+def test_close_releases_the_lock_despite_a_duplicated_descriptor(tmp_path: Path) -> None:
+    """A child that another thread starts with `subprocess` holds such a duplicate until it calls exec."""
     opened = ClusterDirectory.open(tmp_path)
     copy = os.dup(opened._descriptor)
     opened.close()
@@ -260,9 +262,7 @@ def test_closing_frees_the_lock_though_a_child_has_a_copy_of_it(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("is_in_memory", [False, True])
-def test_a_close_that_is_interrupted_frees_the_lock_when_it_is_done_again(
-    tmp_path: Path, is_in_memory: bool
-) -> None:
+def test_retrying_an_interrupted_close_releases_the_lock(tmp_path: Path, is_in_memory: bool) -> None:
     place, where = 0, ""
     while where is not None:
         place += 1
@@ -275,7 +275,7 @@ def test_a_close_that_is_interrupted_frees_the_lock_when_it_is_done_again(
     assert place > 3
 
 
-def test_a_forked_childs_close_leaves_the_lock_alone(tmp_path: Path) -> None:
+def test_close_in_a_forked_child_does_not_release_the_lock(tmp_path: Path) -> None:
     opened = ClusterDirectory.open(tmp_path)
     child = os.fork()
     if child == 0:
@@ -289,10 +289,10 @@ def test_a_forked_childs_close_leaves_the_lock_alone(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_a_lock_file_removed_and_made_anew_is_not_mistaken_for_ours(
+def test_locking_retries_if_the_lock_file_was_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between open and flock somebody may have removed the file we opened."""
+    """Another process may remove the file between `open` and `flock`."""
     real, calls = directory._same_file, []
 
     def race(descriptor: int, file: str) -> bool:
@@ -309,7 +309,7 @@ def test_a_lock_file_removed_and_made_anew_is_not_mistaken_for_ours(
     opened.close()
 
 
-def test_discarding_what_this_opening_made(tmp_path: Path) -> None:
+def test_discard_removes_only_a_newly_created_unused_cluster(tmp_path: Path) -> None:
     def fill(directory: ClusterDirectory) -> None:
         for place in (directory.metadata_path, directory.broker_path(0)):
             Path(place).mkdir()
@@ -317,7 +317,7 @@ def test_discarding_what_this_opening_made(tmp_path: Path) -> None:
 
     made = ClusterDirectory.open(tmp_path)
     fill(made)
-    (tmp_path / "notes.txt").touch()  # somebody else's
+    (tmp_path / "notes.txt").touch()  # not streamlog's file
     made.discard(lambda: True)
     assert (tmp_path / "FORMAT").exists()
     made.close()
@@ -334,7 +334,7 @@ def test_discarding_what_this_opening_made(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == 4, "in use, or there before"
 
 
-def test_announcing_a_listener(tmp_path: Path) -> None:
+def test_announce_records_the_listener_address(tmp_path: Path) -> None:
     opened = ClusterDirectory.open(tmp_path)
     opened.announce("127.0.0.1:1234")
     assert opened.owner().listener == "127.0.0.1:1234"
@@ -344,7 +344,7 @@ def test_announcing_a_listener(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_what_lock_says_is_never_mixed_with_what_it_said(tmp_path: Path) -> None:
+def test_announce_leaves_no_stale_content_in_the_lock_file(tmp_path: Path) -> None:
     opened = ClusterDirectory.open(tmp_path)
     opened.announce("a-long-name.example.org:65535", incarnation="f" * 16)
     opened.announce("b:1", incarnation="")
@@ -355,20 +355,22 @@ def test_what_lock_says_is_never_mixed_with_what_it_said(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("path", ["/a/b", "/a/b/", "/a//./b", "a/../b", "x"])
 def test_a_path_is_made_absolute_as_pathlib_does(path: str) -> None:
-    """Not as os.path.abspath does: `link/..` is where the link leads to."""
+    """Unlike `os.path.abspath`, keep `..`, because `link/..` depends on the link's target."""
     assert Path(directory._absolute(path)) == Path(path).absolute()
 
 
-def test_an_unreadable_lock_says_nothing(tmp_path: Path) -> None:
+def test_unreadable_lock_file_has_no_owner(tmp_path: Path) -> None:
     assert read_owner(tmp_path).pid is None
     (tmp_path / "LOCK").write_bytes(b"\xff\xfe pid\n\npid x\n")
     assert read_owner(tmp_path).pid is None
 
 
-# -- in memory
+# -- In-memory directories -----------------------------------------------------------------------------------
 
 
-def test_memory_is_private_and_gone_when_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_directory_is_private_and_removed_on_close(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(directory, "MEMORY_BYTES_MIN", 1)
     first = memory_directory("or/ders", shared_memory=str(tmp_path))
     second = memory_directory(shared_memory=str(tmp_path))
@@ -384,7 +386,7 @@ def test_memory_is_private_and_gone_when_closed(tmp_path: Path, monkeypatch: pyt
     assert list(tmp_path.iterdir()) == []
 
 
-def test_memory_that_nobody_closes_is_gone_with_the_object(
+def test_unclosed_memory_directory_is_removed_on_garbage_collection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(directory, "MEMORY_BYTES_MIN", 1)
@@ -394,7 +396,9 @@ def test_memory_that_nobody_closes_is_gone_with_the_object(
     assert not path.exists()
 
 
-def test_a_small_shared_memory_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_shared_memory_falls_back_to_the_temp_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     import tempfile
 
     (tmp_path / "tmp").mkdir()
@@ -409,7 +413,7 @@ def test_a_small_shared_memory_is_not_used(tmp_path: Path, monkeypatch: pytest.M
     opened.close()
 
 
-def test_leftovers_of_killed_processes_are_swept_and_the_living_left_alone(
+def test_sweep_removes_only_directories_of_dead_processes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(directory, "_memory_base", str)
@@ -430,7 +434,7 @@ def test_leftovers_of_killed_processes_are_swept_and_the_living_left_alone(
     opened.close()
 
 
-def test_a_sweep_between_making_and_locking_is_survived(
+def test_creation_retries_if_a_sweep_happens_before_locking(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(directory, "_memory_base", lambda shared_memory: str(tmp_path))
@@ -448,7 +452,7 @@ def test_a_sweep_between_making_and_locking_is_survived(
     opened.close()
 
 
-def test_a_full_disk_while_a_directory_is_made_has_a_name(
+def test_full_disk_during_creation_raises_disk_full_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(descriptor: int) -> None:

@@ -1,4 +1,4 @@
-"""streamlog/storage/env.py: transactions, closing, forking, and the pitfalls of LMDB."""
+"""`streamlog.storage.env`: transactions, closing, forking and LMDB pitfalls."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def get(environment: Environment, key: bytes = b"k") -> bytes | None:
 
 
 def run(code: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    """Run code in another interpreter, which says OK when it is content."""
+    """Run code in a new interpreter and check that it prints OK."""
     done = subprocess.run(
         [sys.executable, "-c", code, *map(str, arguments)],
         cwd=ROOT,
@@ -66,10 +66,10 @@ def run(code: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     return done
 
 
-# -- transactions
+# -- Transactions --------------------------------------------------------------------------------------------
 
 
-def test_a_commit_is_seen_and_an_abort_is_not(environment: Environment) -> None:
+def test_committed_writes_are_visible_and_aborted_ones_are_not(environment: Environment) -> None:
     put(environment, b"a", b"1")
     transaction = environment.write()
     transaction.put(b"a", b"2")
@@ -79,7 +79,7 @@ def test_a_commit_is_seen_and_an_abort_is_not(environment: Environment) -> None:
     assert get(environment, b"a") == b"1"
 
 
-def test_transaction_ids_tell_whether_a_commit_happened(environment: Environment) -> None:
+def test_transaction_id_advances_only_on_commit(environment: Environment) -> None:
     before = environment.last_transaction_id()
     transaction = environment.write()
     assert transaction.id == before + 1
@@ -102,7 +102,7 @@ def test_abort_is_harmless_after_commit_and_twice(environment: Environment) -> N
     assert get(environment) == b"v"
 
 
-def test_a_finished_transaction_refuses_work(environment: Environment) -> None:
+def test_finished_transaction_rejects_operations(environment: Environment) -> None:
     transaction = environment.write()
     transaction.commit()
     for use in (lambda: transaction.put(b"k", b"v"), lambda: transaction.get(b"k"), transaction.commit):
@@ -119,7 +119,7 @@ def test_a_transaction_left_open_by_an_interrupt_does_not_block_the_next(
     assert get(environment) == b"kept"
 
 
-def test_a_transaction_left_open_by_a_thread_that_died_does_not_either(environment: Environment) -> None:
+def test_transaction_left_open_by_a_dead_thread_does_not_block_the_next(environment: Environment) -> None:
     thread = threading.Thread(target=lambda: environment.write().put(b"k", b"lost"))
     thread.start()
     thread.join()
@@ -127,8 +127,8 @@ def test_a_transaction_left_open_by_a_thread_that_died_does_not_either(environme
     assert get(environment) == b"kept"
 
 
-def test_a_transaction_lost_inside_write_is_given_back(environment: Environment) -> None:
-    """An interrupt after the engine's begin: the exception's traceback keeps frames, not the transaction."""
+def test_transaction_is_released_if_write_is_interrupted(environment: Environment) -> None:
+    """If an interrupt follows LMDB's begin, the traceback keeps the frames but not the transaction."""
     begin = environment._begin_write
 
     def interrupted(*arguments: object) -> object:
@@ -143,7 +143,7 @@ def test_a_transaction_lost_inside_write_is_given_back(environment: Environment)
     assert kept.value is not None
 
 
-def test_delete_says_whether_there_was_something(environment: Environment) -> None:
+def test_delete_returns_whether_the_key_existed(environment: Environment) -> None:
     put(environment)
     transaction = environment.write()
     assert transaction.delete(b"k")
@@ -151,14 +151,14 @@ def test_delete_says_whether_there_was_something(environment: Environment) -> No
     transaction.commit()
 
 
-def test_a_key_that_is_too_long_is_a_named_error(environment: Environment) -> None:
+def test_oversized_key_raises_storage_error(environment: Environment) -> None:
     transaction = environment.write()
     with pytest.raises(StorageError):
         transaction.put(b"k" * 600, b"v")
     transaction.abort()
 
 
-def test_a_snapshot_stands_still_and_ends_twice_without_harm(environment: Environment) -> None:
+def test_snapshot_is_isolated_and_close_is_idempotent(environment: Environment) -> None:
     put(environment, b"k", b"1")
     snapshot = environment.snapshot()
     put(environment, b"k", b"2")
@@ -168,7 +168,7 @@ def test_a_snapshot_stands_still_and_ends_twice_without_harm(environment: Enviro
     assert environment.stats().snapshots == 0
 
 
-def test_engine_errors_inside_a_snapshot_get_a_name(environment: Environment) -> None:
+def test_lmdb_errors_inside_a_snapshot_are_translated(environment: Environment) -> None:
     with pytest.raises(StorageError) as caught, environment.snapshot():
         raise lmdb.Error("mdb_something", 12345)
     assert isinstance(caught.value.__cause__, lmdb.Error)
@@ -186,11 +186,11 @@ def test_get_returns_bytes_that_outlive_the_transaction(environment: Environment
     assert value == b"v" * 10_000
 
 
-# -- opening
+# -- Opening -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("sync", ["full", "normal", "off"])
-def test_sync_words_are_sqlites(tmp_path: Path, sync: str) -> None:
+def test_sync_modes_follow_sqlite_naming(tmp_path: Path, sync: str) -> None:
     environment = environment_in(tmp_path, sync=sync)
     flags = environment._engine.flags()
     assert (flags["sync"], flags["metasync"]) == (sync != "off", sync == "full")
@@ -202,7 +202,7 @@ def test_sync_words_are_sqlites(tmp_path: Path, sync: str) -> None:
         assert snapshot.get(b"k") == b"v"
 
 
-def test_wrong_options_are_config_errors(tmp_path: Path) -> None:
+def test_invalid_options_raise_config_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match='"full"'):
         environment_in(tmp_path, sync="fast")
     with pytest.raises(ConfigError, match="too small"):
@@ -218,7 +218,7 @@ def test_the_map_is_a_tebibyte_and_the_file_small(environment: Environment) -> N
     assert stats.live_bytes == 4096 and stats.entries == 1
 
 
-def test_a_smaller_map_is_taken_where_memory_is_limited(tmp_path: Path) -> None:
+def test_smaller_map_is_used_when_address_space_is_limited(tmp_path: Path) -> None:
     run(
         """if True:
         import resource, sys
@@ -226,7 +226,7 @@ def test_a_smaller_map_is_taken_where_memory_is_limited(tmp_path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_AS, (64 << 30, 64 << 30))
         from streamlog.storage.env import Environment
         environment = Environment.open(Path(sys.argv[1]), sync="off")
-        assert environment.stats().map_bytes == 1 << 34, environment.stats()
+        assert environment.stats().map_bytes == 4 << 30, environment.stats()
         environment.write().commit()
         print("OK")
         """,
@@ -234,7 +234,7 @@ def test_a_smaller_map_is_taken_where_memory_is_limited(tmp_path: Path) -> None:
     )
 
 
-def test_the_same_path_twice_is_refused_also_by_another_name(environment: Environment) -> None:
+def test_opening_a_path_twice_fails_even_through_a_symlink(environment: Environment) -> None:
     link = environment.path.with_name("link")
     link.symlink_to(environment.path)
     for path in (environment.path, link):
@@ -242,7 +242,7 @@ def test_the_same_path_twice_is_refused_also_by_another_name(environment: Enviro
             Environment.open(path)
 
 
-def test_a_network_file_system_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_network_file_system_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(filesystem, "file_system_type", lambda path: "nfs4")
     with pytest.raises(NetworkFileSystemError, match="nfs4"):
         environment_in(tmp_path)
@@ -265,13 +265,13 @@ def test_the_file_format_is_pinned(tmp_path: Path) -> None:
     newer = tmp_path / "newer"
     try:
         lmdb.open(str(newer), lib_version=1).close()
-    except lmdb.Error as error:  # a liblmdb of the system is the only engine there is
+    except lmdb.Error as error:  # a system liblmdb provides only one version
         pytest.skip(str(error))
     with pytest.raises(UnsupportedFormatError):
         Environment.open(newer)
 
 
-def test_only_the_owner_may_look(tmp_path: Path) -> None:
+def test_files_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     put(environment)
     assert stat.S_IMODE(environment.path.stat().st_mode) == 0o700
@@ -282,16 +282,16 @@ def test_only_the_owner_may_look(tmp_path: Path) -> None:
     environment.close()
 
 
-def test_a_file_in_the_way_is_named(tmp_path: Path) -> None:
+def test_file_in_place_of_the_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "env").write_text("")
     with pytest.raises(NotAStreamlogDirectoryError, match="is a file"):
         environment_in(tmp_path)
 
 
-# -- damage
+# -- Corruption ----------------------------------------------------------------------------------------------
 
 
-def test_a_foreign_file_is_refused(tmp_path: Path) -> None:
+def test_foreign_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "env").mkdir()
     (tmp_path / "env" / "data.mdb").write_bytes(b"not lmdb at all" * 1000)
     with pytest.raises((UnsupportedFormatError, CorruptStoreError)):
@@ -299,7 +299,32 @@ def test_a_foreign_file_is_refused(tmp_path: Path) -> None:
     assert verify_file(tmp_path / "env")
 
 
-def test_a_torn_file_is_an_error_and_not_a_dead_process(tmp_path: Path) -> None:
+@pytest.mark.parametrize("content", [b"", bytes(100), bytes(8192)], ids=["empty", "short", "zeros"])
+@pytest.mark.parametrize("read_only", [False, True])
+def test_file_without_a_header_is_corrupt_and_left_alone(
+    tmp_path: Path, content: bytes, read_only: bool
+) -> None:
+    (tmp_path / "env").mkdir()
+    (tmp_path / "env" / "data.mdb").write_bytes(content)
+    with pytest.raises(CorruptStoreError):
+        environment_in(tmp_path, read_only=read_only)
+    assert (tmp_path / "env" / "data.mdb").read_bytes() == content
+
+
+def test_interrupted_creation_leaves_no_data_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def lose_power(source: str, target: str) -> None:
+        Path(source).write_bytes(bytes(8192))
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(os, "rename", lose_power)
+        environment_in(tmp_path)
+    assert not (tmp_path / "env" / "data.mdb").exists()
+    environment_in(tmp_path).close()
+    assert sorted(os.listdir(tmp_path / "env")) == ["data.mdb", "lock.mdb"]
+
+
+def test_truncated_file_raises_instead_of_crashing(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     for number in range(50):
         put(environment, b"k%d" % number, b"v" * 8000)
@@ -308,15 +333,15 @@ def test_a_torn_file_is_an_error_and_not_a_dead_process(tmp_path: Path) -> None:
     file = environment.path / "data.mdb"
     os.truncate(file, file.stat().st_size // 2 & ~4095)
     for read_only in (False, True):
-        with pytest.raises(CorruptStoreError, match="torn"):
+        with pytest.raises(CorruptStoreError, match="is truncated"):
             environment_in(tmp_path, read_only=read_only)
     assert verify_file(environment.path)
 
 
-# -- limits
+# -- Limits --------------------------------------------------------------------------------------------------
 
 
-def test_a_full_store_is_named_and_deleting_makes_room(tmp_path: Path) -> None:
+def test_full_store_raises_and_deleting_frees_space(tmp_path: Path) -> None:
     environment = environment_in(tmp_path, disk_bytes_max=1 << 21)
     stored = 0
     with pytest.raises(StoreFullError, match="disk_bytes_max"):
@@ -325,7 +350,7 @@ def test_a_full_store_is_named_and_deleting_makes_room(tmp_path: Path) -> None:
             stored += 1
     assert stored > 300
     assert (environment.path / "data.mdb").stat().st_size <= 1 << 21
-    assert get(environment, b"%06d" % (stored - 1)) == b"v" * 3000  # nothing before it is lost
+    assert get(environment, b"%06d" % (stored - 1)) == b"v" * 3000  # earlier writes are intact
     with pytest.raises(StoreFullError):
         environment.write()
     transaction = environment.write(reclaiming=True)
@@ -336,16 +361,16 @@ def test_a_full_store_is_named_and_deleting_makes_room(tmp_path: Path) -> None:
     environment.close()
 
 
-def test_a_store_that_a_reader_keeps_full_names_the_reader(tmp_path: Path) -> None:
+def test_store_full_error_names_the_reader_that_pins_pages(tmp_path: Path) -> None:
     environment = environment_in(tmp_path, disk_bytes_max=1 << 21)
     with environment.snapshot():
-        with pytest.raises(StoreFullError, match=f"process {os.getpid()} has a snapshot open") as caught:
+        with pytest.raises(StoreFullError, match=f"process {os.getpid()} holds a snapshot") as caught:
             for _ in range(100):
                 put(environment, b"k", b"v" * 100_000)
         assert caught.value.reader_pid == os.getpid()
     for _ in range(100):
         put(environment, b"k", b"v" * 100_000)
-    with environment.snapshot(), pytest.raises(StoreFullError, match="Shorten retention") as caught:
+    with environment.snapshot(), pytest.raises(StoreFullError, match="shorten retention") as caught:
         for number in range(100):
             put(environment, b"%d" % number, b"v" * 100_000)
     assert caught.value.reader_pid is None
@@ -407,14 +432,14 @@ DISK_FULL = """if True:
 
 
 @pytest.mark.parametrize("sync", ["full", "off"])
-def test_a_file_size_limit_is_a_full_disk(tmp_path: Path, sync: str) -> None:
+def test_file_size_limit_raises_disk_full_error(tmp_path: Path, sync: str) -> None:
     limit = "import resource, signal; signal.signal(signal.SIGXFSZ, signal.SIG_IGN); resource.setrlimit("
     limit += "resource.RLIMIT_FSIZE, (4 << 20, 4 << 20))"
     run(DISK_FULL.replace("LIMIT", limit), tmp_path / "env", sync)
 
 
 @pytest.mark.parametrize("sync", ["full", "off"])
-def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, sync: str) -> None:
+def test_full_disk_raises_and_loses_no_data(tmp_path: Path, sync: str) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     mount = tmp_path / "small"
     mount.mkdir()
@@ -426,7 +451,7 @@ def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, sync: str) -> 
         libc.umount2(str(mount).encode(), 2)
 
 
-def test_too_many_readers(tmp_path: Path) -> None:
+def test_too_many_readers_raises_a_retriable_error(tmp_path: Path) -> None:
     environment = environment_in(tmp_path, max_readers=3)
     snapshots = [environment.snapshot() for _ in range(3)]
     with pytest.raises(ReadersFullError, match="max_readers") as caught:
@@ -439,7 +464,7 @@ def test_too_many_readers(tmp_path: Path) -> None:
     assert environment.close()
 
 
-def test_rows_6_and_7_slots_of_killed_readers_are_taken_back(tmp_path: Path) -> None:
+def test_slots_of_killed_readers_are_reclaimed(tmp_path: Path) -> None:
     environment = environment_in(tmp_path, max_readers=2)
     put(environment)
     for _ in range(2):
@@ -472,7 +497,7 @@ def test_rows_6_and_7_slots_of_killed_readers_are_taken_back(tmp_path: Path) -> 
         snapshots = [
             environment.snapshot(),
             environment.snapshot(),
-        ]  # the second one needs the dead one's slot
+        ]  # the second snapshot needs the dead reader's slot
         assert environment.stats().reader_slots == 2
         for snapshot in snapshots:
             snapshot.close()
@@ -480,14 +505,14 @@ def test_rows_6_and_7_slots_of_killed_readers_are_taken_back(tmp_path: Path) -> 
     environment.close()
 
 
-def test_who_reads_where_nothing_may_be_written_keeps_the_file_open(
+def test_reader_on_a_read_only_file_system_keeps_the_file_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The engine has no table of readers there; closing under one would end the process."""
+    """LMDB has no reader table there, and closing during a read would crash the process."""
     environment = environment_in(tmp_path)
     put(environment)
     environment.close()
-    monkeypatch.setattr(filesystem, "can_announce", lambda path: False)
+    monkeypatch.setattr(filesystem, "can_register_reader", lambda path: False)
     environment = Environment.open(environment.location, read_only=True)
     with environment.snapshot() as snapshot:
         assert not environment.close()
@@ -504,8 +529,8 @@ READER = """if True:
     """
 
 
-def test_the_slot_of_a_killed_process_that_had_our_pid_is_freed(tmp_path: Path) -> None:
-    """In containers each process may have pid 1. Another one reads on, so that the engine keeps its table."""
+def test_slot_of_a_killed_process_with_the_same_pid_is_freed(tmp_path: Path) -> None:
+    """In containers, every process can have PID 1. A second reader keeps LMDB from resetting its table."""
     environment = environment_in(tmp_path)
     put(environment)
     environment.close()
@@ -529,16 +554,17 @@ def test_the_slot_of_a_killed_process_that_had_our_pid_is_freed(tmp_path: Path) 
     readers[1].communicate()
 
 
-def test_a_map_that_is_refused_gives_way_to_smaller_ones_within_the_bound(
+def test_failed_mapping_falls_back_to_smaller_sizes_within_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Never to a larger one than disk_bytes_max, which the map's size enforces."""
+    """The map never exceeds `disk_bytes_max`, because the map size enforces that limit."""
     asked: list[int] = []
 
     def refuse(path: str, map_size: int, **_: object) -> None:
         asked.append(map_size)
         raise lmdb.MemoryError("no room")
 
+    environment_in(tmp_path).close()
     monkeypatch.setattr(lmdb, "Environment", refuse)
     for disk_bytes_max, sizes in ((8 << 30, [8 << 30, 1 << 30]), (None, list(MAP_BYTES))):
         with pytest.raises(StorageError):
@@ -547,10 +573,10 @@ def test_a_map_that_is_refused_gives_way_to_smaller_ones_within_the_bound(
         asked.clear()
 
 
-# -- reading only
+# -- Read-only access ----------------------------------------------------------------------------------------
 
 
-def test_read_only_refuses_to_write_and_needs_a_store(tmp_path: Path) -> None:
+def test_read_only_mode_rejects_writes_and_requires_a_store(tmp_path: Path) -> None:
     with pytest.raises(NotAStreamlogDirectoryError, match="no store"):
         environment_in(tmp_path, read_only=True)
     assert not (tmp_path / "env").exists()
@@ -559,7 +585,7 @@ def test_read_only_refuses_to_write_and_needs_a_store(tmp_path: Path) -> None:
     environment.close()
     reader = environment_in(tmp_path, read_only=True)
     assert get(reader) == b"v"
-    with pytest.raises(ReadOnlyError, match="reading only"):
+    with pytest.raises(ReadOnlyError, match="is open read-only"):
         reader.write()
     assert reader.close()
 
@@ -581,7 +607,7 @@ WRITER = """if True:
     """
 
 
-def test_a_killed_writer_leaves_whole_commits_and_readers_go_on(tmp_path: Path) -> None:
+def test_killed_writer_leaves_complete_commits_and_readers_continue(tmp_path: Path) -> None:
     path = tmp_path / "env"
     with subprocess.Popen(
         [sys.executable, "-c", WRITER, str(path)], cwd=ROOT, stdout=subprocess.PIPE
@@ -590,7 +616,7 @@ def test_a_killed_writer_leaves_whole_commits_and_readers_go_on(tmp_path: Path) 
         writer.stdout.readline()
         reader = Environment.open(path, read_only=True)
         seen = {get(reader, b"a")}
-        while len(seen) < 4:  # it reads beside a live writer
+        while len(seen) < 4:  # read while the writer is running
             assert writer.stdout.readline()
             seen.add(get(reader, b"a"))
         acknowledged = int(writer.stdout.readline())
@@ -604,7 +630,7 @@ def test_a_killed_writer_leaves_whole_commits_and_readers_go_on(tmp_path: Path) 
             assert snapshot.get(b"b") == b"%d" % newest * 2000
     held.close()
     reader.close()
-    environment = Environment.open(path)  # the next writer recovers at once
+    environment = Environment.open(path)  # the next writer recovers immediately
     put(environment, b"a", b"next")
     assert get(environment, b"a") == b"next"
     environment.close()
@@ -629,8 +655,8 @@ KILLED_IN_ITS_COMMIT = """if True:
 """
 
 
-def test_a_writer_killed_in_its_commit_while_others_read(tmp_path: Path) -> None:
-    """The next one must not know the commit before, and write on from the newest."""
+def test_writer_killed_during_commit_is_recovered_while_a_reader_is_open(tmp_path: Path) -> None:
+    """The next writer must not see the previous commit while it writes on top of the newest one."""
     path = tmp_path / "env"
     Environment.open(path).close()
     reader = Environment.open(path, read_only=True)
@@ -650,10 +676,10 @@ def test_a_writer_killed_in_its_commit_while_others_read(tmp_path: Path) -> None
     reader.close()
 
 
-# -- closing
+# -- Closing -------------------------------------------------------------------------------------------------
 
 
-def test_everything_is_refused_after_close(tmp_path: Path) -> None:
+def test_all_operations_raise_after_close(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     assert environment.close() and environment.close()
     for use in (
@@ -670,7 +696,7 @@ def test_everything_is_refused_after_close(tmp_path: Path) -> None:
     environment_in(tmp_path).close()
 
 
-def test_close_waits_for_the_last_reader_without_blocking(tmp_path: Path) -> None:
+def test_close_is_deferred_until_the_last_reader_finishes(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     put(environment, b"k", b"v" * 100_000)
     first, second = environment.snapshot(), environment.snapshot()
@@ -680,7 +706,7 @@ def test_close_waits_for_the_last_reader_without_blocking(tmp_path: Path) -> Non
     assert environment.close() is False
     with pytest.raises(ClosedError):
         environment.snapshot()
-    assert bytes(value) == b"v" * 100_000  # memory of the engine is still there
+    assert bytes(value) == b"v" * 100_000  # the file is still mapped
     value.release()
     second.close()
     assert not environment.closed
@@ -689,11 +715,11 @@ def test_close_waits_for_the_last_reader_without_blocking(tmp_path: Path) -> Non
     environment_in(tmp_path).close()
 
 
-def test_a_snapshot_that_lost_its_close_to_an_interrupt_does_not_keep_the_file_open(
+def test_interrupted_snapshot_does_not_keep_the_file_open(
     tmp_path: Path,
 ) -> None:
     environment = environment_in(tmp_path)
-    environment._readers.append(None)  # announced, and interrupted before or after its transaction
+    environment._readers.append(None)  # registered, but interrupted before or after its transaction
     assert environment.close()
     environment = environment_in(tmp_path)
     with environment.snapshot():
@@ -702,16 +728,16 @@ def test_a_snapshot_that_lost_its_close_to_an_interrupt_does_not_keep_the_file_o
     assert environment.close()
 
 
-def test_who_opens_it_next_closes_what_an_interrupt_has_left_open(tmp_path: Path) -> None:
+def test_next_open_closes_an_environment_left_open_by_an_interrupt(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
-    lost = environment.snapshot()  # its `with` was struck, and the traceback still has it
+    lost = environment.snapshot()  # as if its `with` was interrupted and a traceback still refers to it
     assert not environment.close()
     del lost
     environment_in(tmp_path).close()
     assert environment.closed
 
 
-def test_force_closes_in_spite_of_a_leaked_snapshot(tmp_path: Path) -> None:
+def test_force_closes_despite_a_leaked_snapshot(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     snapshot = environment.snapshot()
     assert environment.close(force=True)
@@ -767,10 +793,10 @@ def test_an_open_write_transaction_does_not_survive_close(tmp_path: Path) -> Non
     environment.close()
 
 
-# -- backup, space
+# -- Backups and disk space ----------------------------------------------------------------------------------
 
 
-def test_backup_while_a_write_is_under_way(environment: Environment, tmp_path: Path) -> None:
+def test_backup_excludes_an_uncommitted_write(environment: Environment, tmp_path: Path) -> None:
     put(environment, b"k", b"v" * 100_000)
     transaction = environment.write()
     transaction.put(b"k", b"not yet")
@@ -802,14 +828,14 @@ def test_deleted_pages_are_reused_and_a_compact_copy_is_small(
     assert (tmp_path / "copy" / "data.mdb").stat().st_size < 20_000
 
 
-# -- fork
+# -- Forking -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_a_forked_child_is_refused_and_the_parent_keeps_its_readers(environment: Environment) -> None:
+def test_forked_child_cannot_use_the_store_and_the_parent_keeps_its_readers(environment: Environment) -> None:
     put(environment)
     snapshot = environment.snapshot()
-    gc.collect()  # what other tests have left of other libraries survives no end in a child
+    gc.collect()  # other tests leave library objects that cannot be finalized safely in a child
     child = os.fork()
     if child == 0:
         failures = 0
@@ -821,7 +847,7 @@ def test_a_forked_child_is_refused_and_the_parent_keeps_its_readers(environment:
                 failures += "fork" not in str(error)
             except BaseException:
                 failures += 10
-        failures += not environment.close()  # does nothing, and says it is done
+        failures += not environment.close()  # does nothing and returns True
         del environment, snapshot
         gc.collect()
         os._exit(failures)

@@ -1,4 +1,4 @@
-"""streamlog/storage/filesystem.py."""
+"""File system checks and directory syncing in `streamlog.storage.filesystem`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from streamlog.storage.filesystem import (
     is_network_file_system,
     is_new,
     prepare_directory,
-    refuse_network_file_system,
+    reject_network_file_system,
     sync_directory,
     sync_new_directory,
 )
@@ -46,7 +46,7 @@ nonsense
 """
 
 
-def test_a_place_is_new_until_something_is_there(tmp_path: Path) -> None:
+def test_path_is_new_if_missing_or_an_empty_directory(tmp_path: Path) -> None:
     place = tmp_path / "place"
     assert is_new(place)
     place.mkdir()
@@ -72,19 +72,19 @@ def test_a_place_is_new_until_something_is_there(tmp_path: Path) -> None:
         ("/data/x", "xfs"),  # the later mount hides the earlier one
     ],
 )
-def test_the_longest_mount_point_tells_the_type(path: str, kind: str) -> None:
+def test_longest_mount_point_determines_the_type(path: str, kind: str) -> None:
     assert file_system_type(Path(path), MOUNTS) == kind
 
 
-def test_no_mounts_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_type_is_none_without_mount_information(monkeypatch: pytest.MonkeyPatch) -> None:
     assert file_system_type(Path("/x"), "") is None
     monkeypatch.setattr(filesystem, "MOUNTINFO", "/does/not/exist")
     assert file_system_type(Path("/x")) is None
 
 
-def test_this_machine_answers(tmp_path: Path) -> None:
+def test_local_file_system_type_is_detected(tmp_path: Path) -> None:
     assert file_system_type(tmp_path) is not None
-    refuse_network_file_system(tmp_path)
+    reject_network_file_system(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -101,14 +101,14 @@ def test_this_machine_answers(tmp_path: Path) -> None:
         *[("ext4", False), ("tmpfs", False), ("overlay", False), ("fuseblk", False), (None, False)],
     ],
 )
-def test_network_file_systems(kind: str | None, network: bool) -> None:
+def test_network_file_systems_are_recognized(kind: str | None, network: bool) -> None:
     assert is_network_file_system(kind) is network
 
 
-def test_the_refusal_says_what_and_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_network_file_system_error_names_the_type_and_the_override(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(filesystem, "file_system_type", lambda path: "cifs")
     with pytest.raises(NetworkFileSystemError, match=r"cifs.*allow_network_fs=True") as caught:
-        refuse_network_file_system(Path("/x"))
+        reject_network_file_system(Path("/x"))
     assert (caught.value.path, caught.value.file_system) == ("/x", "cifs")
 
 
@@ -125,15 +125,13 @@ def test_free_space_and_full_disks(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert is_full(tmp_path, tmp_path / "nothing")
 
 
-def test_directories_are_private_and_made_with_their_parents(tmp_path: Path) -> None:
+def test_directories_are_private_and_created_with_their_parents(tmp_path: Path) -> None:
     prepare_directory(tmp_path / "a" / "b", "data", read_only=False)
     assert stat.S_IMODE((tmp_path / "a" / "b").stat().st_mode) == 0o700
     prepare_directory(tmp_path / "a" / "b", "data", read_only=False)
 
 
-def test_a_new_directory_survives_with_those_above_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_new_directory_is_synced_with_its_parents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names = SyncedNames(monkeypatch)
     monkeypatch.chdir(tmp_path)
     for base in (str(tmp_path), "relative"):
@@ -144,10 +142,10 @@ def test_a_new_directory_survives_with_those_above_it(
     assert names.missing(tmp_path) == []
 
 
-def test_a_directory_in_one_that_may_not_be_listed_survives(
+def test_unlistable_parent_falls_back_to_a_global_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One with the rights -wx: only everything can be synced then."""
+    """A parent with -wx permissions cannot be synced by itself, so `os.sync` is the only option."""
     (tmp_path / "new").mkdir()
     real, everything = filesystem.sync_directory, []
 
@@ -163,10 +161,10 @@ def test_a_directory_in_one_that_may_not_be_listed_survives(
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_on_macos_the_disks_cache_is_emptied(
+def test_macos_sync_flushes_the_drive_cache(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_known: bool
 ) -> None:
-    """Its fsync leaves that alone; on file systems that do not know the better call, fsync is what there is."""
+    """On macOS, `fsync` does not flush it. It is the fallback where F_FULLFSYNC is unsupported."""
     calls: list[object] = []
 
     def control(descriptor: int, command: int) -> int:
@@ -182,7 +180,7 @@ def test_on_macos_the_disks_cache_is_emptied(
     assert calls == ([51] if is_known else [51, "fsync"])
 
 
-def test_what_stands_in_the_way_is_named(tmp_path: Path) -> None:
+def test_unusable_path_raises_a_specific_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(NotAStreamlogDirectoryError, match="is a file"):
         prepare_directory(tmp_path / "file", "data", read_only=False)
@@ -201,7 +199,7 @@ def test_what_stands_in_the_way_is_named(tmp_path: Path) -> None:
         *[(errno.EROFS, ReadOnlyError), (errno.EIO, StorageError)],
     ],
 )
-def test_an_error_of_the_system_gets_a_name(code: int, kind: type[StorageError]) -> None:
+def test_os_errors_are_translated(code: int, kind: type[StorageError]) -> None:
     error = filesystem.failed("write x", "/d", OSError(code, os.strerror(code)))
     assert type(error) is kind and error.facts["path"] == "/d"
     assert str(error).startswith(f"cannot write x: {os.strerror(code)}")

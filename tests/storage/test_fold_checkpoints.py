@@ -1,4 +1,4 @@
-"""Checkpoints of folds in pieces: which is in force at every moment, and what is left over."""
+"""Fold checkpoints stored in pieces: which one is effective at each step, and removal of stale pieces."""
 
 from __future__ import annotations
 
@@ -58,14 +58,14 @@ def stale(environment: Environment) -> list[Entry]:
         return stale_pieces(snapshot, LOG)
 
 
-def test_one_piece_is_the_value_itself(environment: Environment) -> None:
+def test_single_piece_is_stored_inline(environment: Environment) -> None:
     assert loaded(environment) is None
     assert planned(environment, [b"small"]) == [(CheckpointKind.FOLD, b"small")]
     write(environment, (CheckpointKind.FOLD, b"small"))
     assert loaded(environment) == [b"small"] and stale(environment) == []
 
 
-def test_until_the_last_entry_is_written_the_old_one_is_in_force(environment: Environment) -> None:
+def test_old_checkpoint_is_effective_until_the_last_entry_is_written(environment: Environment) -> None:
     history: list[list[bytes]] = [[b"one"], [b"a", b"b", b"c"], [b"d", b"e"], [b"f", b"g", b"h"], [b"two"]]
     for before, pieces in zip([None, *history], history, strict=False):
         plan = planned(environment, pieces)
@@ -74,13 +74,13 @@ def test_until_the_last_entry_is_written_the_old_one_is_in_force(environment: En
             assert loaded(environment) == before, "a crash here leaves it"
         write(environment, plan[-1])
         assert loaded(environment) == pieces
-        # What is left over goes, and nothing else does; also what a writing that was cut short has left.
+        # Only stale pieces are removed, including those left by an interrupted write.
         write(environment, (planned(environment, [b"x"] * 9)[7][0], b"left over"))
         write(environment, *stale(environment))
         assert loaded(environment) == pieces and stale(environment) == []
 
 
-def test_a_neighbours_pieces_are_not_ours(environment: Environment) -> None:
+def test_pieces_of_adjacent_logs_are_ignored(environment: Environment) -> None:
     transaction = environment.write()
     log.put_extra(transaction, LOG + 1, FOLD_PIECES, b"theirs")
     log.put_extra(transaction, LOG - 1, FOLD_PIECES, b"theirs")
@@ -88,26 +88,26 @@ def test_a_neighbours_pieces_are_not_ours(environment: Environment) -> None:
     assert stale(environment) == []
 
 
-def test_what_is_kept_behind_the_pieces_is_none_of_them(environment: Environment) -> None:
+def test_keys_after_the_pieces_are_not_treated_as_pieces(environment: Environment) -> None:
     transaction = environment.write()
     put_aborted(transaction, LOG, AbortedTransaction(7, 0, 3))
     transaction.commit()
     assert stale(environment) == []
 
 
-def test_a_missing_piece_is_told_by_an_empty_one(environment: Environment) -> None:
+def test_missing_piece_is_loaded_as_empty(environment: Environment) -> None:
     write(environment, *planned(environment, [b"a", b"b", b"c"]))
     write(environment, (FOLD_PIECES + 1, None))
     assert loaded(environment) == [b"a", b"", b"c"]
 
 
-def test_what_only_looks_like_a_head_is_a_value(environment: Environment) -> None:
+def test_value_that_resembles_a_head_is_loaded_as_a_value(environment: Environment) -> None:
     for value in (b"\xc1 nonsense", b"\xc1\x02\x00\x00\x00\x01", b"\xc1\x00\xff\xff\xff\xff", b""):
         write(environment, (CheckpointKind.FOLD, value))
         assert loaded(environment) == [value]
 
 
-def test_splitting_and_joining_changes_nothing() -> None:
+def test_split_pieces_join_to_the_original_value() -> None:
     for size in (0, 1, PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1, 3 * PIECE_BYTES_MAX):
         value = bytes(size)
         pieces = split(value)
@@ -115,12 +115,12 @@ def test_splitting_and_joining_changes_nothing() -> None:
         assert len(pieces) == max(1, -(-size // PIECE_BYTES_MAX))
 
 
-def test_verify_knows_pieces(environment: Environment) -> None:
+def test_verification_recognizes_pieces(environment: Environment) -> None:
     write(environment, *planned(environment, [b"a", b"b"]))
     log.put_checkpoint(transaction := environment.write(), LOG, log.LogCheckpoint())
     transaction.commit()
     assert verify_environment(environment).problems == []
     write(environment, (FOLD_PIECES - 1, b"?"))
     [problem] = verify_environment(environment).problems
-    assert problem.what == "unknown kind of checkpoint"
+    assert problem.what == "unknown checkpoint kind"
     assert is_piece(FOLD_PIECES) and not is_piece(CheckpointKind.FOLD)

@@ -1,4 +1,4 @@
-"""streamlog/storage/keys.py, and that docs/internals/storage-format.md says what the code does."""
+"""`streamlog.storage.keys`, and checks that docs/internals/storage-format.md matches the code."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ log_ids = st.integers(0, (1 << 32) - 1)
 
 
 def table(name: str) -> list[list[str]]:
-    """The rows of the document's table of this name, without its heading."""
+    """Return the rows of the named table in the document, without its header."""
     found = re.search(rf"<!-- {name} -->\n(.*?)<!-- end -->", DOCUMENT.read_text(encoding="utf-8"), re.DOTALL)
     assert found, f"no table {name} in {DOCUMENT.name}"
     rows = [line.strip("|").split(" | ") for line in found[1].strip().splitlines()]
@@ -50,35 +50,35 @@ def table(name: str) -> list[list[str]]:
         ("HEADER_LAYOUT", HEADER_LAYOUT),
     ],
 )
-def test_the_document_prints_the_layouts(name: str, layout: tuple[keys.Field, ...]) -> None:
+def test_documented_layouts_match_the_code(name: str, layout: tuple[keys.Field, ...]) -> None:
     assert table(name) == [
         [row.name, TYPES[row.code], str(calcsize(">" + row.code)) if row.code else "the rest", row.meaning]
         for row in layout
     ]
 
 
-def test_the_document_prints_the_columns_and_the_kinds() -> None:
+def test_documented_columns_and_checkpoint_kinds_match_the_code() -> None:
     assert table("COLUMNAR_LAYOUT") == [
         [row.name, row.msgpack, row.constant, row.meaning] for row in COLUMNAR_LAYOUT
     ]
     assert table("CheckpointKind") == [[str(kind.value), kind.name] for kind in CheckpointKind]
 
 
-def test_sizes_are_what_they_were() -> None:
-    """A change here is a new format."""
+def test_encoded_sizes_are_stable() -> None:
+    """Changing these values changes the on-disk format."""
     assert (keys.KEY.size, BATCH_START, HEADER_BYTES) == (12, 8, 61)
     assert (keys.LOG_CHECKPOINT.size, keys.CLEANER_CHECKPOINT.size) == (45, 17)
     assert pack_key(0x01020304, 0x05060708090A0B0C).hex() == "0102030405060708090a0b0c"
 
 
 @given(log_ids, numbers, log_ids, numbers)
-def test_keys_sort_as_logs_and_numbers_do(log_a: int, number_a: int, log_b: int, number_b: int) -> None:
+def test_keys_sort_by_log_id_then_number(log_a: int, number_a: int, log_b: int, number_b: int) -> None:
     a, b = pack_key(log_a, number_a), pack_key(log_b, number_b)
     assert unpack_key(a) == (log_a, number_a)
     assert (a < b) == ((log_a, number_a) < (log_b, number_b))
 
 
-def test_checkpoints_stand_behind_every_batch_of_their_log_and_before_the_next_log() -> None:
+def test_checkpoints_sort_after_their_logs_batches_and_before_the_next_log() -> None:
     last_batch = pack_key(7, OFFSET_MAX)
     checkpoints = [checkpoint_key(7, kind) for kind in CheckpointKind]
     assert [last_batch, *checkpoints, pack_key(8, 0)] == sorted([*checkpoints, pack_key(8, 0), last_batch])

@@ -1,4 +1,4 @@
-"""streamlog/storage/lmdb_errors.py: one row per engine error."""
+"""`streamlog.storage.lmdb_errors`, tested with one table row per LMDB error."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def engine_error(cls: type[lmdb.Error], text: str, code: int) -> lmdb.Error:
     return error
 
 
-def test_two_containers_whose_processes_have_the_same_pid(tmp_path: Path) -> None:
-    """As a process of another container would, somebody holds the lock that the engine takes for this pid."""
+def test_pid_collision_between_containers_is_reported(tmp_path: Path) -> None:
+    """A subprocess takes LMDB's lock for this PID, as a process in another container would."""
     Environment.open(tmp_path).close()
     holder = subprocess.Popen(
         [sys.executable, "-c", LOCK_BYTE, str(tmp_path / "lock.mdb"), str(os.getpid())],
@@ -33,9 +33,7 @@ def test_two_containers_whose_processes_have_the_same_pid(tmp_path: Path) -> Non
     )
     assert holder.stdout is not None and holder.stdout.readline() == b"locked\n"
     try:
-        with pytest.raises(
-            errors.StorageError, match=f"another container, in a process whose pid is {os.getpid()}"
-        ):
+        with pytest.raises(errors.StorageError, match=f"another container that also has pid {os.getpid()}"):
             Environment.open(tmp_path, read_only=True)
     finally:
         holder.communicate()
@@ -63,7 +61,7 @@ ROWS = [
     (engine_error(lmdb.Error, "open", errno.EACCES), errors.ReadOnlyError),
     (engine_error(lmdb.Error, "open", errno.EROFS), errors.ReadOnlyError),
     (lmdb.VersionMismatchError("open"), errors.UnsupportedFormatError),
-    (lmdb.InvalidError("open"), errors.UnsupportedFormatError),
+    (lmdb.InvalidError("open"), errors.CorruptStoreError),
     (lmdb.CorruptedError("get"), errors.CorruptStoreError),
     (lmdb.PageNotFoundError("get"), errors.CorruptStoreError),
     (lmdb.PanicError("begin"), errors.CorruptStoreError),
@@ -78,19 +76,21 @@ ROWS = [
 @pytest.mark.parametrize(
     ("error", "expected"), ROWS, ids=lambda value: getattr(value, "__name__", repr(value))
 )
-def test_every_engine_error_has_a_name(tmp_path: Path, error: lmdb.Error, expected: type[Exception]) -> None:
+def test_every_lmdb_error_is_translated(tmp_path: Path, error: lmdb.Error, expected: type[Exception]) -> None:
     found = named(error, str(tmp_path), "data.mdb")
     assert type(found) is expected
     assert isinstance(found, errors.StreamlogError)
     assert str(tmp_path) in str(found)
 
 
-def test_an_io_error_on_a_full_disk_is_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The engine reports a short write as EIO."""
+def test_io_error_on_a_full_disk_becomes_disk_full_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """LMDB reports a short write as EIO."""
     monkeypatch.setattr(filesystem, "free_bytes", lambda path: 5000)
     found = named(engine_error(lmdb.Error, "commit", errno.EIO), str(tmp_path), "data.mdb")
     assert type(found) is errors.DiskFullError and found.errno == errno.EIO
 
 
-def test_a_resized_map_may_be_tried_again(tmp_path: Path) -> None:
+def test_map_resized_error_is_retriable(tmp_path: Path) -> None:
     assert named(lmdb.MapResizedError("begin"), str(tmp_path), "data.mdb").retriable  # type: ignore[attr-defined]

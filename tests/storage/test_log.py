@@ -1,4 +1,4 @@
-"""streamlog/storage/log.py: append, read, cut, look up. Over both batch layouts."""
+"""`streamlog.storage.log`: appending, reading, truncating and lookups, in both batch layouts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def fill(owned: OwnedLog, batches: int, records: int = 3, start_timestamp: int =
         owned.append(*[(b"k", b"v%d" % number, start_timestamp + number) for _ in range(records)])
 
 
-def test_what_was_appended_is_read_bit_for_bit(owned: OwnedLog) -> None:
+def test_appended_batches_are_read_back_unchanged(owned: OwnedLog) -> None:
     first = seal(owned.layout, [(b"a", b"1", 5), (None, None, 6)])
     owned.append(first)
     owned.append((b"b", b"2", 7))
@@ -37,7 +37,7 @@ def test_append_returns_the_bytes_that_the_checkpoint_counts(owned: OwnedLog) ->
     assert owned.checkpoint.size_bytes == sum(batch.size_bytes for batch in owned.batches())
 
 
-def test_append_is_one_put_and_lies_beside_its_checkpoint(environment: Environment) -> None:
+def test_append_stores_one_entry_next_to_the_checkpoint(environment: Environment) -> None:
     owned = OwnedLog(environment)
     before = environment.stats().entries
     owned.append((b"k", b"v", 1))
@@ -53,27 +53,27 @@ def test_append_is_one_put_and_lies_beside_its_checkpoint(environment: Environme
     ("start", "end", "bytes_max", "bases"),
     [
         (0, 12, 1 << 20, [0, 3, 6, 9]),
-        (4, 12, 1 << 20, [3, 6, 9]),  # the batch that holds offset 4 comes whole
+        (4, 12, 1 << 20, [3, 6, 9]),  # the whole batch containing offset 4 is returned
         (5, 12, 1 << 20, [3, 6, 9]),
         (6, 12, 1 << 20, [6, 9]),
         (0, 6, 1 << 20, [0, 3]),  # the end is exclusive
-        (0, 5, 1 << 20, [0]),  # a batch that reaches beyond the end stays away
+        (0, 5, 1 << 20, [0]),  # a batch that extends past the end is excluded
         (0, 2, 1 << 20, []),
         (12, 12, 1 << 20, []),
         (99, 120, 1 << 20, []),
-        (0, 12, 1, [0]),  # KIP-74: the first batch whatever its size
+        (0, 12, 1, [0]),  # KIP-74: the first batch is returned regardless of its size
         (0, 12, 0, [0]),
         (5, 12, 1, [3]),
     ],
 )
-def test_read_takes_whole_batches_of_a_range(
+def test_read_returns_whole_batches_in_the_range(
     owned: OwnedLog, start: int, end: int, bytes_max: int, bases: list[int]
 ) -> None:
     fill(owned, 4)
     assert [batch.base_offset for batch in owned.batches(start, end, bytes_max)] == bases
 
 
-def test_read_stops_at_the_byte_bound_and_not_before(owned: OwnedLog) -> None:
+def test_read_stops_exactly_at_the_byte_limit(owned: OwnedLog) -> None:
     fill(owned, 4)
     size = owned.batches()[0].size_bytes
     assert len(owned.batches(bytes_max=2 * size)) == 2
@@ -81,7 +81,7 @@ def test_read_stops_at_the_byte_bound_and_not_before(owned: OwnedLog) -> None:
     assert len(owned.batches(bytes_max=3 * size)) == 3
 
 
-def test_neighbouring_logs_do_not_see_each_other(environment: Environment) -> None:
+def test_adjacent_logs_are_isolated(environment: Environment) -> None:
     logs = [OwnedLog(environment, log_id) for log_id in (1, 2, 3, (1 << 32) - 1)]
     for number, owned in enumerate(logs):
         for _ in range(number):
@@ -95,17 +95,17 @@ def test_neighbouring_logs_do_not_see_each_other(environment: Environment) -> No
     assert [len(owned.headers()) for owned in logs] == [0, 0, 0, 3]
     with environment.snapshot() as snapshot:
         assert log.log_ids(snapshot) == [2, 3, (1 << 32) - 1]
-        assert log.newest_place(snapshot, 1) is None
-        assert log.newest_place(snapshot, 3) is None
-        assert log.newest_place(snapshot, 99) is None
+        assert log.newest_batch_end(snapshot, 1) is None
+        assert log.newest_batch_end(snapshot, 3) is None
+        assert log.newest_batch_end(snapshot, 99) is None
 
 
 def test_the_newest_batch_is_found_by_its_key(owned: OwnedLog) -> None:
     fill(owned, 3)
     with owned.environment.snapshot() as snapshot:
-        assert log.newest_place(snapshot, 7) == (8, 2)
-        assert log.newest_place(snapshot, 7, 8) == (5, 1)
-        assert log.newest_place(snapshot, 7, 2) is None
+        assert log.newest_batch_end(snapshot, 7) == (8, 2)
+        assert log.newest_batch_end(snapshot, 7, 8) == (5, 1)
+        assert log.newest_batch_end(snapshot, 7, 2) is None
 
 
 def test_the_running_maximum_is_stored_with_each_batch(owned: OwnedLog) -> None:
@@ -131,7 +131,7 @@ def test_a_snapshot_does_not_see_later_commits(owned: OwnedLog) -> None:
     assert len(owned.batches()) == 2
 
 
-def test_what_read_returns_outlives_the_snapshot(owned: OwnedLog) -> None:
+def test_returned_batches_outlive_the_snapshot(owned: OwnedLog) -> None:
     owned.append((b"k" * 3000, b"v" * 100_000, 1))
     batch = owned.batches()[0]
     owned.truncate(0)
@@ -139,7 +139,7 @@ def test_what_read_returns_outlives_the_snapshot(owned: OwnedLog) -> None:
     assert batch.records("t", 0)[0].value == b"v" * 100_000
 
 
-# -- deleting
+# -- Deletion ------------------------------------------------------------------------------------------------
 
 
 def test_delete_head_removes_whole_batches_below_an_offset(owned: OwnedLog) -> None:
@@ -147,7 +147,7 @@ def test_delete_head_removes_whole_batches_below_an_offset(owned: OwnedLog) -> N
     size = owned.batches()[0].size_bytes
     assert owned.delete_head(5) == log.DeletedSlice(size, 1, True)
     assert [stored.header.base_offset for stored in owned.headers()] == [3, 6, 9]
-    assert owned.offsets()[0] == 5  # 3 and 4 are on disk and out of sight
+    assert owned.offsets()[0] == 5  # offsets 3 and 4 are still stored but hidden
     assert owned.delete_head(6) == log.DeletedSlice(size, 1, True)
     assert owned.delete_head(6) == log.DeletedSlice(0, 0, True)
     assert owned.checkpoint.size_bytes == sum(batch.size_bytes for batch in owned.batches())
@@ -166,7 +166,7 @@ def test_delete_head_works_in_slices_of_at_least_one_batch(owned: OwnedLog) -> N
     transaction.abort()
 
 
-def test_delete_all_takes_the_checkpoints_too(owned: OwnedLog) -> None:
+def test_delete_all_also_removes_the_checkpoints(owned: OwnedLog) -> None:
     fill(owned, 3)
     other = OwnedLog(owned.environment, 8)
     other.append((b"k", b"v", 1))
@@ -180,7 +180,7 @@ def test_delete_all_takes_the_checkpoints_too(owned: OwnedLog) -> None:
             assert log.is_doomed(snapshot, 7) == (not done)
         if done:
             break
-    assert rounds == 5  # three batches, the checkpoint, and the mark that it is being deleted
+    assert rounds == 5  # three batches, the checkpoint and the deletion mark
     with owned.environment.snapshot() as snapshot:
         assert log.log_ids(snapshot) == [8]
     assert len(other.batches()) == 1
@@ -203,15 +203,15 @@ def test_truncate_tail_removes_every_batch_that_reaches_the_offset(
     assert [stored.header.base_offset for stored in owned.headers()] == [0, 3, 6, 9][: 4 - batches]
 
 
-def test_truncating_in_a_hole_ends_the_log_where_it_was_asked(owned: OwnedLog) -> None:
+def test_truncating_in_an_offset_gap_ends_the_log_at_the_requested_offset(owned: OwnedLog) -> None:
     fill(owned, 4)
     transaction = owned.environment.write()
-    transaction.delete(pack_key(7, 8))  # compaction took the batch of 6..8
+    transaction.delete(pack_key(7, 8))  # as if compaction removed the batch with offsets 6-8
     transaction.commit()
     assert owned.truncate(8).log_end_offset == 8
 
 
-def test_truncate_tail_in_slices_is_a_log_in_between(owned: OwnedLog) -> None:
+def test_log_is_valid_between_truncation_slices(owned: OwnedLog) -> None:
     fill(owned, 4)
     cut = owned.truncate(0, bytes_max=1)
     assert (cut.batches, cut.done, cut.log_end_offset, cut.max_timestamp) == (1, False, 9, 2)
@@ -224,7 +224,7 @@ def test_truncate_tail_in_slices_is_a_log_in_between(owned: OwnedLog) -> None:
 
 @pytest.mark.parametrize("change", [7, 16], ids=["base offset", "magic"])
 @pytest.mark.parametrize(("from_offset", "end"), [(10, 9), (7, 6), (2, 0)])
-def test_a_damaged_batch_does_not_keep_a_log_from_being_cut(
+def test_corrupt_batch_does_not_prevent_truncation(
     owned: OwnedLog, from_offset: int, end: int, change: int
 ) -> None:
     fill(owned, 4)
@@ -234,7 +234,9 @@ def test_a_damaged_batch_does_not_keep_a_log_from_being_cut(
 
 
 @pytest.mark.parametrize(("from_offset", "first_dirty"), [(12, 9), (9, 9), (8, 6), (0, 0)])
-def test_truncating_makes_what_comes_anew_dirty(owned: OwnedLog, from_offset: int, first_dirty: int) -> None:
+def test_truncation_moves_the_first_dirty_offset_back(
+    owned: OwnedLog, from_offset: int, first_dirty: int
+) -> None:
     fill(owned, 4)
     transaction = owned.environment.write()
     cleaner.save_cleaner_checkpoint(transaction, 7, cleaner.CleanerCheckpoint(9, 77))
@@ -244,7 +246,7 @@ def test_truncating_makes_what_comes_anew_dirty(owned: OwnedLog, from_offset: in
         assert cleaner.load_cleaner_checkpoint(snapshot, 7) == cleaner.CleanerCheckpoint(first_dirty, 77)
 
 
-# -- checkpoints
+# -- Checkpoints ---------------------------------------------------------------------------------------------
 
 
 def test_checkpoints_survive_and_are_found_by_kind(environment: Environment) -> None:
@@ -263,7 +265,7 @@ def test_checkpoints_survive_and_are_found_by_kind(environment: Environment) -> 
 
 
 @pytest.mark.parametrize("value", [b"", b"\1", b"\2" + b"\0" * 44, b"\1" + b"\0" * 45])
-def test_a_damaged_checkpoint_is_named(environment: Environment, value: bytes) -> None:
+def test_invalid_checkpoint_raises_corrupt_store_error(environment: Environment, value: bytes) -> None:
     transaction = environment.write()
     log.put_extra(transaction, 7, 0, value)
     with pytest.raises(CorruptStoreError, match="log 7"):
@@ -271,11 +273,11 @@ def test_a_damaged_checkpoint_is_named(environment: Environment, value: bytes) -
     transaction.abort()
 
 
-# -- damage
+# -- Corruption ----------------------------------------------------------------------------------------------
 
 
 def damage(owned: OwnedLog, last_offset: int, change: int) -> None:
-    """Flip a byte of a stored batch at `change`."""
+    """Flip one bit in the byte at index `change` of a stored batch."""
     transaction = owned.environment.write()
     value = bytearray(transaction.get(pack_key(7, last_offset)) or b"")
     value[change] ^= 0x40
@@ -283,19 +285,19 @@ def damage(owned: OwnedLog, last_offset: int, change: int) -> None:
     transaction.commit()
 
 
-def test_a_flipped_bit_in_a_body_is_found_unless_crcs_are_waived(owned: OwnedLog) -> None:
+def test_flipped_body_bit_is_detected_unless_crc_checks_are_disabled(owned: OwnedLog) -> None:
     fill(owned, 3, records=1)
     damage(owned, 1, -3)
     with pytest.raises(CorruptRecordError, match=r"log 7.*offset 1") as caught:
         owned.batches(1)
     assert (caught.value.log_id, caught.value.last_offset) == (7, 1)
-    assert [batch.base_offset for batch in owned.batches(0)] == [0]  # what is whole before it is served
+    assert [batch.base_offset for batch in owned.batches(0)] == [0]  # earlier batches are readable
     assert [batch.base_offset for batch in owned.batches(2)] == [2]
     with owned.environment.snapshot() as snapshot:
         assert len(log.read(snapshot, 7, 0, 3, 1 << 20, False)) == 3
 
 
-def test_a_flipped_base_offset_is_found_though_no_crc_covers_it(owned: OwnedLog) -> None:
+def test_flipped_base_offset_is_detected_although_outside_the_crc(owned: OwnedLog) -> None:
     fill(owned, 3, records=1)
     damage(owned, 1, BATCH_START + 7)
     with pytest.raises(CorruptRecordError, match=r"offset 1"):
@@ -313,7 +315,7 @@ def test_a_short_value_is_a_corrupt_record(owned: OwnedLog, size: int) -> None:
         owned.batches(1)
 
 
-def test_a_body_that_is_nonsense_under_a_right_crc_is_named_with_its_place(owned: OwnedLog) -> None:
+def test_invalid_body_with_a_valid_crc_reports_its_location(owned: OwnedLog) -> None:
     owned.append((b"k", b"v", 5))
     owned.append(assemble(b"\xc1", MAGIC_COLUMNAR, 0, 1, 10, 10, -1, -1, -1))
     with owned.environment.snapshot() as snapshot:
@@ -323,8 +325,8 @@ def test_a_body_that_is_nonsense_under_a_right_crc_is_named_with_its_place(owned
     assert (caught.value.facts["log_id"], caught.value.facts["last_offset"]) == (7, 1)
 
 
-def test_a_key_of_a_wrong_length_is_named(owned: OwnedLog) -> None:
-    """A damaged page may give a key any length."""
+def test_key_of_the_wrong_length_raises_corrupt_store_error(owned: OwnedLog) -> None:
+    """A corrupt page can give a key any length."""
     owned.append((b"k", b"v", 5))
     transaction = owned.environment.write()
     transaction.put(pack_key(7, 5 << 8)[:-1], b"?")
@@ -333,7 +335,7 @@ def test_a_key_of_a_wrong_length_is_named(owned: OwnedLog) -> None:
         lambda snapshot: log.read(snapshot, 7, 0, 1 << 40, 1 << 20),
         lambda snapshot: read_records(snapshot, 7, "t", 0, 0, 1 << 40, 1 << 20),
         lambda snapshot: list(log.iterate_headers(snapshot, 7)),
-        lambda snapshot: log.newest_place(snapshot, 7),
+        lambda snapshot: log.newest_batch_end(snapshot, 7),
         lambda snapshot: log.offset_for_timestamp(snapshot, 7, 0, 1 << 40, 9),
     ):
         with owned.environment.snapshot() as snapshot, pytest.raises(CorruptStoreError, match="length"):

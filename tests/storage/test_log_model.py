@@ -1,6 +1,8 @@
-"""One log against a naive model, a list of batches of records: whatever the order of appends, cuts, passes of
-the cleaner, look-ups and reopenings, and whatever the layout of the bodies. Two neighbouring logs must never
-notice."""
+"""Compare a log with a naive model: a list of batches of records.
+
+They must agree after any sequence of appends, truncations, compactions, lookups and reopenings, in either
+batch layout. The two adjacent logs must stay unchanged.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ class Entry(NamedTuple):
 
 
 class ModelBatch:
-    """A batch is its range and its records."""
+    """The model of a batch: an offset range and its records."""
 
     def __init__(self, base_offset: int, items: list[tuple[bytes | None, bytes | None, int]]) -> None:
         self.base, self.next = base_offset, base_offset + len(items)
@@ -45,7 +47,7 @@ class ModelBatch:
 
 
 class LogMachine(RuleBasedStateMachine):
-    """`model` holds what the log should hold."""
+    """A state machine whose `model` holds the expected contents of the log."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -69,7 +71,7 @@ class LogMachine(RuleBasedStateMachine):
         assert self.environment.close()
         shutil.rmtree(self.path)
 
-    # -- what is done
+    # -- Operations ------------------------------------------------------------------------------------------
 
     @rule(
         items=ITEMS, codec=st.sampled_from([Codec.NONE, Codec.ZSTD]), layout=st.sampled_from([*LAYOUTS, None])
@@ -78,7 +80,7 @@ class LogMachine(RuleBasedStateMachine):
         self, items: list[tuple[bytes | None, bytes | None, int]], codec: Codec, layout: str | None
     ) -> None:
         usual = self.owned.layout
-        self.owned.layout = layout or usual  # a log may hold both
+        self.owned.layout = layout or usual  # a log may mix both layouts
         assert self.owned.append(*items, codec=codec) == self.end
         self.owned.layout = usual
         self.model.append(ModelBatch(self.end, items))
@@ -145,7 +147,7 @@ class LogMachine(RuleBasedStateMachine):
         assert self.owned.checkpoint == checkpoint
         self.neighbours = [OwnedLog(self.environment, log_id) for log_id in (6, 8)]
 
-    # -- what is asked
+    # -- Queries ---------------------------------------------------------------------------------------------
 
     def visible(self, start: int, end: int) -> list[Entry]:
         return [entry for batch in self.model for entry in batch.records if start <= entry.offset < end]
@@ -176,7 +178,7 @@ class LogMachine(RuleBasedStateMachine):
         best = max(entries, key=lambda entry: (entry.timestamp, -entry.offset), default=None)
         assert (newest and (newest.offset, newest.timestamp)) == (best and (best.offset, best.timestamp))
 
-    # -- what always holds
+    # -- Invariants ------------------------------------------------------------------------------------------
 
     @invariant()
     def the_log_is_the_model(self) -> None:

@@ -1,4 +1,4 @@
-"""streamlog/storage/ownership.py: who owns a directory, without touching its lock."""
+"""`streamlog.storage.ownership`: finding the owner of a directory without taking its lock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streamlog.storage.ownership import LOCK_FILE, live_owner
 
 @pytest.fixture(params=["proc", "pid"])
 def by(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """With the list of locks, and without one (macOS)."""
+    """Run the test with /proc/locks and without it, as on macOS."""
     if request.param == "pid":
         monkeypatch.setattr(ownership, "PROC_LOCKS", "/nowhere/locks")
     elif not Path(ownership.PROC_LOCKS).exists():
@@ -23,7 +23,7 @@ def by(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     return str(request.param)
 
 
-def test_the_owner_is_seen_while_it_lives(tmp_path: Path, by: str) -> None:
+def test_owner_is_reported_until_it_closes_the_directory(tmp_path: Path, by: str) -> None:
     assert live_owner(tmp_path) is None
     directory = ClusterDirectory.open(tmp_path)
     directory.announce(listener="127.0.0.1:9092", incarnation="abc")
@@ -47,7 +47,7 @@ def test_a_dead_process_owns_nothing(tmp_path: Path, by: str) -> None:
 
 
 def test_an_owner_in_another_container_is_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its locks are not listed here; ours are listed to those outside, under another pid."""
+    """Locks held outside a container are not listed inside it. Its own appear outside under another PID."""
     place = tmp_path / "data"
     (tmp_path / "locks").write_text("")
     with monkeypatch.context() as elsewhere:
@@ -60,7 +60,7 @@ def test_an_owner_in_another_container_is_seen(tmp_path: Path, monkeypatch: pyte
     assert live_owner(place) is None
 
 
-def test_asking_turns_no_owner_away(tmp_path: Path, by: str) -> None:
+def test_checking_the_owner_does_not_affect_locking(tmp_path: Path, by: str) -> None:
     ClusterDirectory.open(tmp_path).close()
     live_owner(tmp_path)
     ClusterDirectory.open(tmp_path).close()
@@ -81,7 +81,7 @@ class ClosingLater:
         self.directory.close()
 
 
-def test_announcing_one_fact_keeps_the_other(tmp_path: Path) -> None:
+def test_announcing_one_field_keeps_the_other(tmp_path: Path) -> None:
     directory = ClusterDirectory.open(tmp_path)
     directory.announce(incarnation="abc")
     directory.announce(listener="host:1")

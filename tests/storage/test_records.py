@@ -1,4 +1,4 @@
-"""Records straight from stored bytes: the same as by way of batches, and damage stops nothing but itself."""
+"""Records read directly from stored bytes must match those of parsed batches, and corruption stays local."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LOG_ID = 20
 
 
 class Found(NamedTuple):
-    """What one read has found."""
+    """The result of one read."""
 
     records: list[Record]
     next_offset: int | None
@@ -56,7 +56,7 @@ def environment(tmp_path: Path) -> Iterator[Environment]:
 
 
 def store(environment: Environment, *batches: Batch) -> int:
-    """Append the batches; returns the end offset."""
+    """Append the batches and return the end offset."""
     offset = 0
     transaction = environment.write()
     for batch in batches:
@@ -90,7 +90,7 @@ def shapes() -> list[Batch]:
     ]
 
 
-def test_every_shape_of_batch_gives_the_records_its_batch_gives(environment: Environment) -> None:
+def test_records_match_for_every_batch_shape(environment: Environment) -> None:
     batches = shapes()
     end = store(environment, *batches)
     expected: list[Record] = []
@@ -104,21 +104,21 @@ def test_every_shape_of_batch_gives_the_records_its_batch_gives(environment: Env
     assert answer.size_bytes == sum(batch.size_bytes for batch in batches)
 
 
-def test_a_start_inside_a_batch_leaves_out_what_is_before_it(environment: Environment) -> None:
+def test_start_inside_a_batch_skips_earlier_records(environment: Environment) -> None:
     end = store(
         environment, single(0), seal_columnar([b"a"] * 5, [b"%d" % n for n in range(5)], timestamps=1)
     )
     assert [record.offset for record in found(environment, 3, end).records] == [3, 4, 5]
 
 
-def test_a_batch_that_reaches_beyond_the_end_is_not_read(environment: Environment) -> None:
+def test_batch_that_extends_past_the_end_is_not_read(environment: Environment) -> None:
     store(environment, single(0), seal_columnar([b"a"] * 5, [b"v"] * 5, timestamps=1))
     answer = found(environment, 0, 4)
     assert [record.offset for record in answer.records] == [0]
     assert answer.next_offset == 1
 
 
-def test_the_first_batch_comes_however_large_and_the_others_within_the_limit(
+def test_byte_limit_applies_to_all_but_the_first_batch(
     environment: Environment,
 ) -> None:
     end = store(environment, *[single(number) for number in range(10)])
@@ -127,7 +127,7 @@ def test_the_first_batch_comes_however_large_and_the_others_within_the_limit(
     assert len(found(environment, 0, end, bytes_max=two).records) == 2
 
 
-def test_control_batches_are_stepped_over_and_the_position_behind_them_is_told(
+def test_control_batches_are_skipped_and_advance_the_position(
     environment: Environment,
 ) -> None:
     marker = control_batch(ControlType.COMMIT, producer_id=1, producer_epoch=0, timestamp=5)
@@ -137,7 +137,7 @@ def test_control_batches_are_stepped_over_and_the_position_behind_them_is_told(
     assert answer.next_offset == end == 4
 
 
-def test_nothing_there_says_so(environment: Environment) -> None:
+def test_empty_range_returns_no_next_offset(environment: Environment) -> None:
     assert found(environment, 0, 10) == Found([], None, 0)
     store(environment, single(0))
     assert found(environment, 5, 10).next_offset is None
@@ -145,7 +145,7 @@ def test_nothing_there_says_so(environment: Environment) -> None:
 
 @pytest.mark.parametrize("position", [0, 8, 16, 17, 21, 23, 61, 70, -1], ids=str)
 @pytest.mark.parametrize("many", [False, True], ids=["single", "many"])
-def test_a_flipped_bit_anywhere_is_found_and_the_records_before_it_are_read(
+def test_flipped_bit_is_detected_and_earlier_records_are_read(
     environment: Environment, position: int, many: bool
 ) -> None:
     middle = seal_columnar([b"a"] * 3, [b"v"] * 3, timestamps=1) if many else single(1)
@@ -165,7 +165,7 @@ def test_a_flipped_bit_anywhere_is_found_and_the_records_before_it_are_read(
     assert [record.offset for record in found(environment, last + 1, end).records] == [last + 1]
 
 
-def test_other_logs_beside_are_not_read(environment: Environment) -> None:
+def test_adjacent_logs_are_not_read(environment: Environment) -> None:
     store(environment, single(0))
     transaction = environment.write()
     log.append(transaction, LOG_ID + 1, single(7), 1, 0, 5)
@@ -174,7 +174,7 @@ def test_other_logs_beside_are_not_read(environment: Environment) -> None:
     assert [record.offset for record in found(environment, 0, 100).records] == [0]
 
 
-def test_a_codec_that_is_not_installed_ends_the_list_before_its_batch(
+def test_read_stops_before_a_batch_whose_codec_is_not_installed(
     environment: Environment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "cramjam", None)
@@ -186,7 +186,7 @@ def test_a_codec_that_is_not_installed_ends_the_list_before_its_batch(
     assert [record.value for record in found(environment, 2, end).records] == [b"v2"]
 
 
-# Runs of single-record batches: another way to the same answer
+# The fast path for runs of single-record batches must give the same results.
 
 Answer = Found | tuple[type, str]
 MANY = 400
@@ -195,7 +195,7 @@ MANY = 400
 def answers(
     environment: Environment, start: int, end: int, bytes_max: int, check_crcs: bool, runs: bool
 ) -> list[Answer]:
-    """Everything from `start` to `end`, read after read; behind a damaged batch it goes on."""
+    """Read repeatedly from `start` to `end`, continuing after corrupt batches, and return all results."""
     given: list[Answer] = []
     with pytest.MonkeyPatch.context() as patch:
         if not runs:
@@ -274,7 +274,7 @@ DAMAGE = st.lists(
     start=st.floats(0, 1),
     check_crcs=st.booleans(),
 )
-def test_runs_find_what_reading_batch_by_batch_finds(
+def test_run_fast_path_matches_reading_batch_by_batch(
     environment: Environment,
     parts: list[tuple[Callable[[int], list[Batch]], int]],
     damage: list[tuple[float, str, int, int]],
@@ -305,7 +305,7 @@ def test_runs_find_what_reading_batch_by_batch_finds(
     assert answers(environment, first, end, bytes_max, check_crcs, runs=True) == expected
 
 
-def test_a_long_run_is_read_at_once(environment: Environment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_run_is_read_in_bulk(environment: Environment, monkeypatch: pytest.MonkeyPatch) -> None:
     end = store(environment, *singles_alike(MANY))
     one_by_one: list[int] = []
 
@@ -318,10 +318,8 @@ def test_a_long_run_is_read_at_once(environment: Environment, monkeypatch: pytes
     assert len(one_by_one) < MANY / 10
 
 
-def test_a_try_that_fails_makes_the_next_one_wait(
-    environment: Environment, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Single-record batches by the dozen between others must not be looked at over and over."""
+def test_failed_run_detection_backs_off(environment: Environment, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Short runs of single-record batches between other batches must not be examined repeatedly."""
     batches = [batch for _ in range(40) for batch in [*singles_alike(12), *large_ones(1)]]
     end = store(environment, *batches)
     tries: list[int] = []
@@ -336,8 +334,8 @@ def test_a_try_that_fails_makes_the_next_one_wait(
     assert len(tries) <= 2
 
 
-def test_what_is_no_run_is_not_copied(environment: Environment) -> None:
-    """Large batches behind a run stay within `bytes_max`, and a look at them costs no memory."""
+def test_large_batches_after_a_run_are_not_copied(environment: Environment) -> None:
+    """Large batches after a run stay within `bytes_max`, and examining them allocates no memory."""
     large = seal_columnar([b"a"], [b"x" * 50_000], timestamps=1)
     end = store(environment, *singles_alike(8), *[large] * 60)
     answer = found(environment, 0, end, bytes_max=200_000)

@@ -1,4 +1,4 @@
-"""streamlog/storage/retention.py over damaged batches. The rules are in tests/spec/test_retention.py."""
+"""`streamlog.storage.retention` with corrupt batches. tests/spec/test_retention.py tests the rules."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def damage(environment: Environment, last_offset: int, position: int) -> None:
 
 
 @pytest.mark.parametrize("position", [MAGIC, MAX_TIMESTAMP])
-def test_a_damaged_header_does_not_end_retention(environment: Environment, position: int) -> None:
+def test_corrupt_header_does_not_stop_retention(environment: Environment, position: int) -> None:
     owned = OwnedLog(environment)
     for timestamp in (10, 20, 30):
         owned.append(sized(100, timestamp))

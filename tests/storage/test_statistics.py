@@ -1,4 +1,4 @@
-"""streamlog/storage/statistics.py."""
+"""Environment statistics from `streamlog.storage.statistics`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from streamlog.storage.statistics import OldReader
 from tests.storage.builders import OwnedLog
 
 
-def test_what_an_environment_holds(environment: Environment) -> None:
+def test_stats_reflect_the_stored_data(environment: Environment) -> None:
     empty = environment.stats()
     assert (empty.entries, empty.live_bytes, empty.snapshots, empty.reader_slots) == (0, 0, 0, 0)
     assert (empty.disk_bytes_max, empty.path) == (None, str(environment.path))
@@ -21,7 +21,7 @@ def test_what_an_environment_holds(environment: Environment) -> None:
     assert stats.last_transaction_id == empty.last_transaction_id + 1
 
 
-def test_the_oldest_reader_holds_back_pages(environment: Environment) -> None:
+def test_stats_report_the_age_of_the_oldest_reader(environment: Environment) -> None:
     owned = OwnedLog(environment)
     owned.append((b"k", b"v", 1))
     with environment.snapshot():
@@ -33,7 +33,7 @@ def test_the_oldest_reader_holds_back_pages(environment: Environment) -> None:
     assert environment.stats().oldest_reader_transactions == 0
 
 
-def test_who_is_the_oldest_reader(environment: Environment) -> None:
+def test_oldest_reader_is_identified(environment: Environment) -> None:
     owned = OwnedLog(environment)
     owned.append((b"k", b"v", 1))
     with environment.snapshot() as snapshot:

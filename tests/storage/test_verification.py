@@ -1,6 +1,4 @@
-"""streamlog/storage/verification.py: each kind of damage is found, named and located; what is sound stays
-silent.
-"""
+"""`streamlog.storage.verification`: each kind of corruption is found and located, with no false reports."""
 
 from __future__ import annotations
 
@@ -36,7 +34,7 @@ BASE_OFFSET, EPOCH = slice(0, 8), slice(12, 16)
 
 
 def three_batches(owned: OwnedLog) -> None:
-    """Offsets 0-1, 2-4, 5; timestamps 10..20, 5..7, 30."""
+    """Append batches with offsets 0-1, 2-4 and 5, and timestamps 10-20, 5-7 and 30."""
     owned.append((b"a", b"1", 10), (b"b", b"2", 20))
     owned.append((b"a", b"3", 5), (b"b", b"4", 6), (b"c", b"5", 7))
     owned.append((b"d", b"6", 30))
@@ -52,7 +50,7 @@ def put(environment: Environment, key: bytes, value: bytes | None) -> None:
 
 
 def change_batch(environment: Environment, last_offset: int, change: Callable[[bytearray], None]) -> None:
-    """Overwrite a stored value (running maximum, then the batch)."""
+    """Modify a stored value, which is the running maximum timestamp followed by the batch."""
     key = pack_key(LOG, last_offset)
     with environment.snapshot() as snapshot:
         value = bytearray(snapshot.get(key) or b"")
@@ -70,10 +68,10 @@ def found(problems: Sequence[Problem]) -> list[tuple[int, str]]:
     return [(problem.offset, problem.what) for problem in problems]
 
 
-# -- what is sound -------------------------------------------------------------------------------------------
+# -- Valid logs ----------------------------------------------------------------------------------------------
 
 
-def test_a_sound_log_has_no_problems(owned: OwnedLog) -> None:
+def test_valid_log_has_no_problems(owned: OwnedLog) -> None:
     three_batches(owned)
     report = verify_environment(owned.environment, "broker-0")
     assert report.problems == []
@@ -84,7 +82,7 @@ def test_a_sound_log_has_no_problems(owned: OwnedLog) -> None:
     assert (walked.running_max, walked.leader_epoch, report.batches_checked) == (30, 3, 3)
 
 
-def test_logs_stay_sound_through_everything_an_owner_does(owned: OwnedLog) -> None:
+def test_log_stays_valid_through_deletion_truncation_and_compaction(owned: OwnedLog) -> None:
     for turn in range(12):
         owned.append(*((f"k{n % 3}".encode(), b"v" * n, 100 * turn + n) for n in range(5)))
         if turn == 4:
@@ -96,14 +94,14 @@ def test_logs_stay_sound_through_everything_an_owner_does(owned: OwnedLog) -> No
         assert verify_log(owned.environment, LOG) == []
 
 
-def test_an_emptied_log_is_sound(owned: OwnedLog) -> None:
+def test_emptied_log_is_valid(owned: OwnedLog) -> None:
     three_batches(owned)
     owned.delete_head(6)
     assert verify_log(owned.environment, LOG) == []
     assert verify_log(owned.environment, 99) == []
 
 
-def test_a_long_log_is_walked_in_slices(owned: OwnedLog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_log_is_verified_in_slices(owned: OwnedLog, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verification, "SLICE_BYTES", 300)
     for _ in range(10):
         three_batches(owned)
@@ -115,11 +113,11 @@ def test_a_long_log_is_walked_in_slices(owned: OwnedLog, monkeypatch: pytest.Mon
     assert len(told) > 5
 
 
-# -- damaged batches -----------------------------------------------------------------------------------------
+# -- Corrupt batches -----------------------------------------------------------------------------------------
 
 
 def test_every_flipped_bit_of_a_batch_is_found(owned: OwnedLog) -> None:
-    """The leader's epoch lies outside the CRC: there only an epoch that falls shows."""
+    """The CRC does not cover the leader epoch, so a changed epoch is detected only if epochs decrease."""
     three_batches(owned)
     key = pack_key(LOG, 4)
     with owned.environment.snapshot() as snapshot:
@@ -147,7 +145,7 @@ def test_a_flipped_bit_in_the_body_is_a_corrupt_batch(owned: OwnedLog) -> None:
 
 
 def test_a_body_that_does_not_decode_is_found(owned: OwnedLog) -> None:
-    """The CRC is right, the body is nonsense: what a wrong writer would leave."""
+    """A faulty writer could produce an invalid body with a valid CRC."""
     from google_crc32c import value as crc32c
 
     three_batches(owned)
@@ -163,26 +161,26 @@ def test_a_body_that_does_not_decode_is_found(owned: OwnedLog) -> None:
     assert found(verify_log(owned.environment, LOG)) == [(1, "the records cannot be decoded")]
 
 
-def test_a_cut_value_is_found(owned: OwnedLog) -> None:
+def test_truncated_value_is_found(owned: OwnedLog) -> None:
     three_batches(owned)
     change_batch(owned.environment, 5, lambda value: value.__delitem__(slice(20, None)))
     problems = verify_log(owned.environment, LOG)
-    assert (5, "the header is no batch's") in found(problems)
-    assert (-1, "the checkpoint's size is not that of the batches") in found(problems)
+    assert (5, "the batch header is invalid") in found(problems)
+    assert (-1, "the checkpoint's size does not match the batches") in found(problems)
     assert found(problems).count((5, "the batch is corrupt")) == 0, "said once"
 
 
-# -- order ---------------------------------------------------------------------------------------------------
+# -- Ordering ------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_under_another_offset_is_found(owned: OwnedLog) -> None:
+def test_batch_under_the_wrong_offset_is_found(owned: OwnedLog) -> None:
     three_batches(owned)
     change_batch(
         owned.environment,
         4,
         lambda v: v.__setitem__(slice(BATCH_START, BATCH_START + 8), (1).to_bytes(8, "big")),
     )
-    assert (4, "the batch ends elsewhere than its key says") in found(verify_log(owned.environment, LOG))
+    assert (4, "the batch's last offset does not match its key") in found(verify_log(owned.environment, LOG))
 
 
 def store(
@@ -197,7 +195,7 @@ def test_overlapping_batches_are_found(owned: OwnedLog) -> None:
     three_batches(owned)
     store(owned.environment, 5, [(b"x", b"", 30), (b"y", b"", 30)], 30)
     problems = verify_log(owned.environment, LOG)
-    assert (6, "the batch overlaps the one before") in found(problems)
+    assert (6, "the batch overlaps the previous batch") in found(problems)
     [overlap] = [problem for problem in problems if problem.offset == 6]
     assert (overlap.expected, overlap.actual) == ("a base offset >= 6", "5")
 
@@ -207,13 +205,13 @@ def test_a_missing_batch_is_found_unless_the_log_is_compacted(owned: OwnedLog) -
     put(owned.environment, pack_key(LOG, 4), None)
     assert (5, "offsets before the batch are missing") in found(verify_log(owned.environment, LOG))
     compacted = verify_log(owned.environment, LOG, compacted=True)
-    assert found(compacted) == [(-1, "the checkpoint's size is not that of the batches")]
+    assert found(compacted) == [(-1, "the checkpoint's size does not match the batches")]
 
 
-def test_missing_ends_are_found(owned: OwnedLog) -> None:
+def test_missing_first_and_last_batches_are_found(owned: OwnedLog) -> None:
     three_batches(owned)
     put(owned.environment, pack_key(LOG, 5), None)
-    assert (-1, "the checkpoint's log end offset is not behind the newest batch") in found(
+    assert (-1, "the checkpoint's log end offset does not match the newest batch") in found(
         verify_log(owned.environment, LOG)
     )
     put(owned.environment, pack_key(LOG, 1), None)
@@ -240,27 +238,27 @@ def test_a_wrong_running_maximum_is_found(owned: OwnedLog, running_max: int, wha
     assert (4, what) in found(verify_log(owned.environment, LOG))
 
 
-def test_a_falling_epoch_is_found(owned: OwnedLog) -> None:
+def test_decreasing_leader_epoch_is_found(owned: OwnedLog) -> None:
     three_batches(owned)
     place = slice(BATCH_START + EPOCH.start, BATCH_START + EPOCH.stop)
     change_batch(owned.environment, 4, lambda value: value.__setitem__(place, (2).to_bytes(4, "big")))
-    assert found(verify_log(owned.environment, LOG)) == [(4, "the leader epoch falls")]
+    assert found(verify_log(owned.environment, LOG)) == [(4, "the leader epoch decreases")]
 
 
-# -- checkpoints ---------------------------------------------------------------------------------------------
+# -- Checkpoints ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("changes", "what", "expected", "actual"),
     [
-        ({"size_bytes": 1}, "the checkpoint's size is not that of the batches", None, "1"),
+        ({"size_bytes": 1}, "the checkpoint's size does not match the batches", None, "1"),
         (
             {"log_end_offset": 5, "high_watermark": 5},
-            "the checkpoint's log end offset is not behind the newest batch",
+            "the checkpoint's log end offset does not match the newest batch",
             "6",
             "5",
         ),
-        ({"log_end_offset": 9}, "the checkpoint's log end offset is not behind the newest batch", "6", "9"),
+        ({"log_end_offset": 9}, "the checkpoint's log end offset does not match the newest batch", "6", "9"),
         (
             {"high_watermark": 7},
             "the checkpoint's offsets are out of order",
@@ -268,11 +266,16 @@ def test_a_falling_epoch_is_found(owned: OwnedLog) -> None:
             "0, 7, 6",
         ),
         ({"log_start_offset": -1}, "the checkpoint's offsets are out of order", None, "-1, 6, 6"),
-        ({"max_timestamp": 29}, "the checkpoint's maximum timestamp is not the newest batch's", "30", "29"),
-        ({"leader_epoch": 2}, "the checkpoint's leader epoch is behind the batches'", ">= 3", "2"),
+        (
+            {"max_timestamp": 29},
+            "the checkpoint's maximum timestamp does not match the newest batch",
+            "30",
+            "29",
+        ),
+        ({"leader_epoch": 2}, "the checkpoint's leader epoch is lower than that of the batches", ">= 3", "2"),
     ],
 )
-def test_a_checkpoint_that_disagrees_is_found(
+def test_inconsistent_checkpoint_is_found(
     owned: OwnedLog, changes: dict[str, int], what: str, expected: str | None, actual: str
 ) -> None:
     three_batches(owned)
@@ -283,7 +286,7 @@ def test_a_checkpoint_that_disagrees_is_found(
         assert problems[0].expected == expected
 
 
-def test_missing_and_foreign_checkpoints_are_found(owned: OwnedLog) -> None:
+def test_missing_and_unreadable_checkpoints_are_found(owned: OwnedLog) -> None:
     three_batches(owned)
     put(owned.environment, checkpoint_key(LOG, CheckpointKind.LOG), None)
     assert found(verify_log(owned.environment, LOG)) == [(-1, "the checkpoint is missing")]
@@ -291,14 +294,16 @@ def test_missing_and_foreign_checkpoints_are_found(owned: OwnedLog) -> None:
     assert found(verify_log(owned.environment, LOG)) == [(-1, "a checkpoint cannot be read")]
 
 
-def test_a_cleaner_beyond_the_end_is_found(owned: OwnedLog) -> None:
+def test_cleaner_checkpoint_past_the_log_end_is_found(owned: OwnedLog) -> None:
     from streamlog.storage.cleaner import CleanerCheckpoint, save_cleaner_checkpoint
 
     three_batches(owned)
     transaction = owned.environment.write()
     save_cleaner_checkpoint(transaction, LOG, CleanerCheckpoint(7, -1))
     transaction.commit()
-    assert found(verify_log(owned.environment, LOG)) == [(-1, "the cleaner was beyond the end")]
+    assert found(verify_log(owned.environment, LOG)) == [
+        (-1, "the cleaner checkpoint is past the log end offset")
+    ]
 
 
 def test_unknown_keys_are_found(owned: OwnedLog) -> None:
@@ -309,13 +314,13 @@ def test_unknown_keys_are_found(owned: OwnedLog) -> None:
     problems = check_structure(owned.environment).problems
     assert [(problem.log_id, problem.what) for problem in problems] == [
         (0, "unknown key"),
-        (LOG, "unknown kind of checkpoint"),
+        (LOG, "unknown checkpoint kind"),
         (0, "unknown key"),
     ]
 
 
-def test_batches_waiting_to_be_deleted_are_no_problem(owned: OwnedLog) -> None:
-    """A trim that a crash interrupted: the start has moved, the batches are still there."""
+def test_batches_awaiting_deletion_are_not_reported(owned: OwnedLog) -> None:
+    """After a crash during deletion, the start offset has moved but the batches still exist."""
     three_batches(owned)
     change_checkpoint(owned, log_start_offset=5)
     report = verify_environment(owned.environment)
@@ -323,10 +328,10 @@ def test_batches_waiting_to_be_deleted_are_no_problem(owned: OwnedLog) -> None:
     assert report.logs[LOG].hidden_batches == 2
 
 
-# -- dump and rebuild ----------------------------------------------------------------------------------------
+# -- Dumping and rebuilding ----------------------------------------------------------------------------------
 
 
-def test_dump_shows_every_batch_also_a_damaged_one(owned: OwnedLog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dump_includes_corrupt_batches(owned: OwnedLog, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verification, "SLICE_BYTES", 1)
     three_batches(owned)
     change_batch(owned.environment, 4, lambda value: value.__setitem__(-1, value[-1] ^ 1))

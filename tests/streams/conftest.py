@@ -1,4 +1,4 @@
-"""A cluster for programs."""
+"""Fixtures for the streams tests."""
 
 from __future__ import annotations
 

@@ -1,50 +1,63 @@
-"""One program, driven in every way that must not matter: a record a step, random steps, all at once, with restarts from
-changelogs and from checkpoints.
+"""Run one program in every way that must not affect its results.
+
+The ways differ in batch size, in restarts from changelogs or checkpoints, and in where state is kept.
 """
 
 from __future__ import annotations
 
 import random
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from unittest import mock
 
 import streamlog
 from streamlog.streams import Streams
-from streamlog.streams.tasks import checkpoint
+from streamlog.streams.tasks import checkpoint, disk
 from streamlog.testing.topology import TopologyDriver
 
 WAYS = ("one by one", "random steps", "all at once", "restarts", "restarts from checkpoints")
 
 
-def drive(build, script, way="one by one", partitions=None, seed=0, **options):
-    """What a program writes for a script of (topic, value, key, timestamp): topic -> list of (key, value).
-
-    build:  says the program on an application, and returns the topics to read.
-    """
-    chance = random.Random(f"{way} {seed}")
+@contextmanager
+def small_limits(checkpoints):
+    """Make disk stores miss their cache, and optionally write a checkpoint after almost every batch."""
     often = mock.patch.multiple(checkpoint, LEAST_RECORDS=1, BLOCK_RECORDS=2)
-    with often if "checkpoints" in way else nullcontext(), streamlog.open(":memory:") as cluster:
+    with mock.patch.object(disk, "CACHED_MAX", 3), often if checkpoints else nullcontext():
+        yield
+
+
+def drive(build, script, way="one by one", partitions=None, seed=0, **options):
+    """Run a program, and return a list of (key, value) for each of its output topics.
+
+    Unless `store` is given, ways and seeds alternate between memory and disk, so that every test covers both.
+
+    Args:
+        build: A function that declares the program on an application and returns the topics to read.
+        script: The input, as (topic, value, key, timestamp).
+    """
+    rng = random.Random(f"{way} {seed}")
+    options.setdefault("store", ("memory", "disk")[(WAYS.index(way) + seed) % 2])
+    with small_limits("checkpoints" in way), streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app", **options)
         topics = build(app)
         with TopologyDriver(app, partitions) as driver:
             for topic, value, key, timestamp in script:
                 driver.send(topic, value, key=key, timestamp=timestamp, run=way == "one by one")
-                if ("random" in way or "restarts" in way) and chance.random() < 0.3:
+                if ("random" in way or "restarts" in way) and rng.random() < 0.3:
                     driver.run()
-                    if "restarts" in way and chance.random() < 0.5:
+                    if "restarts" in way and rng.random() < 0.5:
                         driver.restart()
             driver.run()
             return {topic: driver.read(topic) for topic in topics}
 
 
 def last_values(written):
-    """The latest value of each key. A key that was deleted is as one that never was."""
+    """Return the latest value of each key, without the keys that were deleted."""
     latest = {str(key): value for key, value in written}
     return {key: value for key, value in latest.items() if value is not None}
 
 
 def same_in_every_way(build, script, seeds=3, partitions=None):
-    """The results one by one, after checking that the last value of each key is the same in every other way."""
+    """Check that every way gives the same last value for each key. Return the output of "one by one"."""
     expected = drive(build, script, partitions=partitions)
     for way in WAYS[1:]:
         for seed in range(seeds):

@@ -1,4 +1,4 @@
-"""What is said to who holds an application wrong."""
+"""Tests for the errors that report incorrect use of an application."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pytest
 
 from streamlog.errors import ConfigError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.streams import Streams
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -21,19 +22,19 @@ def copying(cluster, topic="in"):
     return app
 
 
-def test_a_missing_topic_is_named_and_nothing_stays_taken(cluster):
+def test_missing_topic_is_reported_and_the_application_name_is_released(cluster):
     for _ in range(2):
         with pytest.raises(UnknownTopicOrPartitionError, match=r"cluster.create_topic\('inn'\)"):
             copying(cluster, "inn").run()
     copying(cluster).run(stop_at_end=True)
 
 
-def test_a_program_without_sources(cluster):
-    with pytest.raises(ConfigError, match=r"application 'app' reads nothing: begin it with app.stream"):
+def test_application_without_sources_is_rejected(cluster):
+    with pytest.raises(ConfigError, match=r"application 'app' reads nothing; add a source with app.stream"):
         Streams(cluster, "app").run()
 
 
-def test_running_for_ever_in_an_event_loop(cluster):
+def test_unbounded_run_in_an_event_loop_is_rejected(cluster):
     async def main():
         with pytest.raises(IllegalStateError, match=r"await cluster.run\(app\)"):
             copying(cluster).run()
@@ -42,17 +43,18 @@ def test_running_for_ever_in_an_event_loop(cluster):
     asyncio.run(main())
 
 
-def test_one_name_for_two(cluster):
+def test_application_name_cannot_run_twice_in_one_process(cluster):
     with copying(cluster) as app:
+        until(lambda: app.program.engine.is_running)  # entering waits only a second for the thread
         with pytest.raises(IllegalStateError, match=r"another application called 'app' runs in this process"):
             copying(cluster).run()
-        with pytest.raises(IllegalStateError, match=r"application 'app' runs already"):
+        with pytest.raises(IllegalStateError, match=r"application 'app' is already running"):
             app.run()
     copying(cluster).run(stop_at_end=True)
 
 
-def test_words_that_come_too_late(cluster):
+def test_sources_cannot_be_added_while_running(cluster):
     with copying(cluster) as app:
         for say in (lambda: app.stream("in", value="str"), lambda: app.global_table("in")):
-            with pytest.raises(ConfigError, match=r"runs already; say all of it before run"):
+            with pytest.raises(ConfigError, match=r"already running; define all steps before run"):
                 say()

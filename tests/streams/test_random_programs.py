@@ -1,7 +1,7 @@
-"""Random programs on random input give what a naive interpreter gives, record by record, in steps of any size.
+"""Compare random programs on random input with a naive interpreter, for arbitrary batch sizes.
 
-A program is a chain of words on a stream, then a join or none, then an aggregate or none. The interpreter below knows one
-record at a time, and keeps everything it ever saw.
+Each program has a chain of stateless steps, an optional join and an optional aggregation. The interpreter
+processes one record at a time and never evicts state.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import streamlog
 from streamlog.streams import Streams, session, tumbling
 from streamlog.testing.topology import TopologyDriver
 
-WORDS = {
+STEPS = {
     "filter": (lambda value: value % 3 != 0, lambda key, value, keep: [(key, value)] if keep(value) else []),
     "map": (lambda value: value * 2 + 1, lambda key, value, change: [(key, change(value))]),
     "flat_map": (
@@ -32,11 +32,11 @@ def pair(left, right):
     return left * 100 + (right or 0)
 
 
-def build(app, words, join, aggregate):
-    """The program as a user writes it."""
+def build(app, steps, join, aggregate):
+    """Build the program with the public API."""
     stream = app.stream("a", key="str", value="json")
-    for word in words:
-        stream = getattr(stream, word)(WORDS[word][0])
+    for kind in steps:
+        stream = getattr(stream, kind)(STEPS[kind][0])
     if join is not None:
         kind, other = join
         if other == "table":
@@ -55,26 +55,25 @@ def build(app, words, join, aggregate):
 
 
 class Naive:
-    """The same, as simple as it can be said."""
+    """A minimal reference implementation of the same program."""
 
-    def __init__(self, words, join, aggregate):
-        self.words, self.join, self.aggregate = words, join, aggregate
+    def __init__(self, steps, join, aggregate):
+        self.steps, self.join, self.aggregate = steps, join, aggregate
         self.table, self.seen, self.out = {}, {"a": [], "b": []}, []
-        self.alone = []
 
-    def take(self, topic, key, value, time):
+    def process(self, topic, key, value, time):
         if topic == "t":
             self.table[key] = value
             return
         rows = [(key, value)]
         if topic == "a":
-            for word in self.words:
-                function, step = WORDS[word]
+            for kind in self.steps:
+                function, step = STEPS[kind]
                 rows = [new for old in rows for new in step(*old, function)]
         for row in rows:
-            self.meet(topic, *row, time)
+            self.apply_join(topic, *row, time)
 
-    def meet(self, topic, key, value, time):
+    def apply_join(self, topic, key, value, time):
         if self.join is None:
             self.out.append((key, value, time))
             return
@@ -83,7 +82,7 @@ class Naive:
             if kind == "left_join" or self.table.get(key) is not None:
                 self.out.append((key, pair(value, self.table.get(key)), time))
             return
-        self.tell_alone(time)  # time is what the records say that get here
+        self.emit_unmatched(time)  # only records that reach the join advance its stream time
         partners = [
             one
             for one in self.seen["b" if topic == "a" else "a"]
@@ -95,8 +94,8 @@ class Naive:
             one[3] = True
         self.seen[topic].append([key, value, time, bool(partners)])
 
-    def tell_alone(self, time):
-        """What a left join says once nobody can come any more."""
+    def emit_unmatched(self, time):
+        """Emit the records of a left join that can no longer find a match."""
         if self.join[0] == "left_join":
             for one in self.seen["a"]:
                 if not one[3] and one[2] + WITHIN_MS < time:
@@ -116,8 +115,8 @@ class Naive:
                         merged += sums.pop(span)
                 sums[key, name[0], name[1]] = merged
             else:
-                place = key if self.aggregate == "all" else f"{key}@{time - time % SIZE_MS}"
-                sums[place] = sums.get(place, 0) + value
+                group = key if self.aggregate == "all" else f"{key}@{time - time % SIZE_MS}"
+                sums[group] = sums.get(group, 0) + value
         if self.aggregate == "sessions":
             return {f"{key}@{start}-{end}": value for (key, start, end), value in sums.items()}
         return sums
@@ -132,29 +131,28 @@ records = st.lists(
 @settings(max_examples=60)
 @given(
     records=records,
-    words=st.lists(st.sampled_from(sorted(WORDS)), max_size=3),
+    steps=st.lists(st.sampled_from(sorted(STEPS)), max_size=3),
     join=st.none() | st.tuples(st.sampled_from(JOINS), st.sampled_from(["table", "stream"])),
     aggregate=st.sampled_from([None, "all", "windows", "sessions"]),
     cuts=st.sets(st.integers(0, 25), max_size=6),
     restarts=st.booleans(),
 )
-def test_a_random_program_does_what_it_says(records, words, join, aggregate, cuts, restarts):
+def test_random_program_matches_the_naive_interpreter(records, steps, join, aggregate, cuts, restarts):
     if join == ("left_join", "stream") and aggregate == "windows":
-        aggregate = (
-            "all"  # who stays alone is told when its window is over, and comes too late for another one
-        )
-    naive, time = Naive(words, join, aggregate), 0
+        # An unmatched record is emitted when its join window closes, which is too late for another window.
+        aggregate = "all"
+    naive, time = Naive(steps, join, aggregate), 0
     with streamlog.open(":memory:", sync="off") as cluster:
         app = Streams(cluster, "app")
-        build(app, words, join, aggregate)
+        build(app, steps, join, aggregate)
         topics = {node.topic for node in app.program.topology.nodes if node.topic}
         with TopologyDriver(app) as driver:
-            for place, (topic, key, value, forward) in enumerate(records):
+            for index, (topic, key, value, forward) in enumerate(records):
                 time += forward
                 if topic in topics:
-                    naive.take(topic, key, value, time)
-                    driver.send(topic, value, key=key, timestamp=time, run=place in cuts)
-                    if restarts and place in cuts:
+                    naive.process(topic, key, value, time)
+                    driver.send(topic, value, key=key, timestamp=time, run=index in cuts)
+                    if restarts and index in cuts:
                         driver.restart()
             driver.run()
             written = driver.read("out")

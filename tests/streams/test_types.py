@@ -1,4 +1,4 @@
-"""Values of the program's own types stay what they are: between partitions, and over restarts."""
+"""Tests that user-defined value types are preserved across repartitioning and restarts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Click(msgspec.Struct):
 
 
 CLICKS = [("/", 3), ("/cart", 1), ("/", 1), ("/", 2)]
-SCRIPT = [("clicks", Click(page, ms), None, place) for place, (page, ms) in enumerate(CLICKS)]
+SCRIPT = [("clicks", Click(page, ms), None, timestamp) for timestamp, (page, ms) in enumerate(CLICKS)]
 
 
 @pytest.mark.parametrize("partitions", [None, {"clicks": 3}])
@@ -38,7 +38,7 @@ def test_aggregates_keep_types(partitions):
     assert last_values(found["all"]) == {"/": [3, 1, 2], "/cart": [1]}
 
 
-def test_groups_of_several_streams_have_one_state():
+def test_cogrouped_streams_share_one_state():
     def build(app):
         clicks = app.stream("clicks", value=Click).map(msgspec.to_builtins).group_by(col.page)
         prices = app.stream("prices", key="str", value="json").group_by_key()

@@ -1,8 +1,9 @@
-"""A windowed count, a join of streams and a word count that moves records, in one application; their input, and what must
-come out, however often it is cut off.
+"""An application for recovery tests: a windowed count, a stream-stream join and a repartitioned word count.
 
-As a program of its own it runs on a directory or URL: `python three_programs.py DIRECTORY [to-end]`. It says `step`
-whenever it begins one.
+This module also generates the input and the expected results, which must not depend on interruptions.
+
+To run it as a script on a directory or URL, use `python three_programs.py DIRECTORY [to-end] [live]`. The
+script prints `step` before each batch.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def make_topics(cluster, replicas=1):
 
 
 def fill(cluster, numbers):
-    """One record of each topic for each number, in order of time."""
+    """Write one record per number to each input topic, in timestamp order."""
     with cluster.producer() as producer:
         for number in numbers:
             time_ms, key = number * EVERY_MS, b"%d" % (number % 7)
@@ -39,7 +40,7 @@ def fill(cluster, numbers):
 
 
 def expected(numbers):
-    """What an undisturbed run comes to: counts by key and window, pairs, and words."""
+    """Return the results of an uninterrupted run: windowed counts, joined pairs and word counts."""
     windows = Counter(f"{number % 7}@{number * EVERY_MS // WINDOW_MS * WINDOW_MS}" for number in numbers)
     pairs = {
         (order, payment)
@@ -51,19 +52,23 @@ def expected(numbers):
     return windows, sorted(pairs), words
 
 
-def program(cluster, **options):
+def program(cluster, *, is_live=False, **options):
+    """Build the application.
+
+    Pass `is_live` if the input is written while it runs, because payments may then arrive long after orders.
+    """
     app = Streams(cluster, "three", commit_records=40, **options)
     app.stream("clicks", key="str").group_by_key().window(tumbling(size_ms=WINDOW_MS)).count("windows").to(
         "windows"
     )
     orders, payments = app.stream("orders", value="str"), app.stream("payments", value="str")
-    orders.join(payments, within=f"{WITHIN_MS}ms", store="pairs").to("pairs")
+    orders.join(payments, within=f"{WITHIN_MS}ms", grace="1h" if is_live else None, store="pairs").to("pairs")
     app.stream("lines", value="str").flat_map(str.split).group_by(str).count("words").to("words")
     return app
 
 
 def found(cluster):
-    """The last value of each key of the counts, and each pair as often as it is there."""
+    """Return the actual results: the latest count for each key, and all pairs including duplicates."""
 
     def read(topic):
         if topic not in cluster.topics:
@@ -82,17 +87,17 @@ def found(cluster):
     return counts[0], pairs, counts[1]
 
 
-def main(path, to_end):
+def main(path, to_end, is_live):
     with streamlog.connect(path, sync="off") as cluster:
         step = Engine.step
 
-        def told(engine, timeout):
+        def announce_step(engine, timeout):
             print("step", flush=True)
             return step(engine, timeout)
 
-        Engine.step = told
-        program(cluster).run(stop_at_end=to_end)
+        Engine.step = announce_step
+        program(cluster, is_live=is_live).run(stop_at_end=to_end)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], "to-end" in sys.argv[2:])
+    main(sys.argv[1], "to-end" in sys.argv[2:], "live" in sys.argv[2:])

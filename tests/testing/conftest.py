@@ -1,4 +1,4 @@
-"""For the tests of the tools for tests: a cluster, and pytest itself on tests that users might write."""
+"""Fixtures for testing `streamlog.testing`: a cluster, and a way to run pytest on sample user tests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 class KeepModules:
-    """pytester forgets what was imported since it began. Of streamlog there must be one copy in a process."""
+    """A plugin that preserves streamlog's modules, which pytester unloads. A process must have one copy."""
 
     def __init__(self) -> None:
         self.modules: dict[str, ModuleType] = {}

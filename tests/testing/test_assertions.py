@@ -1,4 +1,4 @@
-"""`assert_records`: what counts as equal, and what is said where it is not."""
+"""Tests for how `assert_records` compares records and reports differences."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ A3 = Record("orders", 0, 1, key=b"alice", value=b"3")
         [b"1", b'{"total": 2}', b"3"],
         ["1", {"total": 2}, 3],
         [("alice", 1), ("bob", {"total": 2}), (b"alice", b"3")],
-        [{"total": 2}, 1, 3],  # between partitions there is no order
+        [{"total": 2}, 1, 3],  # partitions are not ordered relative to each other
         [Record(key=b"alice", value=b"1"), lambda record: record.partition == 1, A3],
     ],
 )
-def test_what_is_equal(expected: list[Any]) -> None:
+def test_accepted_forms_of_expected_records(expected: list[Any]) -> None:
     assert differences(expected, [A1, A3, B2]) == []
 
 
@@ -43,16 +43,16 @@ def test_what_is_equal(expected: list[Any]) -> None:
          "headers=(('trace', b'7'),)"),
     ],
 )  # fmt: skip
-def test_what_is_said(expected: list[Any], found: list[Record], line: str) -> None:
+def test_each_kind_of_difference_is_described(expected: list[Any], found: list[Record], line: str) -> None:
     assert differences(expected, found) == [line]
 
 
-def test_order_is_asked_for_unless_said_otherwise() -> None:
+def test_order_is_ignored_when_ordered_is_false() -> None:
     assert differences([3, 1], [A1, A3], ordered=False) == []
 
 
-def test_equal_records_of_two_partitions() -> None:
-    """The first one expected is the one that its partition begins with."""
+def test_equal_records_in_two_partitions_are_matched_in_a_consistent_order() -> None:
+    """The first expected record is matched with the equal record that starts its partition."""
     found = [
         Record("t", 0, 0, value=b"paid"),
         Record("t", 0, 1, value=b"made"),
@@ -66,17 +66,17 @@ def test_equal_records_are_counted() -> None:
     assert differences([1, 1], [A1]) == ["  missing  expected[1] value=1"]
 
 
-def test_long_differences_are_cut() -> None:
+def test_long_list_of_differences_is_truncated() -> None:
     lines = differences(range(1000), [])
     assert len(lines) == LINES_MAX + 1
     assert lines[-1] == "  ... and 980 more like these"
 
 
-def test_a_topic_is_compared(cluster: Cluster) -> None:
+def test_assert_records_compares_a_topic(cluster: Cluster) -> None:
     with cluster.producer() as producer:
         producer.send_many("orders", [(b"alice", b"a hat"), (b"bob", b"a belt")])
     assert_records(cluster, "orders", [("alice", "a hat"), ("bob", "a belt")])
     with pytest.raises(
-        AssertionError, match=r"topic 'orders' differs: 1 record expected, 2 records there\n  extra .*bob"
+        AssertionError, match=r"topic 'orders' differs: expected 1 record, found 2\n  extra .*bob"
     ):
         assert_records(cluster, "orders", [("alice", "a hat")])

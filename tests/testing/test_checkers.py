@@ -1,4 +1,4 @@
-"""Each checker finds what it is there for, over a real cluster whose state is bent by hand."""
+"""Each invariant checker detects its violation in a cluster whose state is corrupted on purpose."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def replica(cluster: Any, broker_id: int) -> Any:
     return cluster._backend.peers.running(broker_id).partition("t", 0)
 
 
-def bend(cluster: Any, broker_id: int, **changes: Any) -> None:
-    """Give a replica another state, as a turn would."""
+def corrupt_replica(cluster: Any, broker_id: int, **changes: Any) -> None:
+    """Replace a replica's state, as a turn would."""
     partition = replica(cluster, broker_id)
     partition.state = msgspec.structs.replace(partition.state, **changes)
     cluster._backend.peers.running(broker_id).turns_total += 1
 
 
-def bend_image(cluster: Any, **changes: Any) -> None:
+def corrupt_image(cluster: Any, **changes: Any) -> None:
     metadata = cluster._backend.metadata
     topic = metadata.image.topics["t"]
     partition = msgspec.structs.replace(topic.partitions[0], **changes)
@@ -60,82 +60,82 @@ def followers(cluster: Any) -> list[int]:
     return [broker_id for broker_id in (0, 1, 2) if broker_id != cluster.topic("t")[0].leader]
 
 
-def found_by(checks: Checks) -> str:
+def failing_checker(checks: Checks) -> str:
     with pytest.raises(InvariantViolatedError) as caught:
-        checks.look()
+        checks.run()
     return caught.value.checker
 
 
-def test_a_healthy_cluster_has_nothing_to_find(opened: Opened) -> None:
+def test_healthy_cluster_has_no_violations(opened: Opened) -> None:
     cluster, _, checks = opened
-    checks.look()
+    checks.run()
     assert checks.batches_compared >= 9 and not checks.unconverged()
     checks.read(cluster.topic("t")[0].read())
-    checks.told("t", 0, 3)
+    checks.end_offset_reported("t", 0, 3)
 
 
-def test_a_high_watermark_that_goes_back(opened: Opened) -> None:
+def test_decreasing_high_watermark_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend(cluster, cluster.topic("t")[0].leader, high_watermark=2)
-    assert found_by(checks) == "HighWatermarkMonotonic"
+    corrupt_replica(cluster, cluster.topic("t")[0].leader, high_watermark=2)
+    assert failing_checker(checks) == "HighWatermarkMonotonic"
 
 
-def test_an_end_that_consumers_are_told_goes_back(opened: Opened) -> None:
+def test_decreasing_end_offset_reported_to_consumers_is_detected(opened: Opened) -> None:
     _, _, checks = opened
-    checks.told("t", 0, 3)
+    checks.end_offset_reported("t", 0, 3)
     with pytest.raises(InvariantViolatedError, match="HighWatermarkMonotonic"):
-        checks.told("t", 0, 2)
+        checks.end_offset_reported("t", 0, 2)
 
 
-def test_a_leader_that_lacks_committed_records(opened: Opened) -> None:
+def test_leader_without_committed_records_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend(cluster, cluster.topic("t")[0].leader, high_watermark=2, log_end_offset=2, leader_epoch=7)
-    assert found_by(checks) == "CommittedNeverLost"
+    corrupt_replica(cluster, cluster.topic("t")[0].leader, high_watermark=2, log_end_offset=2, leader_epoch=7)
+    assert failing_checker(checks) == "CommittedNeverLost"
 
 
-def test_a_follower_with_other_bytes(opened: Opened) -> None:
+def test_follower_with_different_bytes_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
     batches = checks.logs[cluster.topic("t").topic_id, 0].batches
     for offset, batch in batches.items():
         batches[offset] = msgspec.structs.replace(batch, checksum=batch.checksum + 1)
     follower = replica(cluster, followers(cluster)[0])
     checks._verified[follower] = 0
-    bend(cluster, followers(cluster)[0], size_bytes=1)
-    assert found_by(checks) == "LogsIdentical"
+    corrupt_replica(cluster, followers(cluster)[0], size_bytes=1)
+    assert failing_checker(checks) == "LogsIdentical"
 
 
-def test_a_follower_that_knows_more_than_any_leader(opened: Opened) -> None:
+def test_follower_ahead_of_every_leader_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend(cluster, followers(cluster)[0], high_watermark=9, log_end_offset=9)
-    assert found_by(checks) == "LogsIdentical"
+    corrupt_replica(cluster, followers(cluster)[0], high_watermark=9, log_end_offset=9)
+    assert failing_checker(checks) == "LogsIdentical"
 
 
-def test_a_member_in_sync_that_lacks_committed_records(opened: Opened) -> None:
+def test_isr_member_without_committed_records_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend(cluster, followers(cluster)[0], high_watermark=2, log_end_offset=2, truncation_count=1)
-    assert found_by(checks) == "IsrHoldsCommitted"
+    corrupt_replica(cluster, followers(cluster)[0], high_watermark=2, log_end_offset=2, truncation_count=1)
+    assert failing_checker(checks) == "IsrHoldsCommitted"
 
 
-def test_two_leaders_of_one_epoch(opened: Opened) -> None:
+def test_two_leaders_in_one_epoch_are_detected(opened: Opened) -> None:
     cluster, _, checks = opened
     replica(cluster, followers(cluster)[0]).serves = True
-    bend(cluster, followers(cluster)[0], size_bytes=1)
-    assert found_by(checks) == "OneLeaderPerEpoch"
+    corrupt_replica(cluster, followers(cluster)[0], size_bytes=1)
+    assert failing_checker(checks) == "OneLeaderPerEpoch"
 
 
-def test_a_leader_outside_of_its_isr(opened: Opened) -> None:
+def test_leader_outside_its_isr_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend_image(cluster, isr=tuple(followers(cluster)), partition_epoch=9)
-    assert found_by(checks) == "LeaderInIsr"
+    corrupt_image(cluster, isr=tuple(followers(cluster)), partition_epoch=9)
+    assert failing_checker(checks) == "LeaderInIsr"
 
 
-def test_an_image_that_goes_back(opened: Opened) -> None:
+def test_decreasing_partition_epoch_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
-    bend_image(cluster, partition_epoch=-1, isr=(0, 2, 1))
-    assert found_by(checks) == "ImageInvariants"
+    corrupt_image(cluster, partition_epoch=-1, isr=(0, 2, 1))
+    assert failing_checker(checks) == "ImageInvariants"
 
 
-def test_a_hole_in_the_offsets(opened: Opened) -> None:
+def test_offset_gap_is_detected(opened: Opened) -> None:
     from streamlog.storage.keys import pack_key
 
     cluster, _, checks = opened
@@ -145,32 +145,32 @@ def test_a_hole_in_the_offsets(opened: Opened) -> None:
     transaction.delete(pack_key(follower.log_id, 1))
     transaction.commit()
     checks._verified[follower] = 0
-    bend(cluster, broker.id, size_bytes=1)
-    assert found_by(checks) == "OffsetsDense"
+    corrupt_replica(cluster, broker.id, size_bytes=1)
+    assert failing_checker(checks) == "OffsetsDense"
 
 
-def test_epochs_that_say_something_else_than_the_log(opened: Opened) -> None:
+def test_epoch_history_that_contradicts_the_log_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
     follower = replica(cluster, followers(cluster)[0])
     follower.epochs = EpochHistory((EpochEntry(0, 0), EpochEntry(1, 1)))
     checks._verified[follower] = 0
-    bend(cluster, followers(cluster)[0], size_bytes=1)
-    assert found_by(checks) == "EpochsMatchLog"
+    corrupt_replica(cluster, followers(cluster)[0], size_bytes=1)
+    assert failing_checker(checks) == "EpochsMatchLog"
 
 
-def test_an_acknowledgement_before_the_commit(opened: Opened) -> None:
+def test_acknowledgement_before_commit_is_detected(opened: Opened) -> None:
     _, _, checks = opened
     with pytest.raises(InvariantViolatedError, match="AckedSurvives"):
         checks.acked("t", 0, 3)
 
 
-def test_a_read_past_the_high_watermark(opened: Opened) -> None:
+def test_read_past_the_high_watermark_is_detected(opened: Opened) -> None:
     _, _, checks = opened
     with pytest.raises(InvariantViolatedError, match="NoUncommittedRead"):
         checks.read([Record("t", 0, 3, 0, None, b"x", ())])
 
 
-def test_another_record_at_an_offset_that_was_read(opened: Opened) -> None:
+def test_changed_record_at_a_previously_read_offset_is_detected(opened: Opened) -> None:
     _, _, checks = opened
     checks.read([Record("t", 0, 1, 0, None, b"1", ())])
     with pytest.raises(InvariantViolatedError, match="NoUncommittedRead"):
@@ -185,14 +185,14 @@ def test_another_record_at_an_offset_that_was_read(opened: Opened) -> None:
         ({6: b"0-6", 5: b"0-7"}, "reordered"),
     ],
 )
-def test_what_an_idempotent_producer_sent_is_there_once_and_in_order(
+def test_duplicated_or_reordered_idempotent_records_are_detected(
     opened: Opened, offsets: dict[int, bytes], what: str
 ) -> None:
     cluster, _, checks = opened
     checker, committed = checks[EachOnceInOrder], checks.logs[cluster.topic("t").topic_id, 0]
     records = [Record("t", 0, offset, 0, None, value, ()) for offset, value in offsets.items()]
     checker.on_read(committed, records[:1])
-    checker.on_read(committed, records[:1])  # the same again is no news
+    checker.on_read(committed, records[:1])  # reading the same record again is allowed
     checker.on_read(
         committed, [Record("t", 0, 9, 0, None, b"1-3", ()), Record("t", 0, 1, 0, None, b"other", ())]
     )
@@ -203,7 +203,7 @@ def test_what_an_idempotent_producer_sent_is_there_once_and_in_order(
         checker.on_read(committed, records[1:])
 
 
-def test_what_was_acknowledged_is_where_it_was_told_to_be(opened: Opened) -> None:
+def test_record_at_a_different_offset_than_acknowledged_is_detected(opened: Opened) -> None:
     cluster, _, checks = opened
     checker, committed = checks[EachOnceInOrder], checks.logs[cluster.topic("t").topic_id, 0]
     checker.on_acked(committed, 2, b"0-7")
@@ -211,7 +211,7 @@ def test_what_was_acknowledged_is_where_it_was_told_to_be(opened: Opened) -> Non
         checker.on_read(committed, [Record("t", 0, 3, 0, None, b"0-7", ())])
 
 
-def test_a_cluster_that_has_not_converged(opened: Opened) -> None:
+def test_unconverged_cluster_is_reported_until_it_recovers(opened: Opened) -> None:
     cluster, simulation, checks = opened
     cluster.brokers[followers(cluster)[0]].crash()
     assert checks.unconverged()

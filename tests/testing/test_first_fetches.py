@@ -1,4 +1,4 @@
-"""`settle` waits until a real client knows where to read: what is sent afterwards reaches it."""
+"""`settle` waits until a Kafka client has a position, so that it receives records sent afterwards."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from streamlog.testing.first_fetches import FirstFetches, first_fetches
 from tests.wire.wire_client import WireClient, fetch
 
 
-def test_where_a_client_began(cluster: Cluster) -> None:
+def test_first_fetch_offset_of_each_client_is_recorded(cluster: Cluster) -> None:
     with cluster.listen() as listener:
         assert first_fetches([listener], "test", ("orders", 0)) is None
         FirstFetches(listener)
@@ -30,10 +30,10 @@ def test_where_a_client_began(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("records_before", [0, 3])
-def test_what_is_sent_after_settling_is_read(
+def test_record_sent_after_settle_is_consumed(
     streamlog_cluster: Cluster, kafka_bootstrap: str, records_before: int
 ) -> None:
-    """Also with `auto.offset.reset=latest`, and by a group that has never committed."""
+    """This holds with `auto.offset.reset=latest` and for a group that has never committed."""
     confluent_kafka = pytest.importorskip("confluent_kafka")
     streamlog_cluster.create_topic("orders", partitions=2)
     with streamlog_cluster.producer() as producer:

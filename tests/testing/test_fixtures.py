@@ -1,4 +1,4 @@
-"""The pytest plugin, run by pytest on tests that users might write."""
+"""Tests for the pytest plugin, which run pytest on sample user tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,14 @@ import pytest
 import pytest_streamlog
 import streamlog
 from streamlog.testing import Faults, MovingClock
-from streamlog.testing.fixtures import Leaks, fresh_cluster, marked_options, seed_of, told_state, topic_name
+from streamlog.testing.fixtures import (
+    Leaks,
+    describe_state,
+    fresh_cluster,
+    marked_options,
+    seed_of,
+    topic_name,
+)
 from tests.testing.conftest import Run
 from tests.wire.wire_client import WireClient, batch, fetch, produce
 
@@ -80,7 +87,7 @@ def test_each_test_has_a_cluster_of_its_own(run: Run) -> None:
     result.assert_outcomes(passed=6)
 
 
-def test_what_is_left_open_fails_the_test(run: Run) -> None:
+def test_leaked_resources_fail_the_test(run: Run) -> None:
     result = run(
         """
         import threading
@@ -92,7 +99,7 @@ def test_what_is_left_open_fails_the_test(run: Run) -> None:
         left = []
         stop = threading.Event()
 
-        def test_careless(streamlog_cluster, kafka_bootstrap):
+        def test_leaky(streamlog_cluster, kafka_bootstrap):
             left.append(streamlog_cluster.consumer())
             left.append(streamlog.open(":memory:", sync="off"))
             left.append(threading.Thread(target=lambda: stop.wait(60), name="worker"))
@@ -103,13 +110,13 @@ def test_what_is_left_open_fails_the_test(run: Run) -> None:
                             protocol_type="consumer", protocols=[{"name": "range", "metadata": b""}])
 
         @pytest.mark.streamlog(leaks=False)
-        def test_forgiven(streamlog_cluster):
+        def test_leaks_allowed(streamlog_cluster):
             stop.set()
             left[1].close()
             left[2].join()
             left.append(streamlog_cluster.consumer())
 
-        def test_careful(streamlog_cluster):
+        def test_clean(streamlog_cluster):
             streamlog_cluster.create_topic("orders")
             with streamlog_cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
                 consumer.poll(0)
@@ -121,16 +128,16 @@ def test_what_is_left_open_fails_the_test(run: Run) -> None:
     result.assert_outcomes(passed=3, errors=1)
     result.stdout.fnmatch_lines(
         [
-            "test_careless leaves open:",
-            "  a consumer: <Consumer no group 0 partitions>*",
-            "  a consumer of client 'test' is still in its group as test-*",
-            "  a cluster: <Cluster *",
-            "  a thread: 'worker' runs <lambda> at *test_what_is_left_open_fails_the_test.py:*",
+            "test_leaky leaked resources:",
+            "  unclosed consumer: <Consumer no group 0 partitions>*",
+            "  consumer of client 'test' is still in its group as test-*",
+            "  unclosed cluster: <Cluster *",
+            "  thread 'worker' is still running in <lambda> at *test_leaked_resources_fail_the_test.py:*",
         ]
     )
 
 
-def test_a_fault_that_met_nothing_is_told(run: Run) -> None:
+def test_fault_that_was_never_triggered_warns(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -142,13 +149,13 @@ def test_a_fault_that_met_nothing_is_told(run: Run) -> None:
             with streamlog_cluster.producer() as producer:
                 producer.send("orders", b"one").result()
 
-        def test_made_later(streamlog_cluster, streamlog_faults):
+        def test_topic_created_later(streamlog_cluster, streamlog_faults):
             streamlog_faults.fail_next("Produce", 44, times=2, topic="orders")
             streamlog_cluster.create_topic("orders")
             with streamlog_cluster.producer() as producer, pytest.raises(ValueError):
                 producer.send("orders", b"one").result()
 
-        def test_taken_back(streamlog_faults):
+        def test_cleared(streamlog_faults):
             streamlog_faults.fail_next("Produce", 44)
             streamlog_faults.clear()
         """
@@ -156,13 +163,13 @@ def test_a_fault_that_met_nothing_is_told(run: Run) -> None:
     result.assert_outcomes(passed=3, warnings=2)
     result.stdout.fnmatch_lines(
         [
-            "*<Fault: fail Produce of topic 'oders' * no topic 'oders'; did you mean 'orders'?",
-            "*<Fault: delay Fetch by 5 ms, met 0>: no request of this test was one of those",
+            "*<Fault: fail Produce of topic 'oders' * topic 'oders' does not exist; did you mean 'orders'?",
+            "*<Fault: delay Fetch by 5 ms, met 0>: no request in this test matched this fault",
         ]
     )
 
 
-def test_a_failure_tells_what_was_there(run: Run) -> None:
+def test_failure_report_shows_the_cluster_state(run: Run) -> None:
     result = run(
         """
         from streamlog.testing import read_records
@@ -189,22 +196,22 @@ def test_a_failure_tells_what_was_there(run: Run) -> None:
             "E *[[]1[]] value: b'one' != b'two'",
             "topic orders  0:0..2",
             "  <Record orders-0@1 key=None value=b'two' *",
-            "group billing  Empty, 0 members, behind by {'orders-0': 1}",
-            "group invoices  Empty, 0 members, has committed all of orders-0",
-            "group mail  Empty, 0 members, has committed nothing",
+            "group billing  Empty, 0 members, lag {'orders-0': 1}",
+            "group invoices  Empty, 0 members, no lag on orders-0",
+            "group mail  Empty, 0 members, no committed offsets",
             "--streamlog-seed=7",
         ]
     )
 
 
-def test_who_uses_nothing_imports_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loading_the_plugin_does_not_import_streamlog(monkeypatch: pytest.MonkeyPatch) -> None:
     """pytest loads the plugin in every run."""
     imported: list[str] = []
-    plain = builtins.__import__
+    real_import = builtins.__import__
 
     def note(name: str, *arguments: Any, **options: Any) -> Any:
         imported.append(name)
-        return plain(name, *arguments, **options)
+        return real_import(name, *arguments, **options)
 
     monkeypatch.setattr(builtins, "__import__", note)
     runpy.run_path(pytest_streamlog.__file__)
@@ -231,40 +238,40 @@ def test_workers_of_xdist_share_the_seed(pytester: pytest.Pytester) -> None:
     assert seeds != {"None"}
 
 
-def test_a_cluster_without_a_leader_is_told_at_once() -> None:
+def test_state_report_and_leak_check_do_not_wait_for_a_leader() -> None:
     with streamlog.open(":memory:", brokers=2, sync="off") as cluster:
         cluster.create_topic("orders")
         cluster.consumer_group("billing", ["orders"]).reset_offsets()
         cluster.brokers[0].pause()
-        begun = time.monotonic()
+        started = time.monotonic()
         assert (
-            "groups are told only where all brokers work: [<Broker 0 paused controller>, <Broker 1 running>]"
-            in told_state(cluster)
+            "groups are not shown because not all brokers are running: "
+            "[<Broker 0 paused controller>, <Broker 1 running>]" in describe_state(cluster)
         )
         assert Leaks().found(cluster) == []
-        assert time.monotonic() - begun < 30, "it waited for a leader, which takes a minute"
+        assert time.monotonic() - started < 30, "it waited for a leader, which takes a minute"
         cluster.brokers[0].resume()
 
 
-def test_a_cluster_for_each_test_costs_little() -> None:
-    """A cluster, a topic and an address for real clients: opened, looked over for leaks, and closed in 12 ms.
+def test_per_test_cluster_is_cheap() -> None:
+    """Opening a cluster with a topic and a listener, checking for leaks and closing takes about 12 ms.
 
-    Measured with room for a machine whose processors are shared.
+    The limit leaves a margin for machines with shared CPUs.
     """
-    took = []
+    durations = []
     for _ in range(7):
-        begun = time.process_time()
+        started = time.process_time()
         leaks = Leaks()
         with fresh_cluster({}, MovingClock(), 1) as cluster:
             cluster.create_topic("orders")
             with cluster.listen():
                 pass
             assert leaks.found(cluster) == []
-        took.append(time.process_time() - begun)
-    assert min(took) < 0.060, took
+        durations.append(time.process_time() - started)
+    assert min(durations) < 0.060, durations
 
 
-def test_nothing_of_a_cluster_is_left_behind_its_test() -> None:
+def test_cluster_is_garbage_collected_after_its_test() -> None:
     with fresh_cluster({}, MovingClock(), 1) as cluster:
         Faults(cluster).delay("Produce", 1)
         with cluster.listen() as listener, WireClient(listener.bootstrap_servers) as client:
@@ -277,7 +284,7 @@ def test_nothing_of_a_cluster_is_left_behind_its_test() -> None:
     assert backend() is None
 
 
-def test_names_of_topics_tell_the_test() -> None:
+def test_topic_names_are_derived_from_the_test_name() -> None:
     assert topic_name("test_orders[a b/c-1]") == "test_orders-a-b-c-1"
     assert topic_name("[..]") == "topic"
     assert len(topic_name("x" * 1000)) <= 249
@@ -288,7 +295,7 @@ def test_seeds_differ_by_test() -> None:
     assert len({seed_of(1, "a"), seed_of(2, "a"), seed_of(1, "b")}) == 3
 
 
-def test_markers_take_names_only(request: pytest.FixtureRequest) -> None:
+def test_marker_rejects_positional_arguments(request: pytest.FixtureRequest) -> None:
     request.node.add_marker(pytest.mark.streamlog(3))
     with pytest.raises(ValueError, match=r"streamlog\(brokers=3\)"):
         marked_options(request.node)

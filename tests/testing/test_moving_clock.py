@@ -1,4 +1,4 @@
-"""A clock that goes on by itself and leaps when told."""
+"""Tests for `MovingClock`, which runs in real time and can also jump."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from streamlog.testing import MovingClock
 from tests.waiting import until
 
 
-def test_it_leaps() -> None:
+def test_clock_can_be_advanced_and_set() -> None:
     clock = MovingClock()
     before = clock.monotonic_ms(), clock.wall_ms()
     assert abs(before[1] - time.time() * 1000) < 60_000
@@ -26,8 +26,8 @@ def test_it_leaps() -> None:
         clock.advance(-1)
 
 
-def test_who_sleeps_until_a_deadline_is_woken() -> None:
-    """The cleaner sleeps for minutes, a transaction times out after one."""
+def test_advancing_the_clock_wakes_threads_waiting_for_a_deadline() -> None:
+    """Otherwise a test would wait minutes for the cleaner or for a transaction timeout."""
     clock = MovingClock()
     with streamlog.open(":memory:", sync="off", runtime=clock.runtime()) as cluster:
         topic = cluster.create_topic("orders", config={"retention.ms": 60_000})

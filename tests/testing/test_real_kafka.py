@@ -1,14 +1,14 @@
-"""Running tests on a cluster elsewhere. A listener of ours stands in for Kafka here: it is there in milliseconds."""
+"""Running tests against an external cluster. A streamlog listener replaces Kafka for fast startup."""
 
 from __future__ import annotations
 
 import pytest
 
 import streamlog
-from streamlog.testing.real_kafka import parity, place_of
+from streamlog.testing.real_kafka import parity, split_node_id
 from tests.testing.conftest import Run
 
-pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`: pip install -e '.[kafka]'")
+pytest.importorskip("confluent_kafka", reason="requires the 'kafka' extra: pip install -e '.[kafka]'")
 pytest_plugins = ["pytester"]
 
 TESTS = """
@@ -55,15 +55,15 @@ def test_nothing():
 """
 
 
-def test_each_test_runs_in_both_worlds(run: Run) -> None:
+def test_each_test_runs_on_streamlog_and_on_kafka(run: Run) -> None:
     with streamlog.open(":memory:", sync="off") as kafka, kafka.listen() as listener:
         result = run(TESTS, f"--streamlog-real={listener.bootstrap_servers}")
-        assert (kafka.topics, kafka.groups) == ([], []), "what tests have made is deleted"
+        assert (kafka.topics, kafka.groups) == ([], []), "the tests' topics and groups are deleted"
     result.assert_outcomes(passed=11, failed=1, skipped=3)
     result.stdout.fnmatch_lines(
         [
             "*= streamlog and Kafka =*",
-            "3 tests went alike, 1 otherwise, 3 cannot run on Kafka",
+            "3 tests with the same outcome, 1 with a different outcome, 3 skipped on Kafka",
             "streamlog  kafka      test",
             "passed     failed     *::test_directory",
             "passed     skipped    *::test_time",
@@ -73,17 +73,17 @@ def test_each_test_runs_in_both_worlds(run: Run) -> None:
     )
 
 
-def test_a_cluster_that_is_in_use_is_refused(run: Run) -> None:
+def test_cluster_with_existing_topics_is_rejected(run: Run) -> None:
     with streamlog.open(":memory:", sync="off") as kafka, kafka.listen() as listener:
         kafka.create_topic("precious")
         result = run("def test_it(streamlog_cluster): pass", f"--streamlog-real={listener.bootstrap_servers}")
         assert kafka.topics == ["precious"]
     result.assert_outcomes(passed=1, errors=1)
-    result.stdout.fnmatch_lines(["*holds precious: tests would delete that*"])
+    result.stdout.fnmatch_lines(["*is not empty (precious), and the tests would delete*"])
 
 
 @pytest.mark.parametrize(
-    ("node_id", "place"),
+    ("node_id", "parts"),
     [
         ("a.py::test[on-kafka]", ("a.py::test", "kafka")),
         ("a.py::test[on-streamlog-1]", ("a.py::test[1]", "streamlog")),
@@ -93,11 +93,11 @@ def test_a_cluster_that_is_in_use_is_refused(run: Run) -> None:
         ("a.py::test_on-kafka", None),
     ],
 )
-def test_a_test_has_one_name_in_both_worlds(node_id: str, place: tuple[str, str] | None) -> None:
-    assert place_of(node_id) == place
+def test_test_has_the_same_name_on_both_backends(node_id: str, parts: tuple[str, str] | None) -> None:
+    assert split_node_id(node_id) == parts
 
 
-def test_a_run_without_both_worlds_has_no_table() -> None:
+def test_parity_table_requires_results_from_both_backends() -> None:
     assert parity([("a.py::test", "passed")]) == []
     assert parity([("t[on-kafka]", "passed"), ("t[on-streamlog]", "passed"), ("t[on-kafka]", "error")])[
         2:

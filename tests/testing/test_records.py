@@ -1,4 +1,4 @@
-"""Reading a topic for a test, and waiting for its records."""
+"""Tests for `read_records` and `wait_for_records`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def values(records: list[object]) -> list[bytes]:
     return [record.value for record in records]  # type: ignore[attr-defined]
 
 
-def test_records_come_by_partition_and_offset(cluster: Cluster) -> None:
+def test_records_are_ordered_by_partition_and_offset(cluster: Cluster) -> None:
     with cluster.producer() as producer:
         for partition, value in [(1, b"c"), (0, b"a"), (1, b"d"), (0, b"b")]:
             producer.send("orders", value, partition=partition)
@@ -24,8 +24,8 @@ def test_records_come_by_partition_and_offset(cluster: Cluster) -> None:
     assert values(wait_for_records(cluster, "orders", lambda record: record.value > b"b")) == [b"c", b"d"]
 
 
-def test_it_returns_when_they_come(cluster: Cluster) -> None:
-    """Also in a topic that is made meanwhile."""
+def test_wait_returns_when_the_records_arrive(cluster: Cluster) -> None:
+    """This also works for a topic that is created during the wait."""
     producer = cluster.producer()
 
     def send() -> None:
@@ -38,7 +38,7 @@ def test_it_returns_when_they_come(cluster: Cluster) -> None:
     timer.join()
 
 
-def test_what_is_not_committed_is_not_there(cluster: Cluster) -> None:
+def test_uncommitted_records_are_not_returned(cluster: Cluster) -> None:
     with cluster.producer(transactional_id="t") as producer, producer.transaction():
         producer.send("orders", b"one")
         producer.flush()
@@ -46,18 +46,18 @@ def test_what_is_not_committed_is_not_there(cluster: Cluster) -> None:
     assert values(read_records(cluster, "orders")) == [b"one"]
 
 
-def test_what_is_there_instead_is_told(cluster: Cluster) -> None:
+def test_timeout_error_describes_the_records_found(cluster: Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("orders", b"one", partition=0)
     with pytest.raises(
-        RecordsMissingError, match=r"2 records wanted in topic 'orders' .*there is 1 record\n.*b'one'"
+        RecordsMissingError, match=r"expected 2 records in topic 'orders' .*has 1 record\n.*b'one'"
     ) as caught:
         wait_for_records(cluster, "orders", 2, timeout=0.01)
     assert values(caught.value.found) == [b"one"]
-    with pytest.raises(RecordsMissingError, match="there is no such topic"):
+    with pytest.raises(RecordsMissingError, match="the topic does not exist"):
         wait_for_records(cluster, "ordres", timeout=0)
     with pytest.raises(
-        RecordsMissingError, match=r"a record for which it is true wanted .* there is 1 record"
+        RecordsMissingError, match=r"expected a record matching the predicate .* has 1 record"
     ):
         wait_for_records(cluster, "orders", lambda record: record.key, timeout=0.01)
     with pytest.raises(ConfigError, match="wanted=0"):

@@ -1,4 +1,4 @@
-"""Faults that clients meet, those of this process and those on the wire: one set of rules, one meaning."""
+"""Fault injection uses the same rules for in-process clients and for Kafka clients of the listener."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ def client(cluster: Cluster) -> Iterator[WireClient]:
 
 
 def produce(client: WireClient, *topics: str, acks: int = -1) -> dict[str, int]:
-    """Send a record to each topic; the errors."""
+    """Send a record to each topic and return the error code for each."""
     data = [{"name": name, "partition_data": [{"index": 0, "records": batch(b"x")}]} for name in topics]
-    answer = client.call("Produce", 9, acks=acks, timeout_ms=1000, topic_data=data)
-    return {topic["name"]: topic["partition_responses"][0]["error_code"] for topic in answer["responses"]}
+    response = client.call("Produce", 9, acks=acks, timeout_ms=1000, topic_data=data)
+    return {topic["name"]: topic["partition_responses"][0]["error_code"] for topic in response["responses"]}
 
 
-# -- clients of this process -------------------------------------------------------------------------------------------
+# -- in-process clients --------------------------------------------------------------------------------------
 
 
 def test_retriable_errors_are_retried(cluster: Cluster, faults: Faults) -> None:
@@ -51,8 +51,8 @@ def test_retriable_errors_are_retried(cluster: Cluster, faults: Faults) -> None:
     assert faults.rules == []
 
 
-def test_other_errors_are_the_users(cluster: Cluster, faults: Faults) -> None:
-    """Of one topic only, though both are written with one request."""
+def test_non_retriable_errors_reach_the_caller(cluster: Cluster, faults: Faults) -> None:
+    """Only one topic fails, although both are written in the same request."""
     cluster.create_topic("bills")
     faults.fail_next("Produce", PolicyViolationError("no bills today"), topic="bills")
     with cluster.producer(linger_ms=10_000) as producer:
@@ -65,7 +65,7 @@ def test_other_errors_are_the_users(cluster: Cluster, faults: Faults) -> None:
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_lost_answer_writes_nothing_twice(cluster: Cluster, faults: Faults, after: bool) -> None:
+def test_lost_response_writes_no_duplicate(cluster: Cluster, faults: Faults, after: bool) -> None:
     fault = faults.drop_next("produce", after=after)
     with cluster.producer(retry_backoff_ms=1) as producer:
         producer.send("orders", b"one").result(10)
@@ -73,41 +73,41 @@ def test_a_lost_answer_writes_nothing_twice(cluster: Cluster, faults: Faults, af
     assert_records(cluster, "orders", [b"one"])
 
 
-def test_requests_can_be_late(cluster: Cluster, faults: Faults) -> None:
+def test_requests_can_be_delayed(cluster: Cluster, faults: Faults) -> None:
     faults.delay("Produce", 30)
     with cluster.producer() as producer:
-        begun = time.monotonic()
+        started = time.monotonic()
         producer.send("orders", b"one").result(10)
-        assert time.monotonic() - begun >= 0.03
+        assert time.monotonic() - started >= 0.03
         faults.clear()
         assert faults.rules == []
 
 
-def test_consumers_go_on(cluster: Cluster, faults: Faults) -> None:
+def test_consumer_recovers_from_retriable_errors(cluster: Cluster, faults: Faults) -> None:
     with cluster.producer() as producer:
         producer.send("orders", b"one")
-    met = [
+    rules = [
         faults.fail_next("Fetch", NotLeaderOrFollowerError),
         faults.fail_next("JoinGroup", CoordinatorNotAvailableError),
     ]
     with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
         assert [record.value for record in consumer.poll(10)] == [b"one"]
-    assert [fault.met for fault in met] == [1, 1]
+    assert [fault.met for fault in rules] == [1, 1]
 
 
-def test_a_fetch_that_fails_for_good_is_the_users(cluster: Cluster, faults: Faults) -> None:
+def test_non_retriable_fetch_error_reaches_the_caller(cluster: Cluster, faults: Faults) -> None:
     with cluster.producer() as producer:
         producer.send("orders", b"one", partition=0)
     faults.fail_next("Fetch", PolicyViolationError)
     with cluster.consumer() as consumer:
         consumer.assign(("orders", 0))
-        assert_records(cluster, "orders", [b"one"])  # the test looking on meets no fault
-        with pytest.raises(PolicyViolationError, match="Fetch is refused"):
+        assert_records(cluster, "orders", [b"one"])  # test helpers bypass faults
+        with pytest.raises(PolicyViolationError, match="Fetch request failed"):
             consumer.poll(1)
         assert len(consumer.poll(1)) == 1
 
 
-def test_administrators_are_refused(cluster: Cluster, faults: Faults) -> None:
+def test_admin_requests_can_fail(cluster: Cluster, faults: Faults) -> None:
     faults.fail_next("CreateTopics", 44, topic="bills")
     cluster.create_topic("other")
     with pytest.raises(PolicyViolationError):
@@ -115,7 +115,7 @@ def test_administrators_are_refused(cluster: Cluster, faults: Faults) -> None:
     assert cluster.topics == ["orders", "other"]
 
 
-def test_brokers_that_start_again_have_the_faults(cluster: Cluster, faults: Faults) -> None:
+def test_faults_apply_to_restarted_brokers(cluster: Cluster, faults: Faults) -> None:
     cluster.brokers[0].stop()
     cluster.brokers[0].start()
     fault = faults.fail_next("Produce", PolicyViolationError)
@@ -124,10 +124,10 @@ def test_brokers_that_start_again_have_the_faults(cluster: Cluster, faults: Faul
     assert fault.met == 1
 
 
-# -- real clients ------------------------------------------------------------------------------------------------------
+# -- Kafka clients -------------------------------------------------------------------------------------------
 
 
-def test_a_real_client_is_refused_once(cluster: Cluster, faults: Faults, client: WireClient) -> None:
+def test_kafka_client_request_fails_once(cluster: Cluster, faults: Faults, client: WireClient) -> None:
     cluster.create_topic("bills")
     fault = faults.fail_next("Produce", NotEnoughReplicasError, topic="bills")
     assert produce(client, "orders") == {"orders": 0}
@@ -138,8 +138,8 @@ def test_a_real_client_is_refused_once(cluster: Cluster, faults: Faults, client:
     assert_records(cluster, "orders", [b"x"] * 3)
 
 
-def test_topics_are_known_by_their_ids_too(cluster: Cluster, faults: Faults, client: WireClient) -> None:
-    """As new clients name them."""
+def test_faults_match_topics_by_id(cluster: Cluster, faults: Faults, client: WireClient) -> None:
+    """Newer clients identify topics by ID."""
     bills, orders = (
         bytes.fromhex(topic.topic_id) for topic in (cluster.create_topic("bills"), cluster.topic("orders"))
     )
@@ -147,19 +147,21 @@ def test_topics_are_known_by_their_ids_too(cluster: Cluster, faults: Faults, cli
     data = [
         {"topic_id": one, "partition_data": [{"index": 0, "records": batch(b"x")}]} for one in (bills, orders)
     ]
-    answer = client.call("Produce", 13, acks=-1, timeout_ms=1000, topic_data=data)
-    told = {topic["topic_id"]: topic["partition_responses"][0]["error_code"] for topic in answer["responses"]}
-    assert told == {bills: NotEnoughReplicasError.code, orders: 0}
+    response = client.call("Produce", 13, acks=-1, timeout_ms=1000, topic_data=data)
+    codes = {
+        topic["topic_id"]: topic["partition_responses"][0]["error_code"] for topic in response["responses"]
+    }
+    assert codes == {bills: NotEnoughReplicasError.code, orders: 0}
 
 
-def test_a_listener_that_was_there_before_has_them_too(cluster: Cluster, client: WireClient) -> None:
+def test_faults_apply_to_an_existing_listener(cluster: Cluster, client: WireClient) -> None:
     assert produce(client, "orders") == {"orders": 0}
     Faults(cluster).fail_next("Produce", PolicyViolationError)
     assert produce(client, "orders") == {"orders": PolicyViolationError.code}
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_real_client_loses_its_connection(
+def test_dropped_request_closes_the_kafka_client_connection(
     cluster: Cluster, faults: Faults, client: WireClient, after: bool
 ) -> None:
     faults.drop_next("Produce", after=after)
@@ -168,43 +170,43 @@ def test_a_real_client_loses_its_connection(
     assert_records(cluster, "orders", [b"x"] * after)
 
 
-def test_all_connections_can_be_broken(faults: Faults, client: WireClient) -> None:
+def test_all_connections_can_be_dropped(faults: Faults, client: WireClient) -> None:
     client.call("ApiVersions", 0)
     assert faults.drop_connections() == 1
     assert client.is_closed()
 
 
-def test_a_real_client_waits_once(faults: Faults, client: WireClient) -> None:
-    """A request meets the faults at the listener, and not again at the broker."""
+def test_kafka_client_request_is_delayed_once(faults: Faults, client: WireClient) -> None:
+    """Faults apply at the listener and not again at the broker."""
     fault = faults.delay("Produce", 30)
-    begun = time.monotonic()
+    started = time.monotonic()
     assert produce(client, "orders") == {"orders": 0}
-    assert time.monotonic() - begun >= 0.03
+    assert time.monotonic() - started >= 0.03
     assert fault.met == 1
 
 
-def test_metadata_still_tell_the_brokers(faults: Faults, client: WireClient) -> None:
+def test_failed_metadata_response_still_lists_the_brokers(faults: Faults, client: WireClient) -> None:
     faults.fail_next("Metadata", LeaderNotAvailableError, topic="orders")
-    answer = client.call("Metadata", 9, topics=[{"name": "orders"}], allow_auto_topic_creation=False)
-    assert [topic["error_code"] for topic in answer["topics"]] == [LeaderNotAvailableError.code]
-    assert len(answer["brokers"]) == 1
+    response = client.call("Metadata", 9, topics=[{"name": "orders"}], allow_auto_topic_creation=False)
+    assert [topic["error_code"] for topic in response["topics"]] == [LeaderNotAvailableError.code]
+    assert len(response["brokers"]) == 1
 
 
-# -- mistakes ----------------------------------------------------------------------------------------------------------
+# -- invalid arguments ---------------------------------------------------------------------------------------
 
 
-def test_mistakes_are_told(faults: Faults) -> None:
+def test_invalid_fault_arguments_are_rejected(faults: Faults) -> None:
     with pytest.raises(ConfigError, match="did you mean 'OffsetCommit'"):
         faults.fail_next("OffsetComit", StorageError)
-    with pytest.raises(ConfigError, match="a class of"):
+    with pytest.raises(ConfigError, match="expected a class from"):
         faults.fail_next("Produce", ValueError)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="times=0"):
         faults.drop_next("Produce", times=0)
 
 
-def test_a_cluster_without_faults_runs_its_own_methods(cluster: Cluster, client: WireClient) -> None:
-    """The seam costs nothing: nothing stands in front of anything."""
+def test_cluster_without_faults_has_no_wrapped_methods(cluster: Cluster, client: WireClient) -> None:
+    """Fault injection has no overhead until it is used."""
     backend = cluster._backend
-    assert not {"know_brokers", "leader_of"} & set(vars(backend))
+    assert not {"set_running_brokers", "leader_of"} & set(vars(backend))
     assert "put" not in vars(backend.broker)
     assert not {"handle", "_run"} & set(vars(backend.listeners[0].requests))

@@ -1,4 +1,4 @@
-"""`settle`: done means assigned, read and committed; else it is said who is stuck where."""
+"""`settle` waits until all records are assigned, read and committed, or reports which group is stuck."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def send(cluster: Cluster, count: int = 10) -> None:
 
 @contextmanager
 def polling(consumer: Consumer) -> Iterator[None]:
-    """Somebody who polls in another thread, as the code under test does."""
+    """Poll in another thread, as the code under test would."""
     stop = Event()
 
     def poll() -> None:
@@ -49,27 +49,27 @@ def stuck(cluster: Cluster, timeout: float = 0, groups: str | None = None) -> li
     return caught.value.stuck
 
 
-def test_it_returns_when_everything_is_read_and_committed(cluster: Cluster) -> None:
+def test_settle_returns_when_everything_is_read_and_committed(cluster: Cluster) -> None:
     send(cluster)
     group = cluster.consumer_group("billing", ["orders"], auto_commit_interval_ms=3_600_000)
     with group.consumer() as consumer, polling(consumer):
-        settle(cluster)  # which does not wait for that interval
+        settle(cluster)  # does not wait for the auto commit interval
         assert sum(group.offsets().values()) == 10
         send(cluster)
         settle(cluster)
         assert sum(group.offsets().values()) == 20
 
 
-def test_it_waits_for_the_first_group(cluster: Cluster) -> None:
+def test_settle_waits_for_the_first_group(cluster: Cluster) -> None:
     assert [one.why for one in stuck(cluster)] == [
-        "no group has come: nobody reads here, or only without a group"
+        "no consumer group exists; consumers without a group are not tracked"
     ]
     assert [(one.group, one.why) for one in stuck(cluster, groups="billing")] == [
         ("billing", "has no members")
     ]
 
 
-def test_it_names_who_is_stuck_where(cluster: Cluster) -> None:
+def test_error_names_the_stuck_member_and_partition(cluster: Cluster) -> None:
     send(cluster)
     group = cluster.consumer_group("billing", ["orders"], enable_auto_commit=False)
     with group.consumer() as consumer:
@@ -83,49 +83,49 @@ def test_it_names_who_is_stuck_where(cluster: Cluster) -> None:
         read = 1
         while read < 10:
             read += len(consumer.poll(1))
-        assert {one.why for one in stuck(cluster)} == {"fetched, and not committed"}
+        assert {one.why for one in stuck(cluster)} == {"fetched but not committed"}
         consumer.commit()
         settle(cluster, 0)
 
 
-def test_it_tells_the_last_error_of_a_consumer(cluster: Cluster) -> None:
+def test_error_includes_the_last_error_of_the_consumer(cluster: Cluster) -> None:
     send(cluster, 1)
     group = cluster.consumer_group("billing", ["orders"], value_deserializer="int64")
     with group.consumer() as consumer:
         with pytest.raises(ValueError):
             until(lambda: consumer.poll(0.1))
-        with pytest.raises(
-            NotSettledError, match="its last error: DeserializationError: record 0 of orders-"
-        ):
+        with pytest.raises(NotSettledError, match="last error: DeserializationError: record 0 of orders-"):
             settle(cluster, 0)
 
 
-def test_a_group_without_members_is_done_when_nothing_is_left(cluster: Cluster) -> None:
+def test_group_without_members_is_settled_when_it_has_no_lag(cluster: Cluster) -> None:
     send(cluster)
     cluster.consumer_group("billing", ["orders"]).run(lambda record: None, stop_at_end=True)
     settle(cluster, 0)
     send(cluster)
-    assert {one.why for one in stuck(cluster)} == {"nobody reads the rest: the group has no members"}
+    assert {one.why for one in stuck(cluster)} == {"unread records remain, and the group has no members"}
 
 
-def test_markers_and_what_was_aborted_are_not_waited_for(cluster: Cluster) -> None:
+def test_settle_ignores_markers_and_aborted_records(cluster: Cluster) -> None:
     with cluster.producer(transactional_id="t") as producer:
         with producer.transaction():
             producer.send("orders", b"one", partition=0)
         group = cluster.consumer_group("billing", ["orders"], isolation_level="read_committed")
-        # What librdkafka commits: behind the last record.
+        # librdkafka commits the offset after the last record.
         group.reset_offsets({("orders", 0): 1, ("orders", 1): 0})
         settle(cluster, 0)
         with pytest.raises(RuntimeError), producer.transaction():
             producer.send("orders", b"two", partition=0)
             producer.flush()
-            assert [one.why for one in stuck(cluster)] == ["a transaction is open from offset 2 on"]
+            assert [one.why for one in stuck(cluster)] == [
+                "a transaction that starts at offset 2 is still open"
+            ]
             raise RuntimeError
         settle(cluster, 0)
 
 
-def test_what_a_group_wrote_can_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The commit of its offsets may be known before its output is."""
+def test_transactional_output_is_readable_after_settle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The offset commit can become visible before the output does."""
 
     def bill() -> None:
         with producer.transaction():
@@ -141,7 +141,7 @@ def test_what_a_group_wrote_can_be_read(monkeypatch: pytest.MonkeyPatch) -> None
             patched.setattr(MarkerSender, "send", lambda *ignored: None)
             billing.start()
             until(lambda: cluster.topic("bills")[0].high_watermark)
-            until(lambda: [one.why for one in stuck(cluster)] == ["a transaction is being ended"])
+            until(lambda: [one.why for one in stuck(cluster)] == ["waiting for a transaction marker"])
         settle(cluster)
         with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
             reader.assign(("bills", 0))
@@ -149,7 +149,7 @@ def test_what_a_group_wrote_can_be_read(monkeypatch: pytest.MonkeyPatch) -> None
         billing.join()
 
 
-def test_a_reader_that_began_at_the_end_has_nothing_to_commit(cluster: Cluster) -> None:
+def test_consumer_that_started_at_the_end_needs_no_commit(cluster: Cluster) -> None:
     send(cluster)
     options = {"auto_offset_reset": "latest", "auto_commit_interval_ms": 600_000}
     group = cluster.consumer_group("billing", ["orders"], **options)
@@ -158,7 +158,7 @@ def test_a_reader_that_began_at_the_end_has_nothing_to_commit(cluster: Cluster) 
         assert group.offsets() == {}
 
 
-def test_what_is_on_its_way_is_waited_for(cluster: Cluster) -> None:
+def test_settle_waits_for_buffered_records(cluster: Cluster) -> None:
     group = cluster.consumer_group("billing", ["orders"])
     with cluster.producer(linger_ms=100) as producer, group.consumer() as consumer, polling(consumer):
         settle(cluster)
@@ -167,41 +167,43 @@ def test_what_is_on_its_way_is_waited_for(cluster: Cluster) -> None:
         assert sum(group.offsets().values()) == 1
 
 
-def test_what_is_written_during_the_look_is_waited_for(
+def test_settle_waits_for_records_written_during_its_check(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One group's output is another's input, and that one may have been looked at before."""
+    """One group's output can be the input of a group that was already checked."""
     group = cluster.consumer_group("billing", ["orders"])
-    looks = 0
-    look = settling._stuck
+    checks = 0
+    find_stuck = settling._stuck
 
-    def look_and_write(*arguments: Any) -> list[Stuck]:
-        nonlocal looks
-        stuck = list(look(*arguments))
+    def check_and_write(*arguments: Any) -> list[Stuck]:
+        nonlocal checks
+        stuck = list(find_stuck(*arguments))
         if not stuck:
-            looks += 1
-            if looks == 1:
+            checks += 1
+            if checks == 1:
                 producer.send("orders", b"one").result()
         return stuck
 
-    monkeypatch.setattr(settling, "_stuck", look_and_write)
+    monkeypatch.setattr(settling, "_stuck", check_and_write)
     with cluster.producer() as producer, group.consumer() as consumer, polling(consumer):
         settle(cluster)
         assert sum(group.offsets().values()) == 1
 
 
-def test_a_topic_that_is_not_there_is_named(cluster: Cluster) -> None:
+def test_error_names_a_missing_topic(cluster: Cluster) -> None:
     with cluster.consumer_group("billing", ["ordres"]).consumer() as consumer:
         until(lambda: consumer.poll(0) or cluster.consumer_group("billing").state == "Stable")
-        assert [one.why for one in stuck(cluster)] == ["waits for topic 'ordres', which is not there"]
+        assert [one.why for one in stuck(cluster)] == [
+            "is subscribed to topic 'ordres', which does not exist"
+        ]
 
 
-def test_groups_are_names(cluster: Cluster) -> None:
-    with pytest.raises(ConfigError, match="names of groups"):
+def test_empty_list_of_groups_is_rejected(cluster: Cluster) -> None:
+    with pytest.raises(ConfigError, match="expected one or more group names"):
         settle(cluster, groups=[])
 
 
-def test_the_event_loop_is_not_stopped(cluster: Cluster) -> None:
+def test_blocking_settle_is_rejected_in_an_event_loop(cluster: Cluster) -> None:
     async def main() -> None:
         with pytest.raises(IllegalStateError, match=r"await streamlog\.testing\.aio\.settle"):
             settle(cluster)

@@ -1,4 +1,4 @@
-"""The simulated runtime: one baton, virtual time, one seed one trace; and the production code under it."""
+"""Tests for the simulated runtime: one running actor at a time, virtual time and one trace per seed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from streamlog.testing import Simulation
 from tests.processes import said_by
 
 
-def test_time_passes_only_when_nobody_is_ready() -> None:
+def test_time_advances_only_when_no_actor_is_ready() -> None:
     simulation = Simulation(seed=1)
     seen: list[tuple[str, int]] = []
 
@@ -35,16 +35,16 @@ def test_time_passes_only_when_nobody_is_ready() -> None:
     assert simulation.clock.wall_ms() == simulation.now_ms + 1_700_000_000_000
 
 
-@pytest.mark.parametrize("wrong", ["x", "7", None, 1.5, True])
-def test_a_seed_is_an_int(wrong: object) -> None:
-    with pytest.raises(ConfigError, match=r"seed=.*allowed: an int") as caught:
-        Simulation(wrong)  # type: ignore[arg-type]
-    assert (caught.value.option, caught.value.value) == ("seed", wrong)
+@pytest.mark.parametrize("invalid", ["x", "7", None, 1.5, True])
+def test_seed_must_be_an_integer(invalid: object) -> None:
+    with pytest.raises(ConfigError, match=r"invalid seed=.*expected an integer") as caught:
+        Simulation(invalid)  # type: ignore[arg-type]
+    assert (caught.value.option, caught.value.value) == ("seed", invalid)
     with pytest.raises(ConfigError, match="stall_max_ms="):
-        Simulation(1, stall_max_ms=wrong)  # type: ignore[arg-type]
+        Simulation(1, stall_max_ms=invalid)  # type: ignore[arg-type]
 
 
-def test_a_latch_set_before_the_wait_lets_it_through() -> None:
+def test_waiter_set_before_the_wait_does_not_block() -> None:
     simulation = Simulation()
     waiter = simulation.waiter()
     waiter.set()
@@ -53,7 +53,7 @@ def test_a_latch_set_before_the_wait_lets_it_through() -> None:
     assert simulation.now_ms == 10
 
 
-def test_a_set_wakes_and_the_clock_stands() -> None:
+def test_setting_a_waiter_wakes_it_without_advancing_time() -> None:
     simulation = Simulation()
     waiter = simulation.waiter()
     simulation.spawn(waiter.set)
@@ -61,7 +61,7 @@ def test_a_set_wakes_and_the_clock_stands() -> None:
     assert simulation.now_ms == 0
 
 
-def test_what_an_actor_raises_comes_out_of_result() -> None:
+def test_actor_exception_is_raised_by_result() -> None:
     simulation = Simulation()
 
     def fails() -> None:
@@ -73,48 +73,48 @@ def test_what_an_actor_raises_comes_out_of_result() -> None:
     assert task.join()
 
 
-def refuses() -> None:
+def fail_assertion() -> None:
     raise AssertionError("no")
 
 
-def test_what_nobody_asked_for_comes_out_of_closing() -> None:
+def test_unretrieved_actor_exception_is_raised_on_close() -> None:
     simulation = Simulation(1)
     with pytest.raises(AssertionError, match="no"), streamlog.open(":memory:", runtime=simulation) as cluster:
-        simulation.spawn(refuses)
+        simulation.spawn(fail_assertion)
         simulation.sleep(1)
-    cluster.close()  # once
+    cluster.close()  # it is raised only once
     with streamlog.open(":memory:", runtime=simulation):
-        task = simulation.spawn(refuses)
+        task = simulation.spawn(fail_assertion)
         with pytest.raises(AssertionError):
             task.result()
 
 
-def test_the_error_of_the_main_actor_comes_first() -> None:
+def test_main_actor_exception_takes_precedence() -> None:
     simulation = Simulation(1)
     with pytest.raises(LookupError) as caught, streamlog.open(":memory:", runtime=simulation):
-        simulation.spawn(refuses)
+        simulation.spawn(fail_assertion)
         simulation.sleep(1)
         raise LookupError
     assert isinstance(caught.value.__context__, AssertionError)
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_ending_because_the_cluster_was_closed_is_no_failure(brokers: int) -> None:
+def test_actor_stopped_by_closing_the_cluster_is_not_a_failure(brokers: int) -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=brokers, runtime=simulation) as cluster:
         cluster.create_topic("orders")
 
-        def sends_for_ever() -> None:
+        def send_forever() -> None:
             producer = cluster.producer()
             while True:
                 producer.send("orders", b"x").result()
                 simulation.sleep(0.1)
 
-        def reads_for_ever() -> None:
+        def read_forever() -> None:
             for _ in cluster.consumer_group("g", ["orders"]).consumer():
                 pass
 
-        tasks = [simulation.spawn(sends_for_ever), simulation.spawn(reads_for_ever)]
+        tasks = [simulation.spawn(send_forever), simulation.spawn(read_forever)]
         simulation.sleep(1)
     for task in tasks:
         task.join()
@@ -122,34 +122,34 @@ def test_ending_because_the_cluster_was_closed_is_no_failure(brokers: int) -> No
             task.result()
 
 
-def test_who_waits_for_ever_is_ended() -> None:
-    simulation, said = Simulation(1), []
+def test_end_actors_stops_an_actor_that_waits_forever() -> None:
+    simulation, events = Simulation(1), []
 
     def waits() -> None:
         try:
             simulation.waiter().wait(None)
         finally:
-            said.append("ended")
-            simulation.sleep(1)  # nobody waits any more
-            said.append("slept")
+            events.append("ended")
+            simulation.sleep(1)  # waits are no longer possible
+            events.append("slept")
 
     with streamlog.open(":memory:", runtime=simulation):
         simulation.spawn(waits)
         simulation.sleep(1)
-        simulation.spawn(lambda: said.append("begun"))
+        simulation.spawn(lambda: events.append("started"))
     before = threading.active_count()
     simulation.end_actors()
-    assert said == ["ended"] and threading.active_count() == before - 2
+    assert events == ["ended"] and threading.active_count() == before - 2
 
 
-def test_a_join_with_a_timeout() -> None:
+def test_join_accepts_a_timeout() -> None:
     simulation = Simulation()
     task = simulation.spawn(lambda: simulation.sleep(5))
     assert not task.join(100)
     assert task.join(10_000) and simulation.now_ms == 5000
 
 
-def test_a_lock_of_another_actor_is_waited_for() -> None:
+def test_actor_waits_for_a_lock_held_by_another_actor() -> None:
     simulation = Simulation()
     lock = simulation.turn_lock()
     order: list[str] = []
@@ -170,7 +170,7 @@ def test_a_lock_of_another_actor_is_waited_for() -> None:
     assert order == ["held", "taken"]
 
 
-def test_a_loop_that_never_waits_for_anything_lets_time_pass() -> None:
+def test_busy_loop_lets_time_advance() -> None:
     simulation = Simulation()
     waiter = simulation.waiter()
     while simulation.now_ms < 3:
@@ -178,7 +178,7 @@ def test_a_loop_that_never_waits_for_anything_lets_time_pass() -> None:
     assert simulation.switches > 3000
 
 
-def test_a_foreign_thread_gets_a_named_error() -> None:
+def test_foreign_thread_gets_an_error_that_names_it() -> None:
     simulation = Simulation()
     found: list[Exception] = []
 
@@ -194,39 +194,42 @@ def test_a_foreign_thread_gets_a_named_error() -> None:
     assert "'mine'" in str(found[0]) and "simulation.spawn" in str(found[0])
 
 
-def test_sleeping_really_is_refused_while_a_cluster_is_open() -> None:
+def test_time_sleep_is_rejected_while_a_simulated_cluster_is_open() -> None:
     with streamlog.open(":memory:", runtime=Simulation()):
         with pytest.raises(IllegalStateError, match=r"simulation\.sleep"):
             time.sleep(0.001)
-        slept = threading.Thread(target=time.sleep, args=(0.001,))  # somebody else's thread may
+        slept = threading.Thread(target=time.sleep, args=(0.001,))  # allowed in other threads
         slept.start()
         slept.join()
     time.sleep(0)
 
 
-def test_nobody_can_go_on() -> None:
+def test_deadlock_raises_simulation_stalled() -> None:
     simulation = Simulation(seed=9)
-    with pytest.raises(SimulationStalledError, match=r"seed 9 at 0 ms: nobody can go on\. main: a waiter"):
+    with pytest.raises(
+        SimulationStalledError,
+        match=r"seed 9 stalled at 0 ms: all actors are blocked \(main: waiting on a latch",
+    ):
         simulation.waiter().wait(None)
 
 
-def test_an_endless_iterator_ends_with_who_waits_for_what() -> None:
+def test_endless_iteration_raises_and_reports_the_waiting_actors() -> None:
     with streamlog.open(":memory:", runtime=Simulation(stall_max_ms=5_000)) as cluster:
         cluster.create_topic("t")
-        with pytest.raises(SimulationStalledError, match="nothing but timers") as caught:
+        with pytest.raises(SimulationStalledError, match="only timers have fired") as caught:
             for _ in cluster.consumer_group("g", ["t"]).consumer():
                 pass
         assert "main" in caught.value.waiting
 
 
-def test_sleeping_long_is_no_stall() -> None:
+def test_long_sleep_is_not_a_stall() -> None:
     simulation = Simulation(stall_max_ms=5_000)
     with streamlog.open(":memory:", runtime=simulation):
         simulation.sleep(3600)
         assert simulation.now_ms == 3_600_000
 
 
-def test_a_check_that_fails_ends_the_run_where_it_failed() -> None:
+def test_failing_check_stops_the_run_immediately() -> None:
     simulation = Simulation()
     count = [0]
 
@@ -243,11 +246,11 @@ def test_a_check_that_fails_ends_the_run_where_it_failed() -> None:
     with pytest.raises(AssertionError, match="five"):
         simulation.sleep(1)
     assert count[0] == 5 and simulation.now_ms == 5
-    simulation.sleep(1)  # what is left can be closed
+    simulation.sleep(1)  # the simulation still runs, so it can be closed
 
 
 def pipeline(seed: int) -> tuple[Simulation, list[bytes]]:
-    """Two producers, a group of three members, one of which dies; everything ends."""
+    """Run two producers and a group of three members, one of which dies, to completion."""
     simulation = Simulation(seed)
     seen: list[bytes] = []
     with streamlog.open(":memory:", runtime=simulation) as cluster:
@@ -285,7 +288,7 @@ def test_production_code_under_virtual_time(seed: int) -> None:
     assert set(seen) == expected and len(seen) == 100
 
 
-def test_one_seed_one_trace_another_seed_another() -> None:
+def test_trace_is_determined_by_the_seed() -> None:
     first, again, other = pipeline(7)[0], pipeline(7)[0], pipeline(8)[0]
     assert list(first.trace) == list(again.trace) and first.digest == again.digest
     assert first.digest != other.digest

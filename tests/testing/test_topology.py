@@ -1,4 +1,4 @@
-"""The driver's own rules; what it drives is tested in `tests/streams`."""
+"""Tests for `TopologyDriver` itself. The topologies that it runs are tested in `tests/streams`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from streamlog.testing import TopologyDriver
 
 
 @pytest.mark.parametrize("begin_ms", [0, 5_000])
-def test_records_have_the_drivers_time_unless_they_name_their_own(begin_ms):
+def test_records_use_the_driver_time_unless_given_a_timestamp(begin_ms):
     app = Streams(":memory:", "app")
     app.stream("in").to("out")
     with TopologyDriver(app, now_ms=begin_ms) as driver:

@@ -1,4 +1,4 @@
-"""The checkers of transactions and groups find what they are there for."""
+"""The transaction and group checkers detect their violations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streamlog.testing import Simulation
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.checks import Checks
 from streamlog.testing.transaction_checkers import ExactlyOnce
-from tests.testing.test_checkers import Opened, bend, found_by, opened, replica
+from tests.testing.test_checkers import Opened, corrupt_replica, failing_checker, opened, replica
 
 __all__ = ("opened",)  # a fixture
 
@@ -25,7 +25,7 @@ def copies(*values: bytes) -> list[Record]:
 
 
 @pytest.mark.parametrize(
-    ("fate", "values", "is_wrong"),
+    ("outcome", "values", "is_wrong"),
     [
         ("committed", (b"0.1=1", b"0.2=1"), False),
         ("committed", (b"0.1=1",), True),
@@ -36,11 +36,11 @@ def copies(*values: bytes) -> list[Record]:
         ("aborted", (), False),
     ],
 )
-def test_transactions_are_whole_and_their_workers_know(
-    opened: Opened, fate: str, values: tuple[bytes, ...], is_wrong: bool
+def test_transactions_are_atomic_and_match_the_reported_outcome(
+    opened: Opened, outcome: str, values: tuple[bytes, ...], is_wrong: bool
 ) -> None:
     checker = opened[2][ExactlyOnce]
-    checker.on_transaction(1, 2, fate)
+    checker.on_transaction(1, 2, outcome)
     checker.on_copies(copies(*values))
     if is_wrong:
         with pytest.raises(InvariantViolatedError, match="ExactlyOnce: transaction 1 is"):
@@ -49,7 +49,7 @@ def test_transactions_are_whole_and_their_workers_know(
         checker.on_all_copies(copies(*values))
 
 
-def test_what_was_never_copied(opened: Opened) -> None:
+def test_record_that_was_never_copied_is_detected(opened: Opened) -> None:
     checker = opened[2][ExactlyOnce]
     checker.on_transaction(1, 2, "committed")
     checker.on_copies(copies(b"0.7=1", b"0.8=1"))
@@ -58,33 +58,33 @@ def test_what_was_never_copied(opened: Opened) -> None:
         checker.on_sources(0, [8, 9])
 
 
-def test_what_was_aborted_is_never_read_and_nothing_is_copied_twice(opened: Opened) -> None:
+def test_aborted_reads_and_duplicate_copies_are_detected(opened: Opened) -> None:
     checker = opened[2][ExactlyOnce]
     checker.on_transaction(1, 1, "aborted")
     with pytest.raises(InvariantViolatedError, match="was aborted"):
         checker.on_copies(copies(b"0.1=1"))
     checker.on_copies(copies(b"0.2=2"))
-    checker.on_copies(copies(b"0.2=2"))  # the same again is no news
+    checker.on_copies(copies(b"0.2=2"))  # reading the same record again is allowed
     with pytest.raises(InvariantViolatedError, match="orders-0 offset 2 was copied to"):
         checker.on_copies(copies(b"0.7=2", b"0.2=3"))
 
 
-def test_a_stable_offset_that_passes_an_open_transaction(opened: Opened) -> None:
+def test_last_stable_offset_past_an_open_transaction_is_detected(opened: Opened) -> None:
     cluster, simulation, checks = opened
     with cluster.producer(transactional_id="x") as producer:
         transaction = producer.transaction().__enter__()
         producer.send("t", b"open").result(5)
-        checks.look()
+        checks.run()
         leader = cluster.topic("t")[0].leader
         checks._verified[replica(cluster, leader)] = 0
-        bend(cluster, leader, first_unstable_offset=-1)
-        assert found_by(checks) == "StableOffset"
+        corrupt_replica(cluster, leader, first_unstable_offset=-1)
+        assert failing_checker(checks) == "StableOffset"
         simulation.checks.clear()
-        bend(cluster, leader, first_unstable_offset=3)
+        corrupt_replica(cluster, leader, first_unstable_offset=3)
         transaction.abort()
 
 
-def test_two_owners_of_a_partition(opened: Opened) -> None:
+def test_two_owners_of_a_partition_are_detected(opened: Opened) -> None:
     cluster, simulation, checks = opened
     members = [cluster.consumer_group("g", ["t"]).consumer() for _ in range(2)]
     for member in members:
@@ -92,16 +92,16 @@ def test_two_owners_of_a_partition(opened: Opened) -> None:
     for _ in range(30):
         for member in members:
             member.poll(0.05)
-    checks.look()
+    checks.run()
     [owner, other] = sorted(members, key=lambda member: len(member.assignment), reverse=True)
     engine_of(other).assigned.update(engine_of(owner).assigned)
-    assert found_by(checks) == "OneOwner"
+    assert failing_checker(checks) == "OneOwner"
     engine_of(other).assigned.clear()
     checks.left(other)
     simulation.checks.clear()
 
 
-def test_a_commit_that_goes_back(opened: Opened) -> None:
+def test_decreasing_committed_offset_is_detected(opened: Opened) -> None:
     checks = opened[2]
     checks.committed("g", {("t", 0): 5})
     checks.committed("g", {("t", 0): 6})
@@ -110,7 +110,7 @@ def test_a_commit_that_goes_back(opened: Opened) -> None:
         checks.committed("g", {("t", 0): 4})
 
 
-def test_a_marker_nobody_has_decided(opened: Opened) -> None:
+def test_marker_without_a_coordinator_decision_is_detected(opened: Opened) -> None:
     cluster, simulation, checks = opened
     with cluster.producer(transactional_id="x") as producer:
         for is_commit in (True, False):
@@ -118,7 +118,7 @@ def test_a_marker_nobody_has_decided(opened: Opened) -> None:
                 producer.send("t", b"x").result(5)
                 if not is_commit:
                     raise LookupError
-        checks.look()
+        checks.run()
         request = api.WriteMarkers(99, 1, 0, True, [("t", 0)])
         with pytest.raises(InvariantViolatedError, match=r"MarkersFollowDecisions.*producer 99"):
             cluster._backend.leader("t", 0).call(request)
@@ -126,7 +126,7 @@ def test_a_marker_nobody_has_decided(opened: Opened) -> None:
         simulation.checks.clear()
 
 
-def test_one_broker_aborts_for_another_producer_and_lets_it_begin_in_one_commit() -> None:
+def test_abort_and_init_in_one_commit_on_a_single_broker_is_not_a_violation() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t")
@@ -135,6 +135,6 @@ def test_one_broker_aborts_for_another_producer_and_lets_it_begin_in_one_commit(
         with pytest.raises(ProducerFencedError), fenced.transaction():
             fenced.send("t", b"open").result(5)
             cluster.producer(transactional_id="x").close()
-            checks.look()
+            checks.run()
             fenced.send("t", b"late").result(5)
         simulation.checks.clear()

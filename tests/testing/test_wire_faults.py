@@ -1,4 +1,4 @@
-"""Refusing requests of real clients: an answer of every API and version, with the error at every place for one."""
+"""Injected error responses for Kafka clients, for every API and version."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import pytest
 
 import streamlog
 from streamlog.testing import Faults
-from streamlog.testing.wire_faults import METADATA, refusal
-from streamlog.wire.codec import (
+from streamlog.testing.wire_faults import METADATA, error_response
+from streamlog.wire.handlers.requests import SERVED
+from streamlog.wire.protocol.codec import (
     APIS,
     decode_request,
     decode_response,
@@ -17,8 +18,7 @@ from streamlog.wire.codec import (
     encode_response,
     read_request_header,
 )
-from streamlog.wire.requests import SERVED
-from streamlog.wire.schema import Field, read_message
+from streamlog.wire.protocol.schema import Field, read_message
 from tests.waiting import until
 from tests.wire.wire_client import WireClient, batch, produce_fields
 
@@ -33,7 +33,7 @@ CODE = 7
 
 
 def example(fields: tuple[Field, ...], version: int) -> dict[str, Any]:
-    """A message with one entry in each list."""
+    """Build a message with one entry in each list."""
     message: dict[str, Any] = {}
     for field in fields:
         if field.is_in(version):
@@ -42,14 +42,14 @@ def example(fields: tuple[Field, ...], version: int) -> dict[str, Any]:
     return message
 
 
-def codes(answer: Any) -> list[int]:
-    """Every error an answer tells."""
-    if isinstance(answer, list):
-        return [code for entry in answer for code in codes(entry)]
-    if not isinstance(answer, dict):
+def codes(response: Any) -> list[int]:
+    """Return all error codes in a response."""
+    if isinstance(response, list):
+        return [code for entry in response for code in codes(entry)]
+    if not isinstance(response, dict):
         return []
-    own = [code for name, code in answer.items() if name.endswith("error_code")]
-    return own + [code for value in answer.values() for code in codes(value)]
+    own = [code for name, code in response.items() if name.endswith("error_code")]
+    return own + [code for value in response.values() for code in codes(value)]
 
 
 VERSIONS = [
@@ -61,20 +61,20 @@ VERSIONS = [
 
 
 @pytest.mark.parametrize(("key", "version"), VERSIONS, ids=[f"{APIS[key].name}-{v}" for key, v in VERSIONS])
-def test_every_request_can_be_refused(key: int, version: int) -> None:
+def test_every_request_type_can_be_rejected(key: int, version: int) -> None:
     frame = encode_request(key, version, 5, "client", example(read_message(APIS[key], "request"), version))[
         4:
     ]
     request = decode_request(key, version, frame, read_request_header(frame).body_at)
-    sent = b"".join(encode_response(key, version, 5, refusal(key, version, request, CODE)))
-    _, answer = decode_response(key, version, sent[4:])
-    told = [code for code in codes(answer) if code]
-    assert told and set(told) == {CODE}
+    sent = b"".join(encode_response(key, version, 5, error_response(key, version, request, CODE)))
+    _, response = decode_response(key, version, sent[4:])
+    errors = [code for code in codes(response) if code]
+    assert errors and set(errors) == {CODE}
 
 
-def test_what_is_refused_is_named() -> None:
+def test_error_response_names_the_rejected_partitions() -> None:
     request = {"topics": [{"topic": "orders", "partitions": [{"partition": 4}, {"partition": 5}]}]}
-    assert refusal(1, 11, request, CODE) == {
+    assert error_response(1, 11, request, CODE) == {
         "responses": [
             {
                 "topic": "orders",
@@ -87,7 +87,7 @@ def test_what_is_refused_is_named() -> None:
     }
 
 
-def test_what_comes_behind_a_delayed_produce_waits_too() -> None:
+def test_request_after_a_delayed_produce_also_waits() -> None:
     with (
         streamlog.open(":memory:", sync="off") as cluster,
         cluster.listen() as listener,
@@ -102,5 +102,8 @@ def test_what_comes_behind_a_delayed_produce_waits_too() -> None:
             client.send("Produce", 9, **produce_fields("orders", records))
             until(lambda: fault.met == 1)
             faults.clear()
-        answers = [client.receive()["responses"][0]["partition_responses"][0] for _ in range(2)]
-        assert [(answer["error_code"], answer["base_offset"]) for answer in answers] == [(0, 0), (0, 1)]
+        responses = [client.receive()["responses"][0]["partition_responses"][0] for _ in range(2)]
+        assert [(response["error_code"], response["base_offset"]) for response in responses] == [
+            (0, 0),
+            (0, 1),
+        ]

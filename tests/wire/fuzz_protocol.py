@@ -1,10 +1,10 @@
-"""Feeds the decoder of requests and the reader of batches bytes that a coverage-guided fuzzer makes up.
+"""Fuzz the request decoder and the batch parser with a coverage-guided fuzzer.
 
-    python -m tests.wire.fuzz_protocol [libFuzzer's options] [CORPUS ...]
+    python -m tests.wire.fuzz_protocol [libFuzzer options] [CORPUS ...]
 
-The first byte says who reads the rest. Whatever comes out but the named errors ends the process with the input
-that did it, written to the working directory; so does an input that takes 10 seconds or 1 GB.
-Needs `atheris` (pip install atheris; Linux and macOS).
+The first byte of an input selects the parser for the rest. An unexpected exception ends the process and saves
+the input in the working directory, as does an input that takes 10 seconds or 1 GB. Requires `atheris` (pip
+install atheris; Linux and macOS).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import atheris
 with atheris.instrument_imports(include=["streamlog"]):
     from streamlog.errors import CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError
     from streamlog.format.batch import parse_batch, seal_v2_columns
-    from streamlog.wire import codec
+    from streamlog.wire.protocol import codec
 
 from tests.wire.messages import ALL, random_message
 
@@ -27,7 +27,7 @@ REQUEST, BATCH = b"\0", b"\1"
 
 
 def read(data: bytes) -> None:
-    """One input: a request without its size, or a batch, whose checksum is taken to be right."""
+    """Parse one input: a request without its size prefix, or a batch, whose checksum is not checked."""
     kind, rest = data[:1], data[1:]
     if kind == REQUEST:
         try:
@@ -43,11 +43,11 @@ def read(data: bytes) -> None:
 
 
 def write_corpus(folder: Path) -> None:
-    """One request of each API and version, and a few batches, to begin with."""
-    chance = random.Random(1)
+    """Write the seed corpus: one request for each API and version, and a few batches."""
+    rng = random.Random(1)
     for key, version, direction in ALL:
         if direction == "request":
-            message = random_message(chance, key, version, direction)
+            message = random_message(rng, key, version, direction)
             request = codec.encode_request(key, version, 1, "me", message)[4:]
             (folder / f"request-{key}-{version}").write_bytes(REQUEST + request)
     for count in (1, 3, 100):
@@ -57,14 +57,14 @@ def write_corpus(folder: Path) -> None:
 
 
 def main() -> None:
-    """Fuzz until libFuzzer's options say that it is enough."""
+    """Run the fuzzer until it reaches a limit set by the libFuzzer options."""
     written = codec.compile_decoder
-    # What decoders are written is not imported, so it is not instrumented by itself.
+    # The decoders are generated rather than imported, so they must be instrumented explicitly.
     codec.compile_decoder = lambda *given: atheris.instrument_func(written(*given))
     folders = [Path(argument) for argument in sys.argv[1:] if not argument.startswith("-")]
     if folders and not any(folders[0].iterdir()):
         write_corpus(folders[0])
-    # libFuzzer looks at the peak, and a process begins with that of whoever started it.
+    # libFuzzer checks peak memory use, and a process inherits that figure from its parent.
     peak_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
     atheris.Setup([sys.argv[0], "-timeout=10", f"-rss_limit_mb={peak_mb + 1024}", *sys.argv[1:]], read)
     atheris.Fuzz()

@@ -1,4 +1,4 @@
-"""A minute of `fuzz_protocol`: garbage gives the named errors, in bounded time and memory."""
+"""Run `fuzz_protocol` for a minute: garbage raises only expected errors, in bounded time and memory."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 SECONDS = 60
-RUNS_MIN = 1000  # some hundred a second where others use the processor too
+RUNS_MIN = 1000  # a busy machine manages a few hundred runs per second
 
 
 @pytest.mark.long
 @pytest.mark.skipif(
     find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (pip install atheris)"
 )
-def test_garbage_gives_named_errors(tmp_path: Path) -> None:
+def test_garbage_raises_only_expected_errors(tmp_path: Path) -> None:
     corpus = tmp_path / "corpus"
     corpus.mkdir()
     options = [f"-max_total_time={SECONDS}", f"-artifact_prefix={tmp_path}/", str(corpus)]

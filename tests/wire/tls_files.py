@@ -1,4 +1,4 @@
-"""Certificates for tests, made once a run by the `openssl` command."""
+"""Test certificates, generated once per run with the `openssl` command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 
 class TlsFiles(NamedTuple):
-    """In PEM."""
+    """The paths of the certificates and keys, in PEM format."""
 
     authority: Path
     certificate: Path
@@ -21,7 +21,7 @@ class TlsFiles(NamedTuple):
 
 
 def make_tls_files(folder: Path) -> TlsFiles:
-    """An authority, the listener's certificate for 127.0.0.1, and a client's."""
+    """Create a certificate authority, a listener certificate for 127.0.0.1 and a client certificate."""
     if shutil.which("openssl") is None:
         pytest.skip("the openssl command, which makes the certificates, is not here")
 
@@ -34,7 +34,8 @@ def make_tls_files(folder: Path) -> TlsFiles:
 
     request("ca", "/CN=authority", "-x509", "-days", "2", "-out", "ca.pem", "-addext", "keyUsage=keyCertSign")
     (folder / "names").write_text(
-        "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n"  # Python 3.13 asks for both
+        # Python 3.13 requires both.
+        "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n"
     )
     for name, subject in (("listener", "/CN=localhost"), ("client", "/C=DE/O=example, inc./CN=alice")):
         request(name, subject, "-out", f"{name}.csr")

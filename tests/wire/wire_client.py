@@ -1,4 +1,4 @@
-"""A client of Kafka's protocol with nothing between the test and the bytes."""
+"""A minimal Kafka protocol client that gives tests direct control of each request."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import socket
 from typing import Any
 
 from streamlog.format.batch import seal_v2_columns
-from streamlog.wire.codec import APIS, Message, decode_response, encode_request
+from streamlog.wire.protocol.codec import APIS, Message, decode_response, encode_request
 
 KEYS = {api.name: key for key, api in APIS.items()}
 
 
 class WireClient:
-    """One connection. `call` asks and waits; `send` and `receive` are its halves."""
+    """A single connection. `call` is `send` followed by `receive`."""
 
     def __init__(self, address: str, timeout: float = 60) -> None:
         host, _, port = address.split(",")[0].rpartition(":")
         self.socket = socket.create_connection((host, int(port)), timeout)
-        self._asked: list[tuple[int, int]] = []
+        self._requested: list[tuple[int, int]] = []
 
     def __enter__(self) -> WireClient:
         return self
@@ -31,21 +31,21 @@ class WireClient:
 
     def send(self, name: str, version: int, **fields: Any) -> None:
         key = KEYS[name]
-        self.socket.sendall(encode_request(key, version, len(self._asked), "test", fields))
-        self._asked.append((key, version))
+        self.socket.sendall(encode_request(key, version, len(self._requested), "test", fields))
+        self._requested.append((key, version))
         if name == "Produce" and fields.get("acks") == 0:
-            self._asked.pop()
+            self._requested.pop()
 
     def receive(self) -> Message:
-        """The next answer; they come in the order of the requests."""
+        """Read the next response. Responses arrive in request order."""
         frame = self._read(int.from_bytes(self._read(4), "big"))
         number = int.from_bytes(frame[:4], "big")
-        correlation_id, message = decode_response(*self._asked[number], frame)
+        correlation_id, message = decode_response(*self._requested[number], frame)
         assert correlation_id == number
         return message
 
     def is_closed(self) -> bool:
-        """Whether the other side breaks the connection off."""
+        """Wait for the listener to send data or disconnect, and return whether it disconnected."""
         try:
             return self.socket.recv(1) == b""
         except ConnectionError:
@@ -62,15 +62,15 @@ class WireClient:
 
 
 def batch(*values: bytes | None, keys: list[bytes | None] | None = None, **options: Any) -> bytes:
-    """A record batch as clients send it."""
+    """Return a record batch encoded as Kafka clients send it."""
     options.setdefault("timestamps", 1_700_000_000_000)
     return seal_v2_columns(keys, list(values), **options).encode()
 
 
 def produce(client: WireClient, topic: str, records: Any, partition: int = 0, **fields: Any) -> Message:
-    """Produce to one partition; what is said of it."""
-    answer = client.call("Produce", 9, **produce_fields(topic, records, partition, **fields))
-    found: Message = answer["responses"][0]["partition_responses"][0]
+    """Produce to one partition and return that partition's part of the response."""
+    response = client.call("Produce", 9, **produce_fields(topic, records, partition, **fields))
+    found: Message = response["responses"][0]["partition_responses"][0]
     return found
 
 
@@ -97,7 +97,7 @@ def fetch_fields(topic: str, offset: int, partition: int = 0, **fields: Any) -> 
 
 
 def fetch(client: WireClient, topic: str, offset: int, partition: int = 0, **fields: Any) -> Message:
-    """Fetch from one partition; what is said of it."""
-    answer = client.call("Fetch", 12, **fetch_fields(topic, offset, partition, **fields))
-    found: Message = answer["responses"][0]["partitions"][0]
+    """Fetch from one partition and return that partition's part of the response."""
+    response = client.call("Fetch", 12, **fetch_fields(topic, offset, partition, **fields))
+    found: Message = response["responses"][0]["partitions"][0]
     return found

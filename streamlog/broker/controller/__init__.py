@@ -1,1 +1,1 @@
-"""The metadata log: topics, options, leases, elections, in-sync sets."""
+"""The metadata log and the controller: topics, options, leases, elections and in-sync replica sets."""

@@ -1,13 +1,17 @@
-"""The controller's work in the metadata log's turn: leases, fencing, elections, in-sync sets, assignments.
+"""The controller, which handles broker leases, fencing, elections, ISR changes and reassignments.
 
-    broker --RenewLease--> lease table --nobody renewed for broker.session.timeout.ms--> fenced, its leaderships move
-    broker --TakeControl--> the controller's lease is gone? --> ControllerElected, a higher controller epoch
-    leader --AlterPartition--> compare-and-swap --> the image --> everybody reconciles
+    broker --RenewLease--> lease table --no renewal for broker.session.timeout.ms--> fenced, leaders move
+    broker --TakeControl--> if the controller's lease has ended --> ControllerElected in a higher epoch
+    leader --AlterPartition--> compare-and-swap --> new image --> all brokers reconcile
 
-The decisions are `core`'s, over the cluster image; here they meet the requests. The controller is the broker that the
-image names and whose lease lives: while there is none, whoever wants a decision gets NotControllerError: retriable.
+This code runs in the metadata log's turns (rounds of request processing, see `broker.turns.turn`). It routes
+each request to `core.cluster`, which computes the metadata records to append from the cluster image (the
+current metadata). A lease is a broker's session, which its heartbeats renew. The active controller is the
+broker `image.controller_id`, for as long as its lease is valid. While there is no controller, requests that
+need one fail with the retriable NotControllerError.
 
-Invariant: a decision is appended in the turn that took it, so the image it saw is the one it changes (compare-and-swap).
+Invariant: records are appended in the turn that computed them, so they apply to the same image that they were
+computed from (compare-and-swap).
 
 Sources: KIP-500, KIP-631 (broker registration and heartbeats); Kafka QuorumController, ClusterControlManager.
 """
@@ -35,71 +39,80 @@ UNCLEAN_OPTION: Final = "unclean.leader.election.enable"
 
 
 class RegisterBroker(msgspec.Struct, frozen=True):
-    """A broker begins a new life, fenced until its first RenewLease. broker_id -1: a new broker, the next free id."""
+    """A request to register a starting broker, which stays fenced until its first RenewLease.
+
+    A `broker_id` of -1 adds a new broker with the next free id.
+    """
 
     broker_id: int
     incarnation: str
 
 
-class AboutBroker(msgspec.Struct, frozen=True):
-    """What is asked about one broker, mostly by itself."""
+class BrokerRequest(msgspec.Struct, frozen=True):
+    """The base class of requests about one broker, which usually sends them itself."""
 
     broker_id: int
 
 
-class RenewLease(AboutBroker, frozen=True):
-    """A broker lives and is connected to the metadata log (Kafka's BrokerHeartbeat)."""
+class RenewLease(BrokerRequest, frozen=True):
+    """A heartbeat from a broker that can reach the metadata log (Kafka's BrokerHeartbeat)."""
 
 
-class TakeControl(AboutBroker, frozen=True):
-    """A broker would be the controller, if there is none."""
+class TakeControl(BrokerRequest, frozen=True):
+    """A broker's request to become the controller if there is none."""
 
 
-class JudgeLeases(AboutBroker, frozen=True):
-    """The controller looks whose session is over."""
+class ExpireLeases(BrokerRequest, frozen=True):
+    """The controller's request to fence the brokers whose sessions have expired."""
 
     controller_epoch: int
 
 
-class BrokerLost(AboutBroker, frozen=True):
-    """The connection to a broker broke: it is fenced at once, and is the controller no longer."""
+class BrokerLost(BrokerRequest, frozen=True):
+    """A notice that a broker has disconnected. It is fenced immediately and loses any controller role."""
 
 
-class ShutDownBroker(AboutBroker, frozen=True):
-    """A broker is about to stop: move its leaderships first. Answers the partitions that could not be moved."""
+class ShutDownBroker(BrokerRequest, frozen=True):
+    """A request to move a stopping broker's leaderships. The reply lists those that could not be moved."""
 
 
 class ElectLeaders(msgspec.Struct, frozen=True):
-    """Kafka's ElectLeaders: "preferred" or "unclean"; partitions None: all. Answers errors by partition."""
+    """Kafka's ElectLeaders request. The reply holds the errors by partition.
+
+    `election` is "preferred" or "unclean". If `partitions` is None, the request covers all partitions.
+    """
 
     partitions: list[tuple[str, int]] | None
     election: str
 
 
 class RebalanceLeaders(msgspec.Struct, frozen=True):
-    """Give leaderships back to preferred replicas where a broker lacks more than `percentage` of its own."""
+    """A request to restore preferred leaders for brokers whose leader imbalance exceeds `percentage`."""
 
     percentage: int
 
 
 class Reassign(msgspec.Struct, frozen=True):
-    """Kafka's AlterPartitionReassignments of one topic; None cancels. Answers errors by partition."""
+    """Kafka's AlterPartitionReassignments request for one topic. The reply holds the errors by partition.
+
+    A target of None cancels that partition's reassignment.
+    """
 
     topic: str
     targets: Mapping[int, Sequence[int] | None]
 
 
 class Controller:
-    """What the metadata log knows of leases, and how it decides for the controller."""
+    """The lease table, and the decisions that the metadata log makes on behalf of the controller."""
 
     def __init__(self, metadata: MetadataLog, config: ClusterConfig) -> None:
         self._metadata = metadata
         self._config = config
         self.leases = LeaseTable(config.broker_session_timeout_ms, config.broker_heartbeat_interval_ms)
         self.is_connected: Callable[[int], bool] = lambda broker_id: True
-        """Whether a broker is connected to the metadata log."""
+        """Returns whether a broker can reach the metadata log."""
         self._elects_leaderless = False
-        """Unclean elections are allowed since a short while: partitions without a leader get one with the next look."""
+        """Whether unclean elections were just enabled, so the next lease check must run them."""
 
     def __repr__(self) -> str:
         return f"Controller({self.leases!r})"
@@ -111,11 +124,14 @@ class Controller:
     def elect_unclean(
         self, topic_name: str | None, changes: Mapping[str, str | None]
     ) -> Sequence[MetadataRecord]:
-        """Options are about to change, of one topic or (None) of all: where unclean elections become allowed by that,
-        partitions without a leader get one. Source: Kafka ReplicationControlManager.incrementalAlterConfigs.
+        """Elect leaders for leaderless partitions if an option change enables unclean elections.
+
+        `topic_name` is None for a cluster-wide change.
+
+        Source: Kafka ReplicationControlManager.incrementalAlterConfigs.
         """
         after = changes.get(UNCLEAN_OPTION, "false")
-        if after is None and topic_name:  # it has the cluster's default again
+        if after is None and topic_name:  # the topic reverts to the cluster's default
             after = "true" if self._config.unclean_leader_election_enable else "false"
         if after != "true":
             return ()
@@ -128,24 +144,26 @@ class Controller:
         return broker_states.elect_leaderless(self._metadata.image, allowed)
 
     def configure(self, config: ClusterConfig) -> None:
-        """Options have changed. What leases are made of does not."""
+        """Apply changed options. The lease timings stay as they are."""
         if config.unclean_leader_election_enable and not self._config.unclean_leader_election_enable:
-            self._elects_leaderless = True  # a reset: only now it is known what holds instead
+            # `elect_unclean` misses the case where resetting the option enables it.
+            self._elects_leaderless = True
         self._config = config
 
     def check_controller(self, now_ms: int) -> None:
-        """Raises NotControllerError while no broker that is heard of is the controller."""
+        """Raise NotControllerError unless the controller has a valid lease and is connected."""
         image = self._metadata.image
         if image.controller_id not in self.leases.live(now_ms) or not self.is_connected(image.controller_id):
             raise NotControllerError(
-                f"broker {image.controller_id} was the controller and is not heard of; one that runs takes over as soon "
-                f"as its session of {self._config.broker_session_timeout_ms} ms is over (if none does: "
-                "cluster.brokers[i].start())",
+                f"the controller, broker {image.controller_id}, is not responding; a running broker will "
+                "take over when the controller's session expires after "
+                f"{self._config.broker_session_timeout_ms} ms; if no broker is running, start one with "
+                "cluster.brokers[i].start()",
                 controller_id=image.controller_id,
             )
 
     def decide(self, turn: Turn, request: object) -> tuple[Sequence[MetadataRecord], object]:
-        """The records and the answer. Raises what the decision raises."""
+        """Handle a request, and return the records to append and the reply. Errors propagate."""
         image, unclean = self._metadata.image, self.allows_unclean
         match request:
             case RenewLease():
@@ -153,8 +171,8 @@ class Controller:
                 if image.brokers[request.broker_id].fenced:
                     return broker_states.unfence(image, [request.broker_id], unclean), None
                 return (), None
-            case JudgeLeases():
-                return self._judge(turn, request), None
+            case ExpireLeases():
+                return self._expire_leases(turn, request), None
             case TakeControl():
                 if not self.leases.may_take_control(request.broker_id, image.controller_id, turn.now_ms):
                     return (), image.controller_id
@@ -186,13 +204,13 @@ class Controller:
             case Reassign():
                 begun = reassignment.reassign(image, request.topic, request.targets, unclean)
                 return begun.records, begun.errors
-        raise TypeError(f"the metadata log does not know {type(request).__name__}")
+        raise TypeError(f"unknown request type for the metadata log: {type(request).__name__}")
 
-    def _judge(self, turn: Turn, request: JudgeLeases) -> Sequence[MetadataRecord]:
+    def _expire_leases(self, turn: Turn, request: ExpireLeases) -> Sequence[MetadataRecord]:
         image = self._metadata.image
         if (request.broker_id, request.controller_epoch) != (image.controller_id, image.controller_epoch):
             raise NotControllerError(
-                f"broker {request.broker_id} is not the controller of epoch {image.controller_epoch}",
+                f"broker {request.broker_id} is not the controller in epoch {image.controller_epoch}",
                 controller_id=image.controller_id,
             )
         gone = [b for b in self.leases.expired(turn.now_ms) if b in image.brokers]

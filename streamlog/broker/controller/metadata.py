@@ -1,21 +1,21 @@
-"""The metadata log: one log in its own environment `metadata/`, always up while the process is.
+"""The metadata log, which has its own LMDB environment (`metadata/`) and stays up when brokers fail.
 
-    create_topic --> controller decides over the image --> records appended, compare-and-swap --> image.apply
+    create_topic --> decide from the image --> append records (compare-and-swap) --> image.apply
 
-Its fold is the `ClusterImage`. The controller is the broker whose lease carries the controller epoch; every append
-names that epoch and the offset it expects to write at, so a deposed controller cannot write.
+Replaying ("folding") this log produces the `ClusterImage`, the in-memory copy of the cluster metadata. The
+controller is the broker that holds the lease in the current controller epoch. Every append specifies that
+epoch and the offset at which it expects to write, so a deposed controller cannot write.
 
 Invariants:
- 1. The image is the fold of exactly the committed records below `state.log_end_offset`.
- 2. An append with another controller epoch, or another expected offset, is refused and changes nothing.
- 3. The image's checkpoint only saves time: without it the log is replayed from its start.
+ 1. The image reflects exactly the committed records below `state.log_end_offset`.
+ 2. An append with the wrong controller epoch or expected offset is rejected and changes nothing.
+ 3. The image's checkpoint only saves time. Without it, the log is replayed from the start.
 
-What several brokers need of a controller (leases, elections, in-sync sets) is `broker.controller.controller`.
+Leases, elections and ISR changes, which multi-broker clusters need, are in `broker.controller.controller`.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -23,11 +23,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.broker.partitions.checkpointing import copy_of, save_image, try_to
+from streamlog.broker.partitions.checkpointing import copy_of, save_image, try_to_save
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.partitions.partition import load_state
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import DEFER, Pending, RequestHandler, Turn
+from streamlog.config.cluster_config import TopicConfig
 from streamlog.core.cluster import cluster_image, topic_changes
 from streamlog.core.cluster.cluster_image import (
     INTERNAL_TOPICS,
@@ -45,20 +46,17 @@ from streamlog.errors import (
     UnsupportedFormatError,
 )
 from streamlog.format import batch as batches
-from streamlog.options.cluster_config import TopicConfig
 from streamlog.record import Record
 from streamlog.runtime import Runtime
 from streamlog.storage import log
-from streamlog.storage.env import DATA_FILE, Environment, Snapshot, WriteTransaction
+from streamlog.storage.env import Environment, Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.broker.controller.controller import Controller
-    from streamlog.broker.metrics.measuring_replication import ControllerCounts
+    from streamlog.broker.metrics.counters import ControllerCounts
     from streamlog.config import ClusterConfig
-    from streamlog.storage.directory import ClusterDirectory
 
 METADATA_LOG_ID: Final = 1
 IMAGE_KIND: Final = CheckpointKind.FOLD
@@ -66,9 +64,12 @@ IMAGE_KIND: Final = CheckpointKind.FOLD
 
 CHECKPOINT_EVERY_RECORDS: Final = 512
 CHECKPOINT_EVERY_BYTES: Final = 512 * 1024
-"""One record may change thousands of partitions: folding this much takes some 15 ms."""
+"""The log growth after which a checkpoint is due. Replaying this much takes about 15 ms.
+
+A record count alone is not enough, because one record can change thousands of partitions.
+"""
 HISTORY_BYTES_MAX: Final = 1024 * 1024
-"""A log larger than this, and much larger than the image, is replaced by the image when it is closed."""
+"""On closing, a log that exceeds this size and is much larger than the image is replaced by the image."""
 _READ_BYTES: Final = 4 * 1024 * 1024
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,7 +77,7 @@ _decode = msgspec.msgpack.Decoder(MetadataRecord).decode
 
 
 class AppendMetadata(msgspec.Struct, frozen=True):
-    """Append records as the controller of `controller_epoch`, at `expected_offset` (-1: wherever the end is)."""
+    """A request to append records in `controller_epoch`, at `expected_offset` (-1 for any offset)."""
 
     records: list[Any]
     controller_epoch: int
@@ -84,30 +85,30 @@ class AppendMetadata(msgspec.Struct, frozen=True):
 
 
 class CopyImage(msgspec.Struct, frozen=True):
-    """Answer the offset and a copy of the image at it."""
+    """A request for the log end offset and a copy of the image at that offset."""
 
 
 class Decide(msgspec.Struct, frozen=True):
-    """A decision over the image that this module need not know: it returns the records to append, and the answer."""
+    """A request to call `decide` on the image. The function returns the records to append and the reply."""
 
     decide: Callable[[ClusterImage], tuple[Sequence[MetadataRecord], Any]]
 
 
 class AllocateProducerIds(msgspec.Struct, frozen=True):
-    """Take producer ids out of circulation, one record for many of them; answered with their range. Source: KIP-730."""
+    """A request to reserve a block of producer ids with one record (KIP-730). The reply is their range."""
 
 
-_OF_CLIENTS: Final = frozenset(
+_CLIENT_REQUESTS: Final = frozenset(
     {
         *(api.CreateTopic, api.CreatePartitions, api.DeleteTopic),
         *(api.AlterTopicConfig, api.AlterBrokerConfig, Decide),
     }
 )
-"""What only a controller decides."""
+"""The client requests that need a controller."""
 
 
 class MetadataLog(RequestHandler):
-    """The metadata log and the image that is its fold."""
+    """The metadata log and the cluster image built by replaying it."""
 
     def __init__(
         self,
@@ -117,8 +118,12 @@ class MetadataLog(RequestHandler):
         default_counts: Callable[[], tuple[int, int]],
         config: ClusterConfig | None = None,
     ) -> None:
-        """default_counts: partitions and replication factor of a topic whose creator names none.
-        config: what the controller among the brokers goes by (`broker.controller.controller`, made at its first use).
+        """Open the metadata log and load the image.
+
+        Args:
+            default_counts: Returns the default partition count and replication factor of a new topic.
+            config: The options for the controller (`broker.controller.controller`), which is created on first
+                use.
         """
         super().__init__("the metadata log", environment, runtime, requests_max)
         self.image = ClusterImage()
@@ -126,35 +131,35 @@ class MetadataLog(RequestHandler):
         self.default_counts = default_counts
         self._producer_ids: Iterator[int] = iter(())
         self.transactional_ids: dict[str, None] = {}
-        """Those that producers of this process have had: what is open of them is theirs to end."""
-        self.saved_offset = 0  # up to here the image's checkpoint goes
-        self._asked_offset = 0  # and up to here it was asked to
-        self._asked_bytes = 0  # how large the log was there
+        """The transactional ids used since opening. Their transactions are not aborted as abandoned."""
+        self.saved_offset = 0  # the offset that the image's checkpoint covers
+        self._requested_offset = 0  # the end offset when a checkpoint was last requested
+        self._requested_bytes = 0  # the log's size at that time
         self._config = config
         self._controller: Controller | None = None
         self.on_records: Callable[[list[Any], int], None] | None = None
-        """Told, outside of the turn, what was appended and where the log ends now."""
+        """Called outside the turn with the appended records and the new log end offset."""
         self.on_config: Callable[[], None] | None = None
-        """Told, outside of the turn, that dynamic options changed."""
+        """Called outside the turn when dynamic options have changed."""
         self.controller_counts: ControllerCounts | None = None
         self._load()
 
     def __repr__(self) -> str:
         return f"MetadataLog(end={self.state.log_end_offset}, {self.image!r})"
 
-    # -- opening -----------------------------------------------------------------------------------------------------
+    # -- opening ---------------------------------------------------------------------------------------------
 
     def _load(self) -> None:
         self.state, _ = load_state(self.environment, METADATA_LOG_ID, 0)
         end = self.state.log_end_offset
         with self.environment.snapshot() as snapshot:
             begun = fold_image(snapshot, self.image, self.state.log_start_offset, end)
-        self.saved_offset = self._asked_offset = begun
-        self._asked_bytes = self.state.size_bytes - self.bytes_behind(begun)
+        self.saved_offset = self._requested_offset = begun
+        self._requested_bytes = self.state.size_bytes - self.bytes_behind(begun)
 
     @property
     def controller(self) -> Controller:
-        """The controller's work, made at its first use: who has one broker need not import it."""
+        """The controller logic. It is created on first use, so a single broker need not import it."""
         controller = self._controller
         if controller is None:
             from streamlog.broker.controller.controller import Controller
@@ -163,41 +168,12 @@ class MetadataLog(RequestHandler):
             controller = self._controller = Controller(self, self._config)
         return controller
 
-    def forget_lost_stores(self, directory: ClusterDirectory, incarnation: str) -> None:
-        """Before the brokers' stores are opened, and made where there is none: who has lost its own is in sync no longer.
-
-        Raises   CorruptStoreError if all have.
-        """
-        if not self.image.topics:
-            return  # a new directory
-        lost = [
-            broker_id
-            for broker_id in self.image.brokers
-            if not os.path.exists(os.path.join(directory.broker_path(broker_id), DATA_FILE))
-        ]
-        if len(lost) == len(self.image.brokers):
-            raise CorruptStoreError(
-                f"the metadata log knows {plural(len(self.image.topics), 'topic')}, but no broker has a store beside "
-                "it: it was removed or lost. Nothing was touched; restore a backup",
-                path=self.environment.location,
-            )
-        if not lost:
-            return
-        from streamlog.broker.controller.controller import RegisterBroker
-        from streamlog.core.cluster.broker_states import replace_lost
-
-        for broker_id in lost:
-            self.call(RegisterBroker(broker_id, incarnation))  # a new life; it goes on as one that was down
-        replaced = replace_lost(self.image, lost)
-        if replaced:
-            self.call(AppendMetadata(replaced, self.image.controller_epoch))
-
-    # -- deciding ----------------------------------------------------------------------------------------------------
+    # -- deciding --------------------------------------------------------------------------------------------
 
     def _decide(self, turn: Turn, pending: Pending, request: Any) -> object:
         if turn.partition_drafts:
-            return DEFER  # one decision a turn: the next one must see this one's records in the image
-        if self._controller is not None and type(request) in _OF_CLIENTS:
+            return DEFER  # one decision per turn, so that the next one sees these records in the image
+        if self._controller is not None and type(request) in _CLIENT_REQUESTS:
             self._controller.check_controller(turn.now_ms)
         match request:
             case CopyImage():
@@ -248,18 +224,18 @@ class MetadataLog(RequestHandler):
     def _check_append(self, request: AppendMetadata) -> None:
         if request.expected_offset not in (-1, self.state.log_end_offset):
             raise NotControllerError(
-                f"the metadata log ends at {self.state.log_end_offset}, not at {request.expected_offset}: "
-                "somebody else wrote in between",
+                "the metadata log was modified concurrently: it ends at offset "
+                f"{self.state.log_end_offset}, expected {request.expected_offset}",
                 expected_offset=request.expected_offset,
             )
         if request.controller_epoch > self.image.controller_epoch:
             raise NotControllerError(
-                f"nobody was elected in controller epoch {request.controller_epoch}; the current one is "
+                f"unknown controller epoch {request.controller_epoch}: the current epoch is "
                 f"{self.image.controller_epoch}"
             )
         if request.controller_epoch < self.image.controller_epoch:
             raise FencedLeaderEpochError(
-                f"controller epoch {request.controller_epoch} is over; the current one is "
+                f"stale controller epoch {request.controller_epoch}: the current epoch is "
                 f"{self.image.controller_epoch}"
             )
 
@@ -270,7 +246,7 @@ class MetadataLog(RequestHandler):
         )
 
     def counts_of(self, request: api.CreateTopic) -> tuple[int, int]:
-        """Partitions and replication factor: those asked for, or the cluster's defaults."""
+        """Return the requested partition count and replication factor, or the cluster's defaults."""
         partitions, factor = self.default_counts() if request.assignments is None else (-1, -1)
         if request.name in INTERNAL_TOPICS and request.assignments is None:
             factor = min(INTERNAL_FACTOR_MAX, len(self.image.brokers))
@@ -280,7 +256,7 @@ class MetadataLog(RequestHandler):
         )
 
     def _checked(self, records: Sequence[Any]) -> Sequence[Any]:
-        """Raises ConfigError where options of a topic begin to contradict each other: one would have to give way."""
+        """Return `records`, or raise ConfigError if they introduce a conflict among a topic's options."""
         for record in records:
             if self._config is None or not isinstance(record, (TopicCreated, TopicConfigChanged)):
                 continue
@@ -294,7 +270,7 @@ class MetadataLog(RequestHandler):
         return () if self._controller is None else self._controller.elect_unclean(topic, changes)
 
     def configure(self, config: ClusterConfig) -> None:
-        """Options have changed."""
+        """Apply changed options."""
         self._config = config
         if self._controller is not None:
             self._controller.configure(config)
@@ -318,7 +294,10 @@ class MetadataLog(RequestHandler):
         turn.partition_drafts[METADATA_LOG_ID] = (state, list(records))
 
     def new_producer_id(self) -> int:
-        """A producer id nobody ever had. Not inside a turn: one call in a thousand writes a record."""
+        """Return a producer id that has never been used.
+
+        Do not call this inside a turn, because one call in a thousand writes a record.
+        """
         for producer_id in self._producer_ids:
             return producer_id
         allocated: range = self.call(AllocateProducerIds())
@@ -346,33 +325,36 @@ class MetadataLog(RequestHandler):
         if __debug__ and len(self.image.topics) < 64:
             self.image.check_invariants()
         if self.on_records is not None and self.state is not state:
-            tell, end = self.on_records, state.log_end_offset
-            self.outbox.append(lambda: tell(records, end))
+            on_records, end = self.on_records, state.log_end_offset
+            self.outbox.append(lambda: on_records(records, end))
         if self.on_config is not None and any(isinstance(r, cluster_image.ConfigChanged) for r in records):
             self.outbox.append(self.on_config)
         self.state = state
         if (
-            state.log_end_offset - self._asked_offset >= CHECKPOINT_EVERY_RECORDS
-            or state.size_bytes - self._asked_bytes >= CHECKPOINT_EVERY_BYTES
+            state.log_end_offset - self._requested_offset >= CHECKPOINT_EVERY_RECORDS
+            or state.size_bytes - self._requested_bytes >= CHECKPOINT_EVERY_BYTES
         ):
-            self._asked_offset, self._asked_bytes = state.log_end_offset, state.size_bytes
+            self._requested_offset, self._requested_bytes = state.log_end_offset, state.size_bytes
             self.on_checkpoint_due()
 
-    # -- the checkpoint ----------------------------------------------------------------------------------------------
+    # -- the checkpoint --------------------------------------------------------------------------------------
 
     def copy_image(self) -> tuple[int, ClusterImage]:
-        """The offset up to which the image goes, and the image as it is now, to be kept. Not inside a turn."""
+        """Return the log end offset and a copy of the image at it. Do not call this inside a turn."""
         copied: tuple[int, ClusterImage] = self.call(CopyImage())
         return copied
 
     def save_overdue(self) -> int:
-        """Save the image if it has grown enough; not inside a turn, one thread at a time. Returns how often."""
-        if self._asked_offset <= self.saved_offset:
+        """Save the image if a checkpoint is due, and return the number of checkpoints written.
+
+        Call this outside turns, from one thread at a time.
+        """
+        if self._requested_offset <= self.saved_offset:
             return 0
         return int(save_image(self, METADATA_LOG_ID))
 
     def save_checkpoint(self) -> None:
-        """Save the image, so that the next opening need not replay the log. Called by the last runner."""
+        """Save the image, so that the next open need not replay the log. Runs on close, after all turns."""
         state, image = self.state, self.image.checkpoint()
         value = msgspec.msgpack.encode((state.log_end_offset, image))
         transaction = self.environment.write()
@@ -386,30 +368,32 @@ class MetadataLog(RequestHandler):
             transaction.abort()
             raise
         self.state = state
-        self.saved_offset = self._asked_offset = state.log_end_offset
-        self._asked_bytes = state.size_bytes
+        self.saved_offset = self._requested_offset = state.log_end_offset
+        self._requested_bytes = state.size_bytes
 
     def bytes_behind(self, offset: int) -> int:
-        """How much of the log an opening folds that begins at `offset`."""
+        """Return how many bytes a replay from `offset` would read."""
         with self.environment.snapshot() as snapshot:
             return sum(len(value) for _, value in log.iterate_values(snapshot, METADATA_LOG_ID, offset))
 
     def close(self) -> None:
-        """Finish what is under way and refuse everything later. The environment is closed by the cluster."""
+        """Finish the requests in progress and reject later ones. The cluster closes the environment."""
 
         def save() -> None:
             grown = self.state.log_end_offset - self.saved_offset > CHECKPOINT_EVERY_RECORDS // 8
             if grown or self.bytes_behind(self.saved_offset) > CHECKPOINT_EVERY_BYTES // 8:
                 self.save_checkpoint()
 
-        self.stop(lambda: try_to(save))
+        self.stop(lambda: try_to_save(save))
 
 
 def replace_history(
     transaction: WriteTransaction, state: ReplicaState, image: cluster_image.ImageCheckpoint
 ) -> ReplicaState:
-    """Append the image as a record and delete those that led to it, as compaction would: folding the log from its start
-    still gives the image. The first batch stays, for the cluster's id is made of it. Again changes nothing.
+    """Replace the log's history with one record that holds the image, as compaction would.
+
+    Replaying the log from the start still produces the same image. The first batch is kept because the
+    cluster id is derived from it. Idempotent.
     """
     from streamlog.storage.cleaner import CleanerCheckpoint, save_cleaner_checkpoint
 
@@ -434,15 +418,20 @@ def replace_history(
 def fold_image(
     snapshot: Snapshot, image: ClusterImage, offset: int, end_offset: int, *, use_checkpoint: bool = True
 ) -> int:
-    """Fold the metadata log from `offset` to `end_offset` into `image`; from which offset on records were replayed.
+    """Apply the metadata records from `offset` to `end_offset` to `image`. Return where the replay began.
 
-    use_checkpoint:  begin at the image's checkpoint where that is ahead of `offset`.
-    Raises           CorruptRecordError, CorruptStoreError, UnsupportedFormatError (a record of a newer version).
+    Args:
+        use_checkpoint: Start from the image's checkpoint if it is ahead of `offset`.
+
+    Raises:
+        CorruptRecordError: A batch is corrupt.
+        CorruptStoreError: Records are missing or cannot be decoded.
+        UnsupportedFormatError: A record was written by a newer version.
     """
     try:
         saved = load_image_checkpoint(snapshot) if use_checkpoint else None
     except CorruptStoreError:
-        saved = None  # a cache: without it the log is replayed from its start
+        saved = None  # only a cache: the log is replayed instead
     if saved is not None and offset < saved[0] <= end_offset:
         offset, folded = saved
         image.apply(folded)
@@ -451,7 +440,8 @@ def fold_image(
         found = log.read(snapshot, METADATA_LOG_ID, offset, end_offset, _READ_BYTES)
         if not found:
             raise CorruptStoreError(
-                f"the metadata log ends at {end_offset}, but holds nothing from offset {offset} on; restore a backup",
+                f"the metadata log ends at offset {end_offset}, but the records from offset {offset} on are "
+                "missing; restore a backup",
                 offset=offset,
             )
         for batch in found:
@@ -462,14 +452,14 @@ def fold_image(
 
 
 def load_image_checkpoint(snapshot: Snapshot) -> tuple[int, cluster_image.ImageCheckpoint] | None:
-    """The offset up to which an image was saved, and the image; None if there is none. Raises CorruptStoreError."""
+    """Return the offset and the image of the checkpoint, or None. Raises CorruptStoreError."""
     saved = load_fold(snapshot, METADATA_LOG_ID)
     if saved is None:
         return None
     try:
         return msgspec.msgpack.decode(b"".join(saved), type=tuple[int, cluster_image.ImageCheckpoint])
     except msgspec.DecodeError as error:
-        raise CorruptStoreError(f"the image's checkpoint cannot be decoded: {error}") from error
+        raise CorruptStoreError(f"the metadata checkpoint cannot be decoded: {error}") from error
 
 
 def _decoded(record: Record) -> MetadataRecord:
@@ -478,8 +468,8 @@ def _decoded(record: Record) -> MetadataRecord:
         return decoded
     except msgspec.ValidationError as error:
         raise UnsupportedFormatError(
-            f"the metadata log has a record at offset {record.offset} that this version does not know ({error}): it was "
-            "written by a newer streamlog. Upgrade; the directory was not touched",
+            f"the metadata log has an unknown record at offset {record.offset} ({error}), written by a "
+            "newer streamlog; the directory was not modified; upgrade streamlog",
             offset=record.offset,
         ) from error
     except msgspec.DecodeError as error:

@@ -1,27 +1,32 @@
-"""Coordinators: rules of `core` that live on the partitions of an internal topic, each at the broker that leads it.
+"""Coordinators, which run the state machines of `core` and store them in the partitions of an internal topic.
 
-    request --its name hashes to a partition--> the machine of that name decides --> records --> applied, answered
+    request --name hashes to a partition--> that name's machine decides --> records --> applied, answered
 
-Groups and transactional ids are hosted so. A third kind (share groups, a catalogue) is its rules and its records:
+Each group and each transactional id has its own state machine ("machine" for short), which runs on the broker
+that leads its partition. To add a third kind of coordinator, such as for share groups or a catalog, write:
 
- 1. A `core.machine.Machine`: `handle` decides an event, `apply` takes the decision over, `replay` reads a record again.
- 2. A subclass of `Coordinator` that names the topic, makes machines, and tells whose record a key belongs to.
- 3. A request (`CoordinatorRequest`), and its line in `host.COORDINATORS`. The topic stands in `INTERNAL_TOPICS`.
- 4. For metrics: what Kafka calls its events, in `_KAFKA_NAMES` (`broker/metrics/measuring.py`).
- 5. For clients of a listener: its number in `KINDS` (`wire/find_coordinator.py`), and for each API a function with its
-    line in `SERVED` (`wire/requests.py`) and a rule who may ask in `RULES` (`wire/authorization.py`).
+ 1. A `core.machine.Machine`, in which `handle` returns a decision, `apply` applies it and `replay` loads a
+    record.
+ 2. A subclass of `Coordinator` that names the topic, creates machines and maps record keys to machine names.
+ 3. A request type (`CoordinatorRequest`) with an entry in `host.COORDINATORS`. Add the topic to
+    `INTERNAL_TOPICS`.
+ 4. For metrics, the Kafka names of its events in `_KAFKA_NAMES` (`broker/metrics/counters.py`).
+ 5. For remote clients, its key type in `KINDS` (`wire/handlers/find_coordinator.py`). Each API also needs a
+    handler in `SERVED` (`wire/handlers/requests.py`) and an authorization rule in `RULES`
+    (`wire/handlers/authorization.py`).
 
-Clients in this process ask it by `coordinator_client.call`. The topic, loading, checkpoints, requests that wait,
-deadlines, replication and the change of leaders come with it: `tests/broker/coordinators/test_third_coordinator.py`
-registers one. What concerns partitions beyond its own, as the end of a transaction does, it has to see through itself
-(`transaction_coordinator`).
+In-process clients send requests with `coordinator_client.call`. The shared code handles topic creation,
+loading, checkpoints, parked requests, deadlines, replication and leader changes. See
+`tests/broker/coordinators/test_third_coordinator.py` for an example. A coordinator must complete any work on
+other partitions itself, as `transaction_coordinator` does when a transaction ends.
 
-| file | what |
+| Module | Purpose |
 |---|---|
-| `host` | which coordinators there are, and what the broker tells them |
-| `coordinator`, `coordinator_shard`, `deadlines` | what all have alike |
+| `host` | the registry of coordinators, and the broker's notifications to them |
+| `coordinator`, `coordinator_shard`, `deadlines` | code shared by all coordinators |
 | `group_coordinator`, `hosted_group`, `offset_commits` | groups |
 | `transaction_coordinator`, `marker_sender` | transactional ids |
-| `coordinator_client`, `group_coordinator_client` | how clients in this process find and ask them |
-| `heartbeats` | how they tell that members live |
+
+The client side is in `streamlog.cluster`: `coordinator_client` and `group_coordinator_client` find the
+coordinator and send requests, and `heartbeats` is the heartbeat thread for in-process group members.
 """

@@ -1,16 +1,22 @@
-"""A kind of coordinator at one broker: machines, hosted on the partitions of an internal topic that the broker leads.
+"""The base class of coordinators, which run state machines stored in the partitions that a broker leads.
 
-    led here --first use--> newest value of each key --by name--> machines --another broker leads--> who waits is told
-    request --its name hashes to--> shard --> the machine decides --records--> appended --commit--> applied --> reply
-    time    ------------------------> those whose deadline has come --^
+    partition led here --first use--> latest value of each key --grouped by name--> machines
+    leadership lost --> machines are dropped, parked requests fail
+
+    request --name hash--> shard --> machine decides --> records appended --commit--> applied --> reply
+    expired deadline --------------------^
 
 Invariants:
- 1. A partition is folded once, by one thread, before anything is decided on it.
- 2. All requests of a machine that wait in the inbox are decided in one turn, each on what those before it have changed.
- 3. A decision is staged before it is written, and of several values of a key only the last is. Where the partition has
-    followers it is written at once: its role may change in this very turn.
+ 1. A partition's log is replayed once, by one thread, before any decision is made on it.
+ 2. All of a machine's requests in the inbox are decided in one turn, and each sees the effects of the earlier
+    ones.
+ 3. A decision is staged before it is written, and only the last value of each key is written. If the
+    partition has followers, the decision is written immediately, because the broker's role can change within
+    the turn.
 
-What a turn decides is in a `ShardDraft` until it is committed.
+A machine is the state machine of one group or transactional id, and a shard holds the machines of one
+partition. A turn is one round in which a broker processes its queued requests in one LMDB transaction. A
+turn's decisions are kept in a `ShardDraft` until they are committed.
 
 Source: Kafka CoordinatorRuntime.
 """
@@ -32,8 +38,9 @@ from streamlog.broker.coordinators.coordinator_shard import (
 )
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
 from streamlog.broker.partitions.checkpointing import save_fold
+from streamlog.broker.turns.barrier import without_turns
 from streamlog.core.coordinator_partition import coordinator_partition
-from streamlog.core.machine import ASKING, Decision, TransactionEnded
+from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, TransactionEnded
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import (
     CoordinatorLoadInProgressError,
@@ -52,104 +59,106 @@ if TYPE_CHECKING:
     from streamlog.broker.turns.pending import Pending, Turn
 
 REPLICATED_WITHIN_MS: Final = 5_000
-"""Kafka's offsets.commit.timeout.ms: until a record is replicated, or who asked has to ask again."""
+"""The time allowed for replicating a record before the client must retry (offsets.commit.timeout.ms)."""
 
 
 class Coordinator:
-    """One kind of coordinator at one broker. Everything but look-ups and loading runs inside the broker's turn."""
+    """One kind of coordinator on one broker. Everything except lookups and loading runs inside a turn."""
 
     topic: ClassVar[str]
-    """Whose partitions keep the machines."""
-    due_at_once_max: ClassVar[int] = 256
-    """So many machines whose time has come one turn decides; the others follow."""
-    answers_wait: ClassVar[bool] = False
-    """Answers wait for all records of the partition: they tell more than what they changed themselves."""
+    """The internal topic whose partitions store the machines."""
+    due_per_turn_max: ClassVar[int] = 256
+    """The maximum number of machines whose deadlines one turn handles. The rest wait for the next turn."""
+    responses_await_replication: ClassVar[bool] = False
+    """Whether responses that write nothing also wait for replication, since they reveal earlier writes."""
 
     count: Callable[[ShardDraft], None] | None = None
-    """Counts what a turn has decided, once it is applied: metrics."""
+    """A hook that updates the metrics after a turn's decisions are applied."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._shards: dict[int, CoordinatorShard] = {}
-        """By the number of the partition."""
+        """The loaded shards, by partition number."""
         self._leaving: dict[int, CoordinatorShard] = {}
-        self._met: dict[str, HostedMachine] = {}
-        """What turns have asked for, by name: of those shards."""
+        self._cached: dict[str, HostedMachine] = {}
+        """A cache of the loaded machines that turns have used, by name."""
         self._load_lock = broker.runtime.turn_lock()
         self._next_token = count(1).__next__
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({len(self._shards)} partitions)"
 
-    # -- what a kind says --------------------------------------------------------------------------------------------
+    # -- hooks for subclasses --------------------------------------------------------------------------------
 
     def new_machine(self, name: str) -> Any:
-        """A `core.machine.Machine` that nobody has heard of."""
+        """Create an empty `core.machine.Machine` for `name`."""
         raise NotImplementedError
 
     def name_of(self, key: bytes) -> str | None:
-        """Whose record this is; None: of a kind this version does not know."""
+        """Return the name of the machine that a record key belongs to, or None for an unknown record type."""
         raise NotImplementedError
 
     def encode(self, value: Any) -> bytes | None:
-        """The value of a record, as it is written: asked for once a turn, of the last one of each key."""
+        """Encode a record value for writing. Only the last staged value of each key is encoded."""
         encoded: bytes | None = value
         return encoded
 
     def host(self, name: str, shard: CoordinatorShard) -> HostedMachine:
-        """A machine, with what is kept beside it."""
+        """Create a machine and wrap it in a `HostedMachine`, which adds the coordinator's bookkeeping."""
         return HostedMachine(name, self.new_machine(name), shard)
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
-        """Its machines are as their records tell; nobody else sees them yet."""
+        """Finish loading a shard after its records are replayed and before other threads can see it."""
 
     def on_unloaded(self, shard: CoordinatorShard) -> None:
-        """Another broker leads it. Again changes nothing."""
+        """Clean up after another broker has become the shard's leader. Must be idempotent."""
 
     def event_when_late(self, late_ms: int) -> object:
-        """What tells a machine that its coordinator was late itself; None: it makes no difference."""
+        """Return the event that tells a machine that its coordinator was paused, or None if not needed."""
         return None
 
     def expire(self) -> None:
-        """Have machines forget what nobody has used for long; nobody waits for it. Called from time to time."""
+        """Start expiring unused state, without waiting for the result. Called periodically."""
 
     def forget_topic(self, topic: str) -> None:
-        """A topic was deleted: one of the same name, later, is another. Returns when the machines know it."""
+        """Remove the machines' state for a deleted topic, and wait until that is done."""
 
-    # -- look-ups, by any thread -------------------------------------------------------------------------------------
+    # -- lookups, from any thread ----------------------------------------------------------------------------
 
     def home_of(self, name: str) -> Partition:
-        """The partition that keeps a machine. Raises CoordinatorNotAvailableError."""
+        """Return the partition that stores a machine. Raises CoordinatorNotAvailableError."""
         image = self._broker.metadata.image.topics.get(self.topic)
         if image is None:
-            raise CoordinatorNotAvailableError(f"{name!r}: topic {self.topic} does not exist yet")
+            raise CoordinatorNotAvailableError(
+                f"no coordinator for {name!r}: topic {self.topic} does not exist yet"
+            )
         return self._broker.partition(self.topic, coordinator_partition(name, len(image.partitions)))
 
     def find(self, name: str) -> Any:
-        """What is hosted under a name, or None. Raises NotCoordinatorError."""
+        """Return the `HostedMachine` for `name`, or None. Raises NotCoordinatorError."""
         partition = self.home_of(name)
         shard = self.load(partition)
         found = shard.machines.get(name)
-        if self._shards.get(partition.number) is not shard:  # unloaded in between
+        if self._shards.get(partition.number) is not shard:  # unloaded in the meantime
             raise not_coordinator(name, partition)
         return found
 
     def all(self) -> Iterator[Any]:
-        """Everything that is hosted by now."""
+        """Iterate over the `HostedMachine` objects of all loaded shards."""
         return chain.from_iterable([list(shard.machines.values()) for shard in list(self._shards.values())])
 
     @property
     def loaded_count(self) -> int:
-        """Partitions whose machines are loaded."""
+        """The number of partitions whose machines are loaded."""
         return len(self._shards)
 
     @property
     def waiting_count(self) -> int:
-        """Requests that a later decision answers."""
+        """The number of parked requests, which a later decision will answer."""
         return sum([len(shard.waiting) for shard in list(self._shards.values())])
 
     def is_waiting(self, pending: Pending) -> bool:
-        """Whether a later decision answers a request."""
+        """Return whether a request is parked until a later decision."""
         return any(pending.token in shard.waiting for shard in list(self._shards.values()))
 
     def next_deadline_ms(self) -> int | None:
@@ -157,7 +166,7 @@ class Coordinator:
         return min([due_ms for due_ms in found if due_ms is not None], default=None)
 
     def check_readable(self, partition: Partition) -> None:
-        """Raises CoordinatorLoadInProgressError where a new leader does not know yet what is replicated (KIP-207)."""
+        """Raise CoordinatorLoadInProgressError if a new leader's high watermark is still stale (KIP-207)."""
         leadership = partition.leadership
         if (
             not partition.has_one_replica
@@ -165,13 +174,13 @@ class Coordinator:
             and not is_readable(leadership, partition.state)
         ):
             raise CoordinatorLoadInProgressError(
-                f"{partition.name} has just got another leader, which does not know yet what is replicated; ask again"
+                f"the new leader of {partition.name} has not determined the high watermark yet; try again"
             )
 
-    # -- loading -----------------------------------------------------------------------------------------------------
+    # -- loading ---------------------------------------------------------------------------------------------
 
     def load_all(self) -> None:
-        """Load what this broker leads. Raises the first error there was, once all that can be loaded is."""
+        """Load all partitions that this broker leads. Raise the first error only after trying them all."""
         errors: list[StreamlogError] = []
         image = self._broker.metadata.image.topics.get(self.topic)
         for number, one in enumerate(() if image is None else image.partitions):
@@ -184,49 +193,54 @@ class Coordinator:
             raise errors[0]
 
     def take_over(self, partition: Partition) -> None:
-        """We lead a partition: its deadlines are ours."""
+        """Load a partition that this broker leads, and schedule its deadlines."""
         if partition.serves:
             try:
                 self.load(partition)
             except NotCoordinatorError:
-                return  # no longer
+                return  # leadership was lost again
             if self.next_deadline_ms() is not None:
                 self._broker.plan_service()
 
     def load(self, partition: Partition, leads: bool = False) -> CoordinatorShard:
-        """The machines of a partition, folded at the first call. leads: it is known that we lead it.
+        """Return a partition's shard, replaying its log on the first call.
 
-        Raises NotCoordinatorError where another broker does.
+        Raises NotCoordinatorError if another broker leads the partition. Pass `leads=True` if the caller has
+        already checked that.
         """
         shard = self._shards.get(partition.number)
         if shard is not None:
             return shard
         if self._load_lock._is_owned():
             raise ReentrantCallError(
-                f"{partition.name} is being loaded by this very thread, which a signal handler or __del__ interrupted; "
-                "ask outside of it"
+                "a signal handler or __del__ interrupted this thread while it was loading "
+                f"{partition.name}; make the call outside the handler or finalizer"
             )
-        with self._load_lock:
-            shard = self._shards.get(partition.number)
-            if shard is None:
-                if not (leads or partition.serves):
-                    raise not_coordinator(self.topic, partition)
-                shard = CoordinatorShard(partition, self)
-                shard.replay(self._broker.environment, self._broker.clock.monotonic_ms())
-                self.on_loaded(shard)
-                self._shards[partition.number] = shard
-                if len(shard.deadlines):
-                    self._broker.has_earlier_deadline = True
-            return shard
+        # Keep this thread from running turns during the load. A turn run by a finalizer would also process
+        # other threads' requests, and they would fail with the error above.
+        return without_turns(self._broker, self._load_lock, partial(self._fold, partition, leads))
+
+    def _fold(self, partition: Partition, leads: bool) -> CoordinatorShard:
+        shard = self._shards.get(partition.number)
+        if shard is None:
+            if not (leads or partition.serves):
+                raise not_coordinator(self.topic, partition)
+            shard = CoordinatorShard(partition, self)
+            shard.replay(self._broker.environment, self._broker.clock.monotonic_ms())
+            self.on_loaded(shard)
+            self._shards[partition.number] = shard
+            if len(shard.deadlines):
+                self._broker.has_earlier_deadline = True
+        return shard
 
     def unload(self, partition: Partition) -> None:
-        """Another broker leads the partition. Called by the runner; again changes nothing."""
+        """Drop a partition's shard after leadership has moved. Idempotent; called under the turn lock."""
         number = partition.number
-        with self._load_lock:  # until it is loaded: what we do not meet here would stay for ever
+        with self._load_lock:  # wait for a load in progress, or its shard would never be dropped
             if number in self._shards:
                 self._leaving[number] = self._shards[number]
-                del self._shards[number]  # first: who looks something up sees that it is gone
-                self._met = {}
+                del self._shards[number]  # first, so that concurrent lookups notice the unload
+                self._cached = {}
             shard = self._leaving.get(number)
             if shard is None:
                 return
@@ -235,37 +249,37 @@ class Coordinator:
                 hosted.is_gone = True
                 hosted.notify()
             self.on_unloaded(shard)
-            del self._leaving[number]  # last: cut short, we find it again
+            del self._leaving[number]  # last, so that an interrupted call can be repeated
 
     def make(self, name: str, shard: CoordinatorShard) -> Any:
-        """Host a machine; the one there is if another thread was faster."""
+        """Create and host a machine, or return the existing one if another thread created it first."""
         return shard.machines.setdefault(name, self.host(name, shard))
 
     def close(self, refusal: StreamlogError, answer: Answer) -> None:
-        """No turn runs any more: whoever waits learns it."""
+        """Fail all parked requests with `refusal`, because no more turns will run."""
         for shard in self._shards.values():
             shard.refuse_waiting(answer, lambda name: refusal)
             shard.deadlines.clear()
 
-    # -- deciding ----------------------------------------------------------------------------------------------------
+    # -- deciding --------------------------------------------------------------------------------------------
 
     def decide(self, turn: Turn, pending: Pending, request: Any) -> object:
-        """Let the request's machine decide. May return DEFER."""
+        """Pass a request to its machine. May return DEFER."""
         try:
             staged = self.staged(turn, request.name)
-        except StorageError as error:  # it cannot be read: the trouble of who asks for it, only
+        except StorageError as error:  # an unreadable shard fails only this request, not the turn
             turn.fail(pending, error)
             return None
         return self.decide_event(turn, staged, pending, request.event)
 
     def decide_event(self, turn: Turn, staged: MachineDraft, pending: Pending, event: Any) -> object:
-        """Decide an event on its machine. May return DEFER."""
+        """Have the machine handle an event, and stage the decision. May return DEFER."""
         decision = staged.machine.handle(self.with_token(pending, event), turn.now_ms, turn.wall_ms)
         self.stage(turn, staged, decision, pending)
         return None
 
     def with_token(self, pending: Pending, event: Any, **changes: Any) -> Any:
-        """The event under the number by which its request is answered, if it may have to wait for that."""
+        """If the event has a token field, fill it in. The token matches a later reply to its request."""
         if not hasattr(event, "token"):
             return event
         if not pending.token:
@@ -273,26 +287,26 @@ class Coordinator:
         return msgspec.structs.replace(event, token=pending.token, **changes)
 
     def staged(self, turn: Turn, name: str) -> MachineDraft:
-        """A machine with all that this turn has decided about it by now. Raises NotCoordinatorError, StorageError."""
-        hosted = self._met.get(name)
+        """Return a machine with this turn's decisions applied. Raises NotCoordinatorError, StorageError."""
+        hosted = self._cached.get(name)
         if hosted is None or self._broker.replication is not None:
             hosted = self._led(turn, name)
         shard = hosted.shard
         return (turn.shard_drafts.get(shard) or self._begin(turn, shard)).staged(hosted)
 
     def _led(self, turn: Turn, name: str) -> HostedMachine:
-        """What is hosted under a name that we lead in this turn; made where there is nothing."""
+        """Check that this broker coordinates `name` in this turn, and return or create its machine."""
         partition = self.home_of(name)
         if self._broker.replication is not None:
             self._broker.replication.check_coordinates(turn, partition)
         shard = self.load(partition, leads=True)
         hosted: HostedMachine = shard.machines.get(name) or self.make(name, shard)
-        self._met[name] = hosted
+        self._cached[name] = hosted
         return hosted
 
     def drop(self, hosted: HostedMachine) -> None:
-        """Nobody would miss it; who has just looked it up looks again."""
-        self._met.pop(hosted.name, None)
+        """Remove an unused machine, and notify its watchers so that they look it up again."""
+        self._cached.pop(hosted.name, None)
         hosted.shard.machines.pop(hosted.name, None)
         hosted.is_gone = True
         hosted.notify()
@@ -308,12 +322,15 @@ class Coordinator:
         return draft
 
     def ask(self, turn: Turn, name: str, event: Any) -> None:
-        """Decide what another request of this turn depends on. Raises what its machine raises."""
+        """Decide and stage an event that another request in this turn depends on. Raises if rejected."""
         staged, decision = self.consider(turn, name, event)
         self.stage(turn, staged, decision, None)
 
     def consider(self, turn: Turn, name: str, event: Any) -> tuple[MachineDraft, Decision[Any]]:
-        """Decide an event that goes along with another request. Nothing is staged yet. Raises what refuses it."""
+        """Return the decision on an event that is part of another request, but do not stage it.
+
+        Raises the machine's error if it rejects the event.
+        """
         staged = self.staged(turn, name)
         decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
         for _, answer in decision.replies:
@@ -322,11 +339,11 @@ class Coordinator:
         return staged, decision
 
     def stage(
-        self, turn: Turn, staged: MachineDraft, decision: Decision[Any], asking: Pending | None
+        self, turn: Turn, staged: MachineDraft, decision: Decision[Any], requester: Pending | None
     ) -> None:
-        """Take a decision over with this turn, and answer whom it names.
+        """Stage a decision in this turn, and queue its replies.
 
-        asking:  who asked for it; it waits if the decision does not answer it.
+        `requester` is the request that caused the decision. It is parked if the decision does not answer it.
         """
         broker, shard = self._broker, staged.hosted.shard
         draft = turn.shard_drafts[shard]
@@ -343,10 +360,10 @@ class Coordinator:
                 draft.records.update(decision.records)
                 self.write(turn, draft, decision.producer)
         staged.decisions.append(decision)
-        end_offset = -1 if broker.replication is None else self._write_at_once(turn, draft, decision)
+        end_offset = -1 if broker.replication is None else self._write_immediately(turn, draft, decision)
         for token, answer in decision.replies:
-            if token == ASKING or (asking is not None and token == asking.token):
-                pending, asking = asking, None
+            if token == IMMEDIATE_TOKEN or (requester is not None and token == requester.token):
+                pending, requester = requester, None
             else:
                 pending = draft.release(token)
             if pending is None:
@@ -357,18 +374,20 @@ class Coordinator:
                 turn.replies.append((pending, answer, None))
             else:
                 self._answer_replicated(turn, pending, answer, shard.partition, end_offset)
-        if asking is not None:
-            if asking.token:
-                draft.waiting[asking.token] = asking
+        if requester is not None:
+            if requester.token:
+                draft.waiting[requester.token] = requester
             else:
-                turn.reply(asking, None)  # it has no answer
+                turn.reply(requester, None)  # this event has no reply
 
-    def _write_at_once(self, turn: Turn, draft: ShardDraft, decision: Decision[Any]) -> int:
-        """The partition may have followers: where the answers' records end, if they wait until those are replicated."""
+    def _write_immediately(self, turn: Turn, draft: ShardDraft, decision: Decision[Any]) -> int:
+        """Write the staged records now. Return the offset that replies must wait for, or -1 if none."""
         self.write(turn, draft)
         partition = draft.shard.partition
         state = turn.partition_drafts.get(partition) or partition.state
-        waits = (decision.records or self.answers_wait) and state.high_watermark < state.log_end_offset
+        waits = (
+            decision.records or self.responses_await_replication
+        ) and state.high_watermark < state.log_end_offset
         return state.log_end_offset if waits else -1
 
     def _answer_replicated(
@@ -380,9 +399,9 @@ class Coordinator:
         acknowledgements.park(turn, pending, answer, waiting, REPLICATED_WITHIN_MS)
 
     def write(self, turn: Turn, draft: ShardDraft, producer: tuple[int, int] | None = None) -> None:
-        """Append what is staged.
+        """Append the staged records to the partition.
 
-        producer:  whose transaction it is part of; it counts with that one's marker (KIP-447).
+        If `producer` is given, they are part of its transaction and take effect with its marker (KIP-447).
         """
         records = draft.records
         if not records:
@@ -395,7 +414,7 @@ class Coordinator:
         else:
             from streamlog.broker.partitions.producer_states import observe_data
 
-            # The coordinator writes in its client's place: no sequences to be checked, as in Kafka.
+            # The coordinator writes on the client's behalf, so, as in Kafka, sequences are not checked.
             batch = seal_v2_columns(
                 keys,
                 values,
@@ -412,9 +431,9 @@ class Coordinator:
             draft.unreplicated_end = turn.partition_drafts[partition].log_end_offset
 
     def end_transaction(self, turn: Turn, partition: Partition, producer_id: int, is_commit: bool) -> None:
-        """Its marker is about to be staged in a partition of ours: what it has written there counts now, or never did."""
+        """Commit or discard a transaction's pending records, just before its marker is staged here."""
         draft = self._draft(turn, self.load(partition, leads=True))
-        self.write(turn, draft)  # which comes before it
+        self.write(turn, draft)  # staged records must precede the marker
         if not partition.has_one_replica:
             draft.unreplicated_end = (
                 turn.partition_drafts.get(partition) or partition.state
@@ -428,12 +447,13 @@ class Coordinator:
             if machine.holds(producer_id):
                 draft.staged(draft.shard.machines[name]).decisions.append(ended)
 
-    # -- time --------------------------------------------------------------------------------------------------------
+    # -- time ------------------------------------------------------------------------------------------------
 
     def on_tick(self, turn: Turn) -> None:
-        """Let every machine whose deadline has come decide.
+        """Handle the machines whose deadlines have passed.
 
-        First what needs no record, which a full disk must not keep from happening; the others follow with the next tick.
+        Decisions without records go first, so that a full disk cannot block them. The others follow in the
+        next tick.
         """
         now_ms = turn.now_ms
         due = [shard for shard in self._shards.values() if (shard.deadlines.next_ms or now_ms + 1) <= now_ms]
@@ -447,27 +467,27 @@ class Coordinator:
             ):
                 self.stage(turn, staged, staged.machine.handle(late, now_ms, turn.wall_ms), None)
         else:
-            found = list(islice(self._decided(turn, due), self.due_at_once_max))
+            found = list(islice(self._decided(turn, due), self.due_per_turn_max))
             for staged, decision in [one for one in found if not one[1].records] or found:
                 self.stage_due(turn, staged, decision)
         for shard in self._shards.values() if late is not None else due:
             turn.effects.append(partial(shard.deadlines.reschedule, now_ms, shard.machines))
 
     def stage_due(self, turn: Turn, staged: MachineDraft, decision: Decision[Any]) -> None:
-        """Take over what time has decided."""
+        """Stage a decision that was triggered by a deadline."""
         self.stage(turn, staged, decision, None)
 
     def _decided(
         self, turn: Turn, due: list[CoordinatorShard]
     ) -> Iterator[tuple[MachineDraft, Decision[Any]]]:
-        """What time brings to the machines whose deadline has come."""
+        """Yield the non-empty decisions of the machines whose deadlines have passed."""
         for staged in self._may_decide(turn, [(shard, shard.deadlines.due(turn.now_ms)) for shard in due]):
             decision = staged.machine.on_deadline(turn.now_ms, turn.wall_ms)
             if not decision.is_empty:
                 yield staged, decision
 
     def _may_decide(self, turn: Turn, names: list[tuple[CoordinatorShard, Any]]) -> Iterator[MachineDraft]:
-        """Those of which nothing was decided yet, and which we lead: this very turn may have ended that."""
+        """Yield the machines with no decision in this turn, skipping shards this broker no longer leads."""
         for shard, some in names:
             partition = shard.partition
             if not partition.has_one_replica and partition.draft(turn).leadership is None:
@@ -479,10 +499,13 @@ class Coordinator:
                 if is_untouched and name in shard.machines:
                     yield draft.staged(shard.machines[name])
 
-    # -- checkpoints -------------------------------------------------------------------------------------------------
+    # -- checkpoints -----------------------------------------------------------------------------------------
 
     def save_overdue(self) -> int:
-        """Save the folds that have grown enough; not inside a turn, one thread at a time. Returns how many."""
+        """Write the checkpoints that are due, and return how many were written.
+
+        Call this outside of turns, from one thread at a time.
+        """
         saved = 0
         for shard in [shard for shard in list(self._shards.values()) if shard.is_overdue]:
             shard.is_overdue = False
@@ -494,5 +517,8 @@ class Coordinator:
 
 
 def not_coordinator(name: str, partition: Partition) -> NotCoordinatorError:
-    says = f"{name!r}: broker {partition.leader_id} leads {partition.name} and coordinates it"
-    return NotCoordinatorError(says, group_id=name, leader=partition.leader_id)
+    message = (
+        f"not the coordinator for {name!r}: the coordinator is broker {partition.leader_id}, the leader of "
+        f"{partition.name}"
+    )
+    return NotCoordinatorError(message, group_id=name, leader=partition.leader_id)

@@ -1,14 +1,19 @@
-"""One partition of a coordinator's topic, and what a turn decides about it.
+"""One partition of a coordinator's topic (a shard), and the uncommitted changes to it (a draft).
 
-    log --replay--> CoordinatorShard: the machines of all names that hash there, who waits for them, their deadlines
+    log --replay--> CoordinatorShard: the machines that hash to it, their parked requests and their deadlines
     turn --stage--> ShardDraft: decisions, by machine --commit--> `ShardDraft.apply`
 
+A machine is the state machine of one group or transactional id. A turn is one round in which a broker
+processes its queued requests in one LMDB transaction. A parked request is one that waits for a later
+decision, such as a JoinGroup.
+
 Invariants:
- 1. A machine changes only in `ShardDraft.apply`, an effect of a turn that committed, or while its shard is being loaded.
-    Who waits, deadlines and counts change with it: a turn that is dropped loses none of them.
- 2. A request that waits is answered by its token, exactly once, by whatever later decision names it.
- 3. Where a partition has followers, what a machine says is told once its records are replicated
-    (`HostedMachine.replicated`). A leader that was cut off goes on deciding, and nobody keeps what it decides.
+ 1. A machine changes only while its shard is loading or in `ShardDraft.apply`, which is an effect of a
+    committed turn. Parked requests, deadlines and counters change with it, so a discarded turn loses none of
+    them.
+ 2. A parked request is answered exactly once, by the later decision that replies to its token.
+ 3. If a partition has followers, a machine's state becomes visible only after its records are replicated
+    (`HostedMachine.replicated`). An isolated leader keeps making decisions, and those will be lost.
 
 Sources: Kafka CoordinatorShard, SnapshottableCoordinator.
 """
@@ -38,7 +43,7 @@ CHECKPOINT_EVERY_RECORDS: Final = 4096
 
 
 class CoordinatorShard:
-    """All of one partition: it comes with the leadership, and goes with it."""
+    """A coordinator's state for one partition. It exists only while this broker leads the partition."""
 
     __slots__ = (
         "coordinator",
@@ -53,25 +58,25 @@ class CoordinatorShard:
 
     def __init__(self, partition: Partition, coordinator: Any) -> None:
         self.coordinator = coordinator
-        """Its `Coordinator`."""
+        """The `Coordinator` that owns the shard."""
         self.partition = partition
         self.machines: dict[str, Any] = {}
-        """`HostedMachine`, by name."""
+        """The `HostedMachine` for each name."""
         self.deadlines = Deadlines(partition.home)
         self.waiting: dict[int, Pending] = {}
-        """Requests that a later decision answers, by token."""
+        """The parked requests, by token."""
         self.keys_saved = 0
-        """How large the checkpoint is."""
+        """The number of keys in the checkpoint."""
         self.unsaved_records = 0
-        """How far it is behind."""
+        """The number of records written since the checkpoint."""
         self.is_overdue = False
-        """Another is worth it."""
+        """Whether a new checkpoint is due."""
 
     def __repr__(self) -> str:
         return f"CoordinatorShard({self.partition.name}, {len(self.machines)} machines, {len(self.waiting)} waiting)"
 
     def replay(self, environment: Environment, now_ms: int) -> None:
-        """Make the machines as the log tells them, from its checkpoint on. Raises CorruptRecordError."""
+        """Rebuild the machines from the checkpoint and the log after it. Raises CorruptRecordError."""
         state, fold = self.partition.state, LogFold(self.partition.log_id)
         with environment.snapshot() as snapshot:
             pieces = load_fold(snapshot, fold.log_id)
@@ -91,7 +96,11 @@ class CoordinatorShard:
                 machine.hold(producer_id, [(key, held)])
 
     def note_written(self, record_count: int) -> None:
-        """Many records are behind a checkpoint: another is worth it, unless it would be larger still."""
+        """Count written records, and request a checkpoint when one is due.
+
+        One is due once the count reaches both `CHECKPOINT_EVERY_RECORDS` and the number of keys in the last
+        checkpoint.
+        """
         self.unsaved_records += record_count
         if self.unsaved_records >= max(CHECKPOINT_EVERY_RECORDS, self.keys_saved):
             self.unsaved_records = 0
@@ -99,16 +108,16 @@ class CoordinatorShard:
             self.partition.home.on_checkpoint_due()
 
     def refuse_waiting(self, answer: Answer, refusal: Callable[[str], StreamlogError]) -> None:
-        """Nothing is decided here any more: tell whoever waits. refusal: what is told of a name."""
+        """Fail all parked requests. `refusal` returns the error for a machine name."""
         while True:
             token, pending = next(iter(self.waiting.items()), (0, None))
             if pending is None:
                 return
             answer(pending, None, refusal(pending.request.name))  # type: ignore[attr-defined]
-            del self.waiting[token]  # last: after an interrupt it is told again
+            del self.waiting[token]  # last, so that an interrupted call answers the request again
 
     def _machine_of(self, key: bytes) -> Any:
-        """Whose record it is; None: of a kind this version does not know."""
+        """Return the machine that a record key belongs to, or None for an unknown record type."""
         name = self.coordinator.name_of(key)
         return (
             None if name is None else (self.machines.get(name) or self.coordinator.make(name, self)).machine
@@ -116,7 +125,7 @@ class CoordinatorShard:
 
 
 class HostedMachine(Watched):
-    """A machine and what its host keeps beside it. Who listens is told when there is news of it."""
+    """A state machine and the coordinator's bookkeeping for it. Watchers are notified of relevant changes."""
 
     __slots__ = ("_unreplicated", "is_gone", "machine", "name", "scheduled_ms", "shard")
 
@@ -125,10 +134,11 @@ class HostedMachine(Watched):
         self.name = name
         self.machine = machine
         self.shard = shard
-        # Its entry among the deadlines; the machine may want later, which is seen when the entry comes up.
+        # The time of the machine's entry in `Deadlines`. The actual deadline may be later, which is detected
+        # when the entry comes due.
         self.scheduled_ms: int | None = None
         self.is_gone = False
-        """Another broker hosts it."""
+        """Whether the machine was dropped or has moved to another broker."""
         self._unreplicated: list[tuple[int, Any]] = []
 
     def __repr__(self) -> str:
@@ -139,13 +149,13 @@ class HostedMachine(Watched):
         return self.shard.partition
 
     def publish(self) -> None:
-        """The machine has changed. Again changes nothing."""
+        """Update the deadline after the machine has changed. This method is idempotent."""
         self.shard.deadlines.note(self)
 
-    # -- what is replicated ------------------------------------------------------------------------------------------
+    # -- replicated state ------------------------------------------------------------------------------------
 
     def note_unreplicated(self, end_offset: int) -> None:
-        """The machine is about to take over records that end there: keep it as it is until they are replicated."""
+        """Keep a copy of the current state until the records up to `end_offset` are replicated."""
         mark = self.partition.state.high_watermark
         kept = [one for one in self._unreplicated if one[0] > mark]
         if not kept or kept[-1][0] != end_offset:
@@ -153,8 +163,9 @@ class HostedMachine(Watched):
         self._unreplicated = kept
 
     def replicated(self, question: Callable[[Any], AnswerT]) -> AnswerT:
-        """Ask the machine as far as its records are replicated. By any thread."""
-        # In this order: what is replicated meanwhile may be told or not, what could be taken back never.
+        """Call `question` with the machine's latest replicated state. Safe to call from any thread."""
+        # Read the high watermark first. The result may then miss a change that is replicated in the meantime,
+        # but it never includes one that could be rolled back.
         mark = self.partition.state.high_watermark
         newest = question(self.machine)
         for end_offset, before in self._unreplicated:
@@ -164,17 +175,17 @@ class HostedMachine(Watched):
 
 
 class MachineDraft(msgspec.Struct, eq=False):
-    """What a turn has decided about one machine."""
+    """A turn's decisions about one machine."""
 
     hosted: Any
     committed: Any
     """The machine as it was before the turn."""
     machine: Any
-    """The machine with all that is decided: the next event is decided on it."""
+    """The machine with this turn's decisions applied, which handles the next event."""
     decisions: list[Decision[Any]] = []
     applied_count: int = 0
     postponed: list[Any] = []
-    """Events that cannot be refused any more: decided with the next one, or before the turn is written."""
+    """Events that were validated but not staged yet. They are staged before the next event or write."""
 
     def catch_up(self) -> None:
         if self.decisions and self.machine is self.committed:
@@ -185,21 +196,21 @@ class MachineDraft(msgspec.Struct, eq=False):
 
 
 class ShardDraft(msgspec.Struct, eq=False):
-    """What a turn has decided about the machines of one shard."""
+    """A turn's decisions about the machines of one shard."""
 
     shard: CoordinatorShard
     machines: dict[str, MachineDraft] = {}
     records: dict[bytes, Any] = {}
-    """Not written yet: the newest value of each key."""
+    """The staged records that have not been written yet, with only the latest value of each key."""
     record_count: int = 0
-    """Those that are written."""
+    """The number of records written."""
     unreplicated_end: int = -1
-    """Where they end, if others have to copy them before they count."""
+    """The end offset of the written records if they must be replicated to take effect, or -1."""
     waiting: dict[int, Pending] = {}
     answered: list[int] = []
 
     def staged(self, hosted: HostedMachine) -> MachineDraft:
-        """A machine as this turn has it by now."""
+        """Return a machine's draft, with all of this turn's decisions so far applied."""
         name, machines = hosted.name, self.machines
         staged = machines.get(name)
         if staged is None:
@@ -209,7 +220,7 @@ class ShardDraft(msgspec.Struct, eq=False):
         return staged
 
     def release(self, token: int) -> Pending | None:
-        """A request that waits, to be answered by this turn."""
+        """Unpark and return the request with this token, so that this turn can answer it."""
         pending = self.waiting.pop(token, None)
         if pending is None:
             pending = self.shard.waiting.get(token)
@@ -217,7 +228,7 @@ class ShardDraft(msgspec.Struct, eq=False):
         return pending
 
     def apply(self) -> None:
-        """Take all of it over: an effect of the turn. Again changes nothing."""
+        """Apply the draft to the shard, as an effect of the committed turn. This method is idempotent."""
         shard, end_offset = self.shard, self.unreplicated_end
         for staged in self.machines.values():
             decisions = staged.decisions

@@ -1,7 +1,8 @@
-"""When the machines of one partition want to be looked at next.
+"""The deadlines of a coordinator's state machines (groups or transactional ids) in one partition.
 
-A heap of (when, name), one entry a machine that counts. Sessions and timeouts move all the time, mostly to later: an
-entry stays where it is, and its machine is asked again when it comes up.
+The deadlines are a heap of (time, name) with one effective entry per machine. Sessions and timeouts move
+constantly, and usually to a later time. An entry is therefore left in place, and its machine is asked for its
+current deadline when the entry comes due.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ if TYPE_CHECKING:
     from streamlog.broker.coordinators.coordinator_shard import HostedMachine
 
 LATE_MS_MAX: Final = 2_000
-"""Who comes later than this to a deadline was stopped (a debugger, SIGSTOP), as its whole process: nobody is blamed."""
+"""A tick later than this means the process was paused (debugger, SIGSTOP), not that a client died."""
 
 
 class Deadlines:
-    """Changed inside turns, by effects of those that were committed, and while its machines are loaded."""
+    """A heap of deadlines. It is modified only by effects of committed turns, and during loading."""
 
     __slots__ = ("_broker", "_heap")
 
@@ -38,7 +39,7 @@ class Deadlines:
         return self._heap[0][0] if self._heap else None
 
     def note(self, hosted: HostedMachine) -> None:
-        """A machine has changed. Only an earlier deadline needs a new entry."""
+        """Schedule a machine after it has changed. Only an earlier deadline needs a new entry."""
         deadline_ms = hosted.machine.next_deadline_ms()
         if deadline_ms is None or (hosted.scheduled_ms is not None and hosted.scheduled_ms <= deadline_ms):
             return
@@ -48,16 +49,16 @@ class Deadlines:
         heappush(self._heap, (deadline_ms, hosted.name))
 
     def due(self, now_ms: int) -> Iterator[str]:
-        """The machines of all entries that are due; the heap is left as it is, the turn may still be dropped."""
-        heap, places = self._heap, [0]
-        while places:
-            place = places.pop()
-            if place < len(heap) and heap[place][0] <= now_ms:
-                yield heap[place][1]
-                places += (2 * place + 1, 2 * place + 2)
+        """Yield the names of all due entries, leaving the heap unchanged in case the turn is discarded."""
+        heap, indexes = self._heap, [0]
+        while indexes:
+            index = indexes.pop()
+            if index < len(heap) and heap[index][0] <= now_ms:
+                yield heap[index][1]
+                indexes += (2 * index + 1, 2 * index + 2)
 
     def reschedule(self, now_ms: int, machines: Mapping[str, HostedMachine]) -> None:
-        """Take off what was due, and put back when each machine wants to be looked at next."""
+        """Remove the due entries, and schedule each of their machines for its next deadline."""
         due: dict[str, None] = {}
         while self._heap and self._heap[0][0] <= now_ms:
             due[heappop(self._heap)[1]] = None

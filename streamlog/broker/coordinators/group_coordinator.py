@@ -1,9 +1,9 @@
-"""The group coordinator: the rules of `core.group`, hosted on the partitions of `__consumer_offsets`.
+"""The group coordinator: it runs the rules of `core.group` and stores their state in `__consumer_offsets`.
 
-    JoinGroup, SyncGroup, Heartbeat, OffsetCommit, ... --> GroupMachine --> members, generations, committed offsets
+    JoinGroup, SyncGroup, Heartbeat, OffsetCommit, ... --> GroupMachine --> members, generations, offsets
 
-What is alike for all coordinators is in `coordinator`. Here is what groups need besides: whether the partitions exist
-that are committed, topics that were deleted, groups that nobody uses, and what members of this process look at.
+The shared logic is in `coordinator`. This module adds what is specific to groups: checking that committed
+partitions exist, handling deleted topics, dropping unused groups, and lookups for in-process members.
 
 Sources: Kafka GroupCoordinatorService, GroupCoordinatorShard.
 """
@@ -21,7 +21,7 @@ from streamlog.broker.coordinators.coordinator_shard import CoordinatorShard, Ma
 from streamlog.broker.coordinators.hosted_group import HostedGroup
 from streamlog.broker.coordinators.offset_commits import check_epoch, check_stable, of_known_partitions
 from streamlog.broker.requests.api import GroupRequest
-from streamlog.broker.turns.pending import DEFER, Pending, Turn, wait_until_told
+from streamlog.broker.turns.pending import DEFER, Pending, Turn, wait_until_processed
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_draft import GroupChanged, OffsetsHeld, OffsetsStored
@@ -39,7 +39,7 @@ MEMBER_NAME_CHARACTERS_MAX: Final = 1_000
 
 
 class GroupCoordinator(Coordinator):
-    """All groups of one broker. Everything but the look-ups runs inside the broker's turn."""
+    """The groups that one broker coordinates. Everything except lookups runs inside the broker's turn."""
 
     topic = CONSUMER_OFFSETS_TOPIC
 
@@ -54,18 +54,18 @@ class GroupCoordinator(Coordinator):
             offsets_retention_ms=config.offsets_retention_minutes * 60_000,
         )
 
-    # -- look-ups, by any thread -------------------------------------------------------------------------------------
+    # -- lookups, from any thread ----------------------------------------------------------------------------
 
     def group(self, group_id: str) -> HostedGroup | None:
-        """The group, or None if nobody has ever joined it or committed for it."""
+        """Return the group, or None if it does not exist."""
         found: HostedGroup | None = self.find(group_id)
         return found
 
     def get_or_create(self, group_id: str) -> HostedGroup:
-        """The group, made empty where there is none: to listen to it before joining."""
+        """Return the group, creating an empty one if needed, so that a member can watch it before joining."""
         partition = self.home_of(group_id)
         shard = self.load(partition)
-        with self._load_lock:  # or it would be unloaded meanwhile, and nobody would tell who listens
+        with self._load_lock:  # otherwise a concurrent unload would not notify the new watcher
             if self._shards.get(partition.number) is not shard:
                 raise not_coordinator(group_id, partition)
             found: HostedGroup = shard.machines.get(group_id) or self.make(group_id, shard)
@@ -73,17 +73,20 @@ class GroupCoordinator(Coordinator):
             return found
 
     def groups(self) -> list[HostedGroup]:
-        """All groups this broker coordinates, by name."""
+        """Return all groups that this broker coordinates, sorted by name."""
         self.load_all()
         return sorted(self.all(), key=lambda hosted: hosted.name)
 
     def committed(
         self, group_id: str, partitions: Sequence[TopicPartition] | None
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Committed positions of the named partitions (None: all that have one); those without one are left out.
+        """Return the replicated committed offsets of `partitions`, or of all partitions if it is None.
 
-        Only what is replicated counts. Raises UnstableOffsetCommitError for a named one that a transaction is about to
-        commit (KIP-447), CoordinatorLoadInProgressError where a new leader does not know yet what is replicated.
+        Partitions without a committed offset are omitted.
+
+        Raises:
+            UnstableOffsetCommitError: A requested partition has a pending offset in a transaction (KIP-447).
+            CoordinatorLoadInProgressError: A new leader does not yet know which records are replicated.
         """
         hosted = self.group(group_id)
         if hosted is None:
@@ -94,36 +97,36 @@ class GroupCoordinator(Coordinator):
             if partitions is None:
                 return machine.all_committed()
             check_stable(machine, partitions)
-            found = {place: machine.committed(*place) for place in sorted(partitions)}
-            return {place: where for place, where in found.items() if where is not None}
+            found = {tp: machine.committed(*tp) for tp in sorted(partitions)}
+            return {tp: offset for tp, offset in found.items() if offset is not None}
 
         return hosted.replicated(ask)
 
     def expire(self) -> None:
-        """Let every group look for expired offsets; nobody waits for it."""
+        """Ask every group to expire its old offsets, without waiting for the result."""
         for hosted in self.groups():
             self._broker.post(GroupRequest(hosted.name, events.ExpireOffsets()))
 
     def forget_topic(self, topic: str) -> None:
-        """A topic was deleted: one of the same name, later, must not be read from the middle.
+        """Delete the offsets of a deleted topic, so that they do not apply to a new one with the same name.
 
-        Returns when it is done: another thread may be running the turns. A group that cannot be written now, or whose
-        broker is silent, forgets when it is loaded next.
+        This waits for completion, because another thread may be running the turns. If a group cannot be
+        written now, or its broker does not respond, its offsets are deleted when it is next loaded.
         """
         posted = [
             self._broker.post(GroupRequest(hosted.name, events.TopicsDeleted((topic,))))
             for hosted in self.groups()
-            if any(partition.topic == topic for partition in hosted.machine.all_committed())
+            if topic in hosted.machine.topics_with_offsets()
         ]
-        wait_until_told(self._broker, posted)
+        wait_until_processed(self._broker, posted)
 
-    # -- what is decided on ------------------------------------------------------------------------------------------
+    # -- deciding --------------------------------------------------------------------------------------------
 
     def new_machine(self, name: str) -> GroupMachine:
         return GroupMachine(name, self._limits, self._broker.incarnation, self._new_member_id)
 
     def _new_member_id(self, client_id: str) -> str:
-        # Whatever it is called, its id can be stored.
+        # Truncate the client id so that the member id always fits in a record.
         name = client_id[:MEMBER_NAME_CHARACTERS_MAX] or "consumer"
         return f"{name}-{self._broker.runtime.random.getrandbits(128):032x}"
 
@@ -139,7 +142,7 @@ class GroupCoordinator(Coordinator):
 
     def decide_event(self, turn: Turn, staged: MachineDraft, pending: Pending, event: Any) -> object:
         if staged.decisions and staged.machine.state is State.DEAD:
-            return DEFER  # deleted in this very turn: the next one finds another group
+            return DEFER  # the group was deleted in this turn; the next turn gets a new one
         hosted, unknown = staged.hosted, None
         if isinstance(event, events.OffsetCommit):
             event, unknown = self._with_known_topics(turn, staged, pending, event)
@@ -152,27 +155,27 @@ class GroupCoordinator(Coordinator):
                     answer.errors.update(unknown)
         self.stage(turn, staged, decision, pending)
         if type(event) is events.ExpireOffsets:
-            turn.effects.append(partial(self._forget_idle, hosted, hosted.is_idle))
+            turn.effects.append(partial(self._drop_if_idle, hosted, hosted.is_idle))
         hosted.is_idle = False
         return None
 
     def _with_known_topics(
         self, turn: Turn, staged: MachineDraft, pending: Pending, commit: events.OffsetCommit
     ) -> tuple[events.OffsetCommit, dict[TopicPartition, StreamlogError | None]]:
-        """A commit without the partitions that do not exist, told what its topics are; and the errors of the others."""
+        """Add topic ids to a commit and remove unknown partitions. Also return an error for each of them."""
         if type(commit) is events.TxnOffsetCommit:
             check_epoch(turn, staged.hosted.partition, commit)
         topic_ids, unknown = of_known_partitions(commit, self._broker.metadata.image.topics)
         commit = self.with_token(pending, commit, topic_ids=topic_ids)
         if unknown:
-            known = {place: where for place, where in commit.offsets.items() if place not in unknown}
+            known = {tp: offset for tp, offset in commit.offsets.items() if tp not in unknown}
             commit = msgspec.structs.replace(commit, offsets=known)
         return commit, unknown
 
     def consider(self, turn: Turn, name: str, event: Any) -> tuple[MachineDraft, Decision[Any]]:
-        """Positions in topics that were deleted meanwhile say nothing any more, and are left out."""
+        """Decide a commit without staging it. Offsets of topics deleted in the meantime are left out."""
         topic_ids, unknown = of_known_partitions(event, self._broker.metadata.image.topics)
-        known = {place: where for place, where in event.offsets.items() if place not in unknown}
+        known = {tp: offset for tp, offset in event.offsets.items() if tp not in unknown}
         event = msgspec.structs.replace(event, offsets=known, topic_ids=topic_ids)
         staged, decision = super().consider(turn, name, event)
         for _, answer in decision.replies:
@@ -181,8 +184,8 @@ class GroupCoordinator(Coordinator):
                     raise error
         return staged, decision
 
-    def _forget_idle(self, hosted: HostedGroup, was_idle: bool) -> None:
-        """Drop a group nobody would miss and nobody has asked for since the last time."""
+    def _drop_if_idle(self, hosted: HostedGroup, was_idle: bool) -> None:
+        """Drop a group with no members or stored state if it was not used since the last expiry check."""
         hosted.is_idle = hosted.machine.is_vacant and not hosted.watches
         if hosted.is_idle and was_idle:
             self.drop(hosted)
@@ -205,7 +208,7 @@ class GroupCoordinator(Coordinator):
                         counters.rebalances += generation != hosted.stable_generation
                         hosted.stable_generation = generation
 
-    # -- loading -----------------------------------------------------------------------------------------------------
+    # -- loading ---------------------------------------------------------------------------------------------
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
         clock = self._broker.runtime.clock
@@ -213,15 +216,16 @@ class GroupCoordinator(Coordinator):
         topics = self._broker.metadata.image.topics
         topic_ids = {name: image.topic_id for name, image in list(topics.items())}
         for hosted in shard.machines.values():
-            # What is dropped here (members of a killed process) is dropped again at every load: no record needed.
+            # Remove the members of a killed process. Every load does this again, so it need not be written to
+            # the log.
             machine = hosted.machine
             machine.apply(machine.finish_loading(now_ms, wall_ms))
-            stale = machine.drop_stale_offsets(topic_ids)
+            stale = machine.drop_stale_offsets(topic_ids) + machine.stale_held_offsets(topic_ids)
             if stale:
-                self._broker.slip_in(GroupRequest(hosted.name, events.StaleOffsets(stale)))
-            # A crash may have come between the deletion of a topic and that of the offsets committed for it.
-            gone = sorted({place.topic for place in machine.all_committed() if place.topic not in topics})
+                self._broker.force_enqueue(GroupRequest(hosted.name, events.StaleOffsets(stale)))
+            # A crash may have occurred between deleting a topic and deleting its offsets.
+            gone = sorted(machine.topics_with_offsets() - topic_ids.keys())
             if gone:
-                self._broker.slip_in(GroupRequest(hosted.name, events.TopicsDeleted(tuple(gone))))
+                self._broker.force_enqueue(GroupRequest(hosted.name, events.TopicsDeleted(tuple(gone))))
             hosted.publish()
             hosted.stable_generation = machine.generation

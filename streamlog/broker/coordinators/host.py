@@ -1,9 +1,10 @@
-"""The host of a broker's coordinators: who decides which request, and what the broker tells all of them.
+"""`CoordinatorHost`, which holds a broker's coordinators and routes requests and notifications to them.
 
-    request --> the coordinator of its kind
-    a role that is lost, time, the end of a turn, closing --> every coordinator that was ever asked
+    request --> the coordinator for its type
+    lost leadership, tick, end of a turn, close --> every coordinator that has been created
 
-A line in `COORDINATORS` registers one. It is imported with the first request: who has no groups needs none.
+An entry in `COORDINATORS` registers a coordinator. Its module is imported on the first request, so an
+application without groups never loads the group coordinator.
 
 Source: Kafka CoordinatorRuntime.
 """
@@ -30,17 +31,17 @@ Answer = Callable[["Pending", object, "BaseException | None"], None]
 
 
 class Registration(NamedTuple):
-    """How a coordinator is found and made."""
+    """The settings needed to locate and create one kind of coordinator."""
 
     topic: str
-    """Where its machines are kept."""
+    """The internal topic that stores the coordinator's state."""
     make: Callable[[Broker], Coordinator]
     partitions: Callable[[ClusterConfig], int] = lambda config: config.num_partitions
-    """How many the topic is made with."""
+    """A function that returns the number of partitions to create the topic with."""
     key: str = "name"
-    """What errors call the name of a machine."""
-    is_loaded_at_once: bool = False
-    """By whoever gets to lead a partition: its machines have left something to do, and nobody may ask for them."""
+    """The error attribute that holds the name of the group or transaction, such as "group_id"."""
+    is_loaded_eagerly: bool = False
+    """Whether a new leader loads the partition without waiting for a request, to resume unfinished work."""
 
 
 def _groups(broker: Broker) -> Coordinator:
@@ -61,44 +62,44 @@ COORDINATORS: Final[dict[type, Registration]] = {
         _transactions,
         lambda config: config.transaction_state_log_num_partitions,
         "transactional_id",
-        is_loaded_at_once=True,
+        is_loaded_eagerly=True,
     ),
     GroupRequest: Registration(
         CONSUMER_OFFSETS_TOPIC, _groups, lambda config: config.offsets_topic_num_partitions, "group_id"
     ),
 }
-"""The kinds there are, by the request that each decides."""
+"""The registered coordinators, by request type."""
 
 
 class CoordinatorHost:
-    """The coordinators of one broker, each made at its first use."""
+    """The coordinators of one broker, each created on first use."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._made: dict[type, Coordinator] = {}
+        self._created: dict[type, Coordinator] = {}
         self._lock = broker.runtime.turn_lock()
 
     def __repr__(self) -> str:
         return f"CoordinatorHost({', '.join(one.topic for one in self.made())})"
 
     def made(self) -> list[Coordinator]:
-        """Those that were ever asked."""
-        return [self._made[kind] for kind in COORDINATORS if kind in self._made]
+        """Return the coordinators that have been created so far."""
+        return [self._created[kind] for kind in COORDINATORS if kind in self._created]
 
     def _existing(self) -> list[Coordinator]:
-        """Those whose internal topic there is."""
+        """Return the coordinators whose internal topic exists, creating them if needed."""
         return [self.of(kind) for kind, one in COORDINATORS.items() if one.topic in self._broker.topics]
 
     def __contains__(self, kind: type) -> bool:
-        return kind in self._made
+        return kind in self._created
 
     def of(self, kind: type) -> Coordinator:
-        """The coordinator that decides requests of this kind."""
-        found = self._made.get(kind)
+        """Return the coordinator for a request type, creating it if needed."""
+        found = self._created.get(kind)
         if found is None:
             made = COORDINATORS[kind].make(self._broker)
-            with self._lock:  # another thread may have made one during the import
-                found = self._made.setdefault(kind, made)
+            with self._lock:  # another thread may have created one during the import
+                found = self._created.setdefault(kind, made)
         return found
 
     @property
@@ -109,15 +110,15 @@ class CoordinatorHost:
     def transactions(self) -> TransactionCoordinator:
         return cast("TransactionCoordinator", self.of(TransactionRequest))
 
-    # -- inside the turn ---------------------------------------------------------------------------------------------
+    # -- inside the turn -------------------------------------------------------------------------------------
 
     def write_staged(self, turn: Turn) -> None:
-        """Before the commit, or a change of roles: the records that are not written yet."""
+        """Write the records that the coordinators have staged. Called before the commit or a role change."""
         for draft in turn.shard_drafts.values():
             draft.shard.coordinator.write(turn, draft)
 
     def end_transaction(self, turn: Turn, partition: Partition, producer_id: int, is_commit: bool) -> None:
-        """The marker of a transaction is about to be staged in a partition of an internal topic."""
+        """Notify the coordinator that a transaction marker is about to be staged in one of its partitions."""
         for kind, registration in COORDINATORS.items():
             if registration.topic == partition.topic:
                 self.of(kind).end_transaction(turn, partition, producer_id, is_commit)
@@ -130,12 +131,12 @@ class CoordinatorHost:
         for coordinator in self.made():
             coordinator.on_tick(turn)
 
-    # -- maintenance, by any thread, outside of turns ----------------------------------------------------------------
+    # -- maintenance, from any thread, outside of turns ------------------------------------------------------
 
     def load_unfinished(self) -> None:
-        """At the start: machines that have left something to do, which others may wait for."""
+        """At startup, load the coordinators that may have unfinished work that clients are waiting for."""
         for kind, registration in COORDINATORS.items():
-            if registration.is_loaded_at_once and registration.topic in self._broker.topics:
+            if registration.is_loaded_eagerly and registration.topic in self._broker.topics:
                 self.of(kind).load_all()
 
     def expire(self) -> None:
@@ -146,16 +147,16 @@ class CoordinatorHost:
         for coordinator in self._existing():
             coordinator.forget_topic(topic)
 
-    # -- roles -------------------------------------------------------------------------------------------------------
+    # -- roles -----------------------------------------------------------------------------------------------
 
     def take_over(self, partition: Partition) -> None:
-        """We lead a partition of an internal topic. By any thread, outside of turns."""
+        """Handle becoming leader of an internal topic's partition. Call from any thread, outside of turns."""
         for kind, registration in COORDINATORS.items():
-            if registration.topic == partition.topic and registration.is_loaded_at_once:
+            if registration.topic == partition.topic and registration.is_loaded_eagerly:
                 self.of(kind).take_over(partition)
 
     def unload(self, partition: Partition) -> None:
-        """Another broker leads a partition of an internal topic."""
+        """Handle losing the leadership of an internal topic's partition."""
         for coordinator in self.made():
             if coordinator.topic == partition.topic:
                 coordinator.unload(partition)

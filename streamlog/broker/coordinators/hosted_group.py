@@ -1,6 +1,7 @@
-"""A group's machine and what its host keeps beside it.
+"""A group's state machine, together with the coordinator's bookkeeping for it.
 
-The `view` is what members of this process look at, without a turn; who listens is told when the group's state changes.
+In-process members read the group's state from `view`, without sending a request to the broker. Watchers are
+notified when the group's state or generation changes.
 """
 
 from __future__ import annotations
@@ -16,18 +17,18 @@ if TYPE_CHECKING:
 
 
 class HostedGroup(HostedMachine):
-    """One group, at the broker that coordinates it."""
+    """A group on the broker that coordinates it."""
 
-    __slots__ = ("_published", "_told", "is_idle", "stable_generation")
+    __slots__ = ("_published", "_notified", "is_idle", "stable_generation")
 
     machine: GroupMachine
 
     def __init__(self, group_id: str, machine: GroupMachine, shard: CoordinatorShard) -> None:
         super().__init__(group_id, machine, shard)
         self._published: GroupState = machine.shape
-        self._told: tuple[State, int] = machine.state, machine.generation
-        self.stable_generation = machine.generation  # of the last rebalance that was counted
-        self.is_idle = False  # nobody has asked for it since offsets were last expired
+        self._notified: tuple[State, int] = machine.state, machine.generation
+        self.stable_generation = machine.generation  # the last generation counted in the rebalance metric
+        self.is_idle = False  # True if unused since the last offset expiry check
 
     @property
     def group_id(self) -> str:
@@ -35,19 +36,19 @@ class HostedGroup(HostedMachine):
 
     @property
     def view(self) -> GroupView:
-        """Made when somebody looks: of a large group it takes a while."""
+        """A snapshot of the group's state, built only on demand because that is slow for a large group."""
         return self.machine.view()
 
     def publish(self) -> None:
         shape = self.machine.shape
         if shape is self._published:
-            return  # offsets were committed, sessions go on: no deadline has come nearer, and there is nothing to see
-        if shape.state is State.DEAD:  # deleted: whoever asks next finds another group
+            return  # only offsets or sessions changed: no earlier deadline, and nothing to notify
+        if shape.state is State.DEAD:  # deleted, so later requests get a new group
             self.machine = self.shard.coordinator.new_machine(self.name)
             shape = self.machine.shape
         self.shard.deadlines.note(self)
         now = shape.state, shape.generation
-        if now != self._told:
+        if now != self._notified:
             self.notify()
-            self._told = now
-        self._published = shape  # last: after an interrupt all of it is done again
+            self._notified = now
+        self._published = shape  # last, so that an interrupted call repeats every step

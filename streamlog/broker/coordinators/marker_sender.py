@@ -1,16 +1,16 @@
-"""Completing decided transactions over several brokers: markers to every partition, then the record that says so.
+"""Complete prepared transactions across brokers: write a marker to every partition, then the final record.
 
-    Prepare appended --replicated--> WriteMarkers to the leaders --all answered--> MarkersWritten to us --> Complete
-                                        ^ again, until each has
+    Prepare appended --replicated--> WriteMarkers to the leaders --all written--> MarkersWritten --> Complete
+                                        ^ retried until each leader confirms
 
-With Prepare replicated the outcome stands, whatever dies: whoever leads the partition of `__transaction_state` next finds
-it there and goes on. Writing a marker twice is harmless, see `transaction_markers`.
+Once Prepare is replicated, the outcome survives any failure: the next leader of the `__transaction_state`
+partition finds the record and resumes. Writing a marker twice is harmless (see `transaction_markers`).
 
 Invariants:
- 1. No marker leaves before the record of the decision is below the high watermark of its partition.
- 2. A transaction is complete once every partition of it that still exists has its marker, replicated.
- 3. Who asked for the end is answered once: when it is complete, when its time is over (the outcome stands all the same),
-    or when another broker coordinates.
+ 1. No marker is sent until the Prepare record is below its partition's high watermark.
+ 2. A transaction is complete once each of its partitions that still exists has a replicated marker.
+ 3. An EndTxn request is answered once: when the transaction is complete, when its wait expires (the outcome
+    is still final), or when another broker becomes the coordinator.
 
 Source: Kafka TransactionMarkerChannelManager.
 """
@@ -31,21 +31,21 @@ from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
-    from streamlog.broker.cluster.peers import Peers
     from streamlog.broker.partitions.partition import Partition
+    from streamlog.broker.replication.transport import Transport
     from streamlog.broker.requests.api import Produced
 
-MARKERS_AGAIN_MS: Final = 500
-"""Markers nobody has answered for are sent again after this; also to a leader that has changed."""
-REPLICATED_LOOK_MS: Final = 20
+MARKERS_RESEND_MS: Final = 500
+"""The interval at which unconfirmed markers are resent, to the partition's current leader."""
+REPLICATED_POLL_MS: Final = 20
 NEVER_MS: Final = 2**60
 
 
 class DecidedTransaction:
-    """One decided transaction."""
+    """A prepared transaction whose markers are being written."""
 
     __slots__ = (
-        "asking",
+        "requester",
         "end_offset",
         "left",
         "partition",
@@ -67,12 +67,12 @@ class DecidedTransaction:
         self.state = state
         self.partition = partition
         self.end_offset = end_offset
-        """Behind the record of the decision; what the high watermark has to reach."""
+        """The offset after the Prepare record, which the high watermark must reach."""
         self.left = dict.fromkeys(state.partitions)
-        """Partitions that have not answered for their marker."""
+        """The partitions that have not confirmed their marker."""
         self.send_at_ms = now_ms
-        self.asking: Pending | None = None
-        """Whoever asked for the end waits at the shard (`coordinator_shard.CoordinatorShard.waiting`)."""
+        self.requester: Pending | None = None
+        """The EndTxn request, if any. It is parked in `coordinator_shard.CoordinatorShard.waiting`."""
         self.reply_by_ms = NEVER_MS
 
     def __repr__(self) -> str:
@@ -90,7 +90,7 @@ class DecidedTransaction:
 
 
 class MarkerSender:
-    """The decided transactions of one broker. Changes in its turns only; markers are sent outside of them."""
+    """The prepared transactions of one broker. They change only in turns; markers are sent outside turns."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -100,16 +100,16 @@ class MarkerSender:
         return f"MarkerSender({len(self._open)} transactions)"
 
     def pending_markers(self) -> list[tuple[str, int]]:
-        """The partitions of decided transactions that have not answered for their marker. By any thread."""
+        """Return the partitions whose markers are still unconfirmed. Safe to call from any thread."""
         return [partition for completing in list(self._open.values()) for partition in list(completing.left)]
 
     @property
-    def _peers(self) -> Peers:
+    def _peers(self) -> Transport:
         assert self._broker.replication is not None
         return self._broker.replication.peers
 
     def begin(self, turn: Turn, completing: DecidedTransaction) -> None:
-        """A decision was staged in this turn: see it through."""
+        """Start completing a transaction whose Prepare record was staged in this turn."""
         turn.effects.append(lambda: self.resume(completing))
         if completing.partition.draft(turn).has_one_replica:
             self._broker.after_turn(turn, lambda: self.send(completing))
@@ -120,58 +120,63 @@ class MarkerSender:
         self._broker.replication.acknowledgements.park(turn, watch, None, waiting, NEVER_MS - turn.now_ms)
 
     def resume(self, completing: DecidedTransaction) -> None:
-        """From now on it is tried until it is complete. Again changes nothing."""
+        """Track a transaction and retry its markers until it is complete. This method is idempotent."""
         self._open[completing.transactional_id] = completing
 
     def written(self, turn: Turn, transactional_id: str, event: MarkersWritten) -> DecidedTransaction | None:
-        """Some partitions have their markers: the transaction, if it can be completed now."""
+        """Record confirmed markers, and return the transaction if it can now be completed."""
         completing = self._open.get(transactional_id)
         if completing is None or completing.answer != (event.producer_id, event.producer_epoch):
-            return None  # of one that is complete
+            return None  # the transaction is already complete
         for partition in event.partitions:
-            completing.left.pop(TopicPartition(*partition), None)  # a fact, whatever becomes of this turn
+            completing.left.pop(TopicPartition(*partition), None)  # kept even if the turn is discarded
         return None if completing.left else completing
 
     def forget(self, completing: DecidedTransaction) -> None:
-        """It is complete, or another broker's now. Again changes nothing."""
+        """Stop tracking a transaction that completed or moved to another broker. Idempotent."""
         if self._open.get(completing.transactional_id) is completing:
             del self._open[completing.transactional_id]
 
-    # -- time ----------------------------------------------------------------------------------------------------------
+    # -- time ------------------------------------------------------------------------------------------------
 
     def next_deadline_ms(self) -> int | None:
         return min([min(one.send_at_ms, one.reply_by_ms) for one in list(self._open.values())], default=None)
 
     def on_tick(self, turn: Turn) -> list[DecidedTransaction]:
-        """Send again what was not answered. Returns those whose askers have waited long enough: the outcome stands."""
+        """Resend unconfirmed markers, and return the transactions whose EndTxn request has waited too long.
+
+        Only transactions whose Prepare record is replicated are returned.
+        """
         overdue: list[DecidedTransaction] = []
         for completing in list(self._open.values()):
-            if completing.reply_by_ms <= turn.now_ms and completing.asking and completing.is_replicated:
+            if completing.reply_by_ms <= turn.now_ms and completing.requester and completing.is_replicated:
                 overdue.append(completing)
             if completing.send_at_ms <= turn.now_ms:
-                pause_ms = MARKERS_AGAIN_MS if completing.is_replicated else REPLICATED_LOOK_MS
-                completing.send_at_ms = turn.now_ms + pause_ms  # a plan, whatever becomes of this turn
+                pause_ms = MARKERS_RESEND_MS if completing.is_replicated else REPLICATED_POLL_MS
+                completing.send_at_ms = turn.now_ms + pause_ms  # kept even if this turn is discarded
                 self._broker.after_turn(turn, lambda one=completing: self.send(one))  # type: ignore[misc]
             if completing.reply_by_ms <= turn.now_ms:
-                completing.reply_by_ms = turn.now_ms + REPLICATED_LOOK_MS if completing.asking else NEVER_MS
+                completing.reply_by_ms = (
+                    turn.now_ms + REPLICATED_POLL_MS if completing.requester else NEVER_MS
+                )
         return overdue
 
-    # -- markers, outside of turns -------------------------------------------------------------------------------------
+    # -- markers, outside of turns ---------------------------------------------------------------------------
 
     def send(self, completing: DecidedTransaction) -> None:
-        """Have the leaders of all partitions that are left write their markers."""
+        """Ask the leaders of all remaining partitions to write their markers."""
         if not completing.is_replicated or self._open.get(completing.transactional_id) is not completing:
             return
-        completing.send_at_ms = self._broker.runtime.clock.monotonic_ms() + MARKERS_AGAIN_MS
+        completing.send_at_ms = self._broker.runtime.clock.monotonic_ms() + MARKERS_RESEND_MS
         by_leader: dict[int, list[tuple[str, int]]] = {}
         gone: list[tuple[str, int]] = []
         for topic, number in list(completing.left):
             try:
                 by_leader.setdefault(self._peers.leader(topic, number), []).append((topic, number))
             except UnknownTopicOrPartitionError:
-                gone.append((topic, number))  # deleted: nobody waits there
+                gone.append((topic, number))  # deleted, so it needs no marker
             except StreamlogError:
-                continue  # nobody leads it now: later
+                continue  # no leader at the moment; retry later
         if gone or not completing.left:
             self.report(completing, self._broker.id, gone)
         for leader_id, partitions in by_leader.items():
@@ -193,8 +198,9 @@ class MarkerSender:
                 partition
                 for partition, produced in zip(partitions, results, strict=False)
                 if produced.error is None
-                # A later transaction has begun there. A partition that the leader does not know is asked for again: it
-                # may not have heard of it yet, and whether it is deleted `send` finds out.
+                # InvalidProducerEpochError counts as success: a later transaction has already begun in that
+                # partition. If the leader does not know a partition, its metadata may be stale, so the marker
+                # is retried. `send` detects partitions that were really deleted.
                 or isinstance(produced.error, InvalidProducerEpochError)
             ]
             if written:
@@ -202,13 +208,13 @@ class MarkerSender:
 
         def arrive() -> None:
             if self._open.get(completing.transactional_id) is not completing:
-                return  # sent again, and late: it would end the next transaction, which may have the same epoch
+                return  # a late resend could end the next transaction, which may have the same epoch
             leader = peers.running(leader_id)
             if leader is not None:
                 try:
                     leader.post(request, on_done=answered)
                 except StreamlogError:
-                    pass  # it has just stopped: the markers are sent again
+                    pass  # the leader has just stopped; the markers will be resent
 
         peers.send(self._broker.id, leader_id, arrive)
 
@@ -216,13 +222,13 @@ class MarkerSender:
         self, completing: DecidedTransaction, leader_id: int, partitions: list[tuple[str, int]]
     ) -> None:
         if self._open.get(completing.transactional_id) is not completing:
-            return  # answered for twice; the next transaction may have the same epoch
+            return  # a duplicate response; the next transaction may have the same epoch
         event = MarkersWritten(*completing.answer, partitions)
         self._broker.offer(TransactionRequest(completing.transactional_id, event))
 
-    # -- the end of coordinating ---------------------------------------------------------------------------------------
+    # -- losing leadership -----------------------------------------------------------------------------------
 
     def unload(self, partition: Partition) -> None:
-        """Another broker coordinates these ids. Called by the runner."""
+        """Drop the transactions of a partition that another broker now leads. Called under the turn lock."""
         for completing in [one for one in self._open.values() if one.partition is partition]:
             self.forget(completing)

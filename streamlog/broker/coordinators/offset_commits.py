@@ -1,9 +1,9 @@
-"""What offsets have to meet to be committed: their partitions exist; the transaction they are part of is still open.
+"""Checks for offset commits: the partitions must exist, and a commit's transaction must still be open.
 
-What a transaction commits carries its producer's stamp, and counts once its marker is there (KIP-447):
+Transactional offsets carry the producer's id and epoch, and take effect with its commit marker (KIP-447):
 
-    TxnOffsetCommit --> records of the transaction in __consumer_offsets --marker--> the group's offsets
-                                             +--until then whoever asks for them has to ask again
+    TxnOffsetCommit --> transactional records in __consumer_offsets --marker--> the group's offsets
+                                             +-- until then, requests for these offsets must be retried
 
 Sources: Kafka GroupCoordinatorShard.commitTransactionalOffset, KafkaApis.handleOffsetCommitRequest.
 """
@@ -33,21 +33,21 @@ if TYPE_CHECKING:
 
 
 def transactional(commit: OffsetCommit, producer_id: int, producer_epoch: int) -> TxnOffsetCommit:
-    """A member's commit as part of a transaction."""
+    """Convert a member's commit into a transactional commit."""
     return TxnOffsetCommit(
         producer_id=producer_id, producer_epoch=producer_epoch, **msgspec.structs.asdict(commit)
     )
 
 
 def check_epoch(turn: Turn, partition: Partition, event: TxnOffsetCommit) -> None:
-    """Raises InvalidProducerEpochError, InvalidTxnStateError for a transaction that is over."""
+    """Raise InvalidProducerEpochError or InvalidTxnStateError if the commit's transaction has ended."""
     from streamlog.broker.partitions.producer_states import check_verified, state_of
 
     known = state_of(turn, partition, event.producer_id)
     if known is not None and known.producer_epoch > event.producer_epoch:
         raise InvalidProducerEpochError(
-            f"producer {event.producer_id} commits offsets in epoch {event.producer_epoch}; epoch "
-            f"{known.producer_epoch} has begun in {partition.name}",
+            f"producer {event.producer_id} cannot commit offsets with stale epoch {event.producer_epoch}: "
+            f"its current epoch in {partition.name} is {known.producer_epoch}",
             producer_id=event.producer_id,
             producer_epoch=event.producer_epoch,
             current_epoch=known.producer_epoch,
@@ -57,11 +57,12 @@ def check_epoch(turn: Turn, partition: Partition, event: TxnOffsetCommit) -> Non
 
 
 def check_stable(machine: GroupMachine, partitions: Iterable[TopicPartition]) -> None:
-    """Raises UnstableOffsetCommitError."""
+    """Raise UnstableOffsetCommitError if any of the partitions has a pending offset in a transaction."""
     for partition in partitions:
         if not machine.is_stable(*partition):
             raise UnstableOffsetCommitError(
-                f"group {machine.group_id!r}: a transaction is about to commit the offset of {partition}; ask again",
+                f"group {machine.group_id!r} has a pending transactional offset commit for {partition}; try "
+                "again",
                 group_id=machine.group_id,
                 topic=partition[0],
                 partition=partition[1],
@@ -71,22 +72,22 @@ def check_stable(machine: GroupMachine, partitions: Iterable[TopicPartition]) ->
 def of_known_partitions(
     commit: OffsetCommit, topics: Mapping[str, TopicImage]
 ) -> tuple[dict[str, str], dict[TopicPartition, StreamlogError | None]]:
-    """What the topics of a commit are, by their names; and the errors of the partitions that do not exist.
+    """Return the ids of a commit's topics by name, and errors for the partitions that do not exist.
 
-    A topic made anew since the member has read from it is another one.
+    A topic that was recreated after the member read from it counts as nonexistent.
     """
     unknown: dict[TopicPartition, StreamlogError | None] = {}
     topic_ids: dict[str, str] = {}
     for topic, number in commit.offsets:
         image = topics.get(topic)
-        reason = "there is no such partition"
+        reason = "the partition does not exist"
         if image is not None and 0 <= number < len(image.partitions):
             if commit.topic_ids.get(topic, image.topic_id) == image.topic_id:
                 topic_ids[topic] = image.topic_id
                 continue
-            reason = "the topic was deleted and made anew"
+            reason = "the topic was deleted and recreated"
         unknown[TopicPartition(topic, number)] = UnknownTopicOrPartitionError(
-            f"an offset of {topic}-{number} cannot be committed: {reason}",
+            f"cannot commit an offset for {topic}-{number}: {reason}",
             topic=topic,
             partition=number,
         )

@@ -1,16 +1,16 @@
-"""The transaction coordinator: the rules of `core.transaction`, hosted on the partitions of `__transaction_state`.
+"""The transaction coordinator, which runs `core.transaction` and stores its state in `__transaction_state`.
 
-    AddPartitions, of the dispatcher or of a Produce --+
-    InitProducerId, EndTxn ----------------------------+--> TransactionMachine --> decided --markers--> complete
+    AddPartitions (dispatcher or Produce) --+
+    InitProducerId, EndTxn -----------------+--> TransactionMachine --> prepared --markers--> complete
 
-What is alike for all coordinators is in `coordinator`. Here is what transactions need besides: a decision about the
-end of one (Prepare) concerns every partition that it wrote to. Where one broker has all of them to itself, the decision,
-its markers, the offsets that go with it and its completion are one commit, and of the id's states only the last is
-written: there is no Prepare that a crash could leave behind. Else the decision is replicated first, and
-`marker_sender` does the rest.
+The shared logic is in `coordinator`. This module adds the completion of transactions, which involves every
+partition that a transaction wrote to. If those partitions and the coordinator's own exist only on this
+broker, one LMDB commit writes the markers, the offsets and the transactional id's final state. No Prepare
+record is written, so a crash cannot leave the transaction half completed. Otherwise the Prepare record is
+replicated first, and `marker_sender` does the rest.
 
-A transaction that was open when another process died is aborted as soon as its partition is loaded, which `housekeeping`
-does at the start: readers of committed records wait behind it.
+A transaction left open by a process that died blocks read_committed consumers. It is aborted as soon as its
+`__transaction_state` partition is loaded, which `housekeeping` does at startup.
 
 Sources: Kafka TransactionCoordinator, TransactionStateManager.
 """
@@ -60,32 +60,32 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.core.machine import Decision
 
-EXPIRED_AT_ONCE_MAX: Final = 1_000
-ABORTED_AGAIN_MS: Final = 10_000
-"""One that cannot be aborted, because a partition of it is damaged, is tried again after this."""
+EXPIRED_PER_CHECK_MAX: Final = 1_000
+ABORT_RETRY_MS: Final = 10_000
+"""The retry interval for a transaction that cannot be aborted because one of its partitions is corrupt."""
 
 
 class TransactionCoordinator(Coordinator):
-    """All transactional ids of one broker. Everything but the look-ups runs inside the broker's turn."""
+    """The transactional ids that one broker coordinates. Everything except lookups runs inside a turn."""
 
     topic = TRANSACTION_STATE_TOPIC
-    due_at_once_max = 64
-    answers_wait = True
+    due_per_turn_max = 64
+    responses_await_replication = True
 
     def __init__(self, broker: Broker) -> None:
         super().__init__(broker)
         self.marker_sender = MarkerSender(broker)
 
-    # -- look-ups, by any thread -------------------------------------------------------------------------------------
+    # -- lookups, from any thread ----------------------------------------------------------------------------
 
     def states(self) -> dict[str, TransactionState]:
-        """What is known of each transactional id by now; nobody else is told of it before it is replicated."""
+        """Return the latest state of each loaded id. It may be unreplicated, so clients must not see it."""
         return {one.name: one.machine.state for one in self.all() if one.machine.state is not None}
 
     def replicated_states(self) -> dict[str, TransactionState]:
-        """The state of every transactional id this broker coordinates, by id.
+        """Return the replicated state of every transactional id that this broker coordinates.
 
-        Raises CoordinatorLoadInProgressError where a new leader does not know yet what is replicated.
+        Raises CoordinatorLoadInProgressError if a new leader does not yet know which records are replicated.
         """
         self.load_all()
         for shard in list(self._shards.values()):
@@ -94,7 +94,7 @@ class TransactionCoordinator(Coordinator):
         return {name: state for name, state in sorted(found.items()) if state is not None}
 
     def check_coordinates(self, transactional_id: str) -> None:
-        """Raises NotCoordinatorError where another broker is to be asked for it."""
+        """Raise NotCoordinatorError unless this broker coordinates the transactional id."""
         broker = self._broker
         image = broker.metadata.image.topics.get(self.topic)
         if image is not None:
@@ -102,12 +102,13 @@ class TransactionCoordinator(Coordinator):
             if image.partitions[number].leader == broker.id and broker.partition(self.topic, number).serves:
                 return self.check_readable(broker.partition(self.topic, number))
         raise NotCoordinatorError(
-            f"broker {broker.id} does not coordinate transactional_id {transactional_id!r}; FindCoordinator tells who",
+            f"broker {broker.id} is not the coordinator for transactional_id {transactional_id!r}; use "
+            "FindCoordinator to locate it",
             transactional_id=transactional_id,
         )
 
     def expire(self) -> None:
-        """Have ids forgotten that nobody has used for long."""
+        """Start deleting the transactional ids that have been idle for too long."""
         wall_ms = self._broker.runtime.clock.wall_ms()
         expiration_ms = self._broker.config.transactional_id_expiration_ms
         found = [
@@ -115,10 +116,10 @@ class TransactionCoordinator(Coordinator):
             for one in self.all()
             if one.machine.state is None or rules.is_expired(one.machine.state, expiration_ms, wall_ms)
         ]
-        for transactional_id in found[:EXPIRED_AT_ONCE_MAX]:
+        for transactional_id in found[:EXPIRED_PER_CHECK_MAX]:
             self._broker.post(TransactionRequest(transactional_id, ExpireTransactionalId(expiration_ms)))
 
-    # -- deciding ----------------------------------------------------------------------------------------------------
+    # -- deciding --------------------------------------------------------------------------------------------
 
     def new_machine(self, name: str) -> TransactionMachine:
         return TransactionMachine(name)
@@ -129,7 +130,7 @@ class TransactionCoordinator(Coordinator):
     def encode(self, value: Any) -> bytes | None:
         if value is None:
             return None
-        if value.partitions:  # an open or a decided one
+        if value.partitions:  # an open or prepared transaction
             value.check_invariants()
         return rules.encode_value(value)
 
@@ -141,14 +142,18 @@ class TransactionCoordinator(Coordinator):
             self._decide_postponed(turn, staged)
         if kind is MarkersWritten:
             self._note_markers(turn, staged, pending, event)
-        elif kind is not InitProducerId or self._make_way(turn, staged, pending, event):
+        elif kind is not InitProducerId or self._abort_previous(turn, staged, pending, event):
             self.stage(turn, staged, staged.machine.handle(event, turn.now_ms, turn.wall_ms), pending)
             if kind is ExpireTransactionalId:
                 turn.effects.append(partial(self._forget, staged.hosted))
         return None
 
     def ask(self, turn: Turn, name: str, event: AddPartitions) -> None:
-        """A Produce brings its partition into the transaction. Where that ends in the same turn, nobody sees it open."""
+        """Add the partition of a Produce request to its transaction.
+
+        Without replication, the event is validated now but staged later in the turn. If the transaction ends
+        in the same turn, its Ongoing state is then never written.
+        """
         if self._broker.replication is not None:
             return super().ask(turn, name, event)
         staged = self.staged(turn, name)
@@ -172,42 +177,52 @@ class TransactionCoordinator(Coordinator):
         if hosted.machine.state is None:
             self.drop(hosted)
 
-    def _make_way(self, turn: Turn, staged: MachineDraft, pending: Pending, event: InitProducerId) -> bool:
-        """For a producer that comes: abort what the one before has left open. False: that takes longer, ask again."""
+    def _abort_previous(
+        self, turn: Turn, staged: MachineDraft, pending: Pending, event: InitProducerId
+    ) -> bool:
+        """Abort the previous producer's open transaction. Return False if the new producer must retry."""
         allowed_ms = self._broker.config.transaction_max_timeout_ms
         if not 0 < event.timeout_ms <= allowed_ms:
-            says = f"transaction_timeout_ms={event.timeout_ms}; allowed: 1 to transaction.max.timeout.ms={allowed_ms}"
-            raise InvalidTransactionTimeoutError(says, timeout_ms=event.timeout_ms, allowed_ms=allowed_ms)
+            message = (
+                f"invalid transaction_timeout_ms={event.timeout_ms}: expected 1 to {allowed_ms} "
+                "(transaction.max.timeout.ms)"
+            )
+            raise InvalidTransactionTimeoutError(message, timeout_ms=event.timeout_ms, allowed_ms=allowed_ms)
         machine, name = staged.machine, staged.hosted.name
         if event.expected is not None:
             rules.check_expected(machine.state, name, event.expected)
         if machine.state is None or machine.state.state is not State.ONGOING:
             return True
-        self._see_through(turn, staged, rules.aborting(machine.state, turn.wall_ms), None)
+        self._complete_prepared(turn, staged, rules.aborting(machine.state, turn.wall_ms), None)
         staged.catch_up()
         if not staged.machine.state.is_decided:
             return True
-        turn.fail(pending, ConcurrentTransactionsError(f"what {name!r} left open is being aborted"))
+        turn.fail(
+            pending,
+            ConcurrentTransactionsError(f"the previous transaction of {name!r} is still being aborted"),
+        )
         return False
 
     def _commit_offsets(self, turn: Turn, transactional_id: str, event: EndTxn) -> None:
-        """Commit a consumer's offsets along with the transaction.
+        """Commit a consumer's offsets together with the transaction.
 
-        Raises   what the group says: the member is of an old generation, or unknown. Nothing was written then.
+        If the group rejects them (unknown member, stale generation), its error is raised and nothing is
+        written.
         """
         if self._broker.replication is not None:
             raise TransactionAbortableError(
-                f"the cluster got other brokers while {transactional_id!r} had a transaction open; it is aborted"
+                f"the transaction of {transactional_id!r} is aborted because replication was started, for "
+                "example by adding a broker, while it was open"
             )
         groups = self._broker.coordinators.of(GroupRequest)
         decided = [groups.consider(turn, group_id, commit) for group_id, commit in event.offsets]
         for staged, decision in decided:
             groups.stage(turn, staged, decision, None)
 
-    # -- the end of a transaction ------------------------------------------------------------------------------------
+    # -- ending a transaction --------------------------------------------------------------------------------
 
     def _end(self, turn: Turn, staged: MachineDraft, pending: Pending, event: EndTxn) -> object:
-        """A producer asks for the end of its transaction. May return DEFER."""
+        """Handle a producer's EndTxn request. May return DEFER."""
         machine = staged.machine
         prepared = machine.ending(event, turn.wall_ms, staged.postponed)
         if prepared is machine.state:
@@ -220,17 +235,17 @@ class TransactionCoordinator(Coordinator):
             if event.offsets:
                 self._commit_offsets(turn, staged.hosted.name, event)
         staged.postponed = []
-        self._see_through(turn, staged, prepared, pending)
+        self._complete_prepared(turn, staged, prepared, pending)
         return None
 
-    def _see_through(
-        self, turn: Turn, staged: MachineDraft, prepared: TransactionState, asking: Pending | None
+    def _complete_prepared(
+        self, turn: Turn, staged: MachineDraft, prepared: TransactionState, requester: Pending | None
     ) -> None:
-        """The end of a transaction is decided: complete it, in this turn where everything is ours alone."""
+        """Complete a prepared transaction, within this turn if no other broker is involved."""
         home = staged.hosted.shard.partition
         written = self._written_here(turn, home, prepared)
         if written is None:
-            return self._begin_completing(turn, staged, prepared, asking)
+            return self._begin_completing(turn, staged, prepared, requester)
         kind = ControlType.COMMIT if prepared.state is State.PREPARE_COMMIT else ControlType.ABORT
         coordinator_epoch = home.state.leader_epoch
         marker = control_batch(
@@ -243,53 +258,57 @@ class TransactionCoordinator(Coordinator):
         for partition in written:
             append_marker(turn, partition, marker, kind, coordinator_epoch)
         after = rules.completed(prepared, turn.wall_ms)
-        return self.stage(turn, staged, staged.machine.changed(after, turn.now_ms, turn.wall_ms), asking)
+        return self.stage(turn, staged, staged.machine.changed(after, turn.now_ms, turn.wall_ms), requester)
 
     def _written_here(self, turn: Turn, home: Partition, state: TransactionState) -> list[Partition] | None:
-        """The partitions of a transaction that still exist, if they and its id are on this broker and nowhere else.
+        """Return the transaction's partitions that still exist, if this broker has their only replicas.
 
-        Raises what loading one raises; nothing was written then.
+        Returns None if any of them, or the coordinator's partition `home`, involves another broker.
+        If a partition fails to load, its error is raised and nothing is written.
         """
         broker, found = self._broker, []
         for topic, number in state.partitions:
-            if broker.replication is not None and not self._has_all_of(topic, number):
+            if broker.replication is not None and not self._is_sole_replica(topic, number):
                 return None
             try:
                 found.append(broker.partition(topic, number))
             except UnknownTopicOrPartitionError:
-                continue  # deleted meanwhile
+                continue  # deleted in the meantime
         if broker.replication is not None:
             for partition in (home, *found):
                 if not (partition.serves and partition.draft(turn).has_one_replica):
                     return None
         return found
 
-    def _has_all_of(self, topic: str, number: int) -> bool:
-        """Whether no other broker has a replica of a partition."""
+    def _is_sole_replica(self, topic: str, number: int) -> bool:
+        """Return whether no other broker has a replica of the partition."""
         image = self._broker.metadata.image.topics.get(topic)
         is_gone = image is None or number >= len(image.partitions)
         return is_gone or image.partitions[number].replicas == (self._broker.id,)  # type: ignore[union-attr]
 
     def _begin_completing(
-        self, turn: Turn, staged: MachineDraft, prepared: TransactionState, asking: Pending | None
+        self, turn: Turn, staged: MachineDraft, prepared: TransactionState, requester: Pending | None
     ) -> None:
-        """Others have a part in it: Prepare is written. asking: answered when all is complete, or its time is over."""
-        if asking is not None and not asking.token:
-            asking.token = self._next_token()
+        """Write the Prepare record and start sending markers.
+
+        `requester` gets a response when the transaction is complete or its wait times out.
+        """
+        if requester is not None and not requester.token:
+            requester.token = self._next_token()
         decision = staged.machine.changed(prepared, turn.now_ms, turn.wall_ms)
-        self.stage(turn, staged, msgspec.structs.replace(decision, replies=[]), asking)
+        self.stage(turn, staged, msgspec.structs.replace(decision, replies=[]), requester)
         home = staged.hosted.partition
         end_offset = turn.partition_drafts[home].log_end_offset
         completing = DecidedTransaction(staged.hosted.name, prepared, home, end_offset, turn.now_ms)
-        if asking is not None:
-            completing.asking = asking
-            completing.reply_by_ms = turn.now_ms + asking.request.event.wait_ms  # type: ignore[attr-defined]
+        if requester is not None:
+            completing.requester = requester
+            completing.reply_by_ms = turn.now_ms + requester.request.event.wait_ms  # type: ignore[attr-defined]
         self.marker_sender.begin(turn, completing)
 
     def _note_markers(
         self, turn: Turn, staged: MachineDraft, pending: Pending, event: MarkersWritten
     ) -> None:
-        """Partitions have their markers; with the last one the transaction is complete."""
+        """Record confirmed markers, and complete the transaction after the last one."""
         completing = self.marker_sender.written(turn, staged.hosted.name, event)
         if completing is not None:
             decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
@@ -299,26 +318,26 @@ class TransactionCoordinator(Coordinator):
         turn.reply(pending, None)
 
     def _answer(self, turn: Turn, completing: DecidedTransaction) -> None:
-        """Tell whoever asked for the end of a transaction."""
-        asking = completing.asking
-        if asking is not None:
-            turn.reply(asking, completing.answer)
-            turn.effects.append(partial(self._let_go, completing, asking.token))
+        """Answer the transaction's EndTxn request, if one is waiting."""
+        requester = completing.requester
+        if requester is not None:
+            turn.reply(requester, completing.answer)
+            turn.effects.append(partial(self._unpark, completing, requester.token))
 
-    def _let_go(self, completing: DecidedTransaction, token: int) -> None:
+    def _unpark(self, completing: DecidedTransaction, token: int) -> None:
         shard = self._shards.get(completing.partition.number)
         if shard is not None:
             shard.waiting.pop(token, None)
-        completing.asking = None
+        completing.requester = None
 
-    # -- time --------------------------------------------------------------------------------------------------------
+    # -- time ------------------------------------------------------------------------------------------------
 
     def next_deadline_ms(self) -> int | None:
         found = super().next_deadline_ms(), self.marker_sender.next_deadline_ms()
         return min([due_ms for due_ms in found if due_ms is not None], default=None)
 
     def on_tick(self, turn: Turn) -> None:
-        """Abort what has been open for too long, and what a process that is no more has left open."""
+        """Abort transactions that timed out or whose process has exited, and resend markers."""
         super().on_tick(turn)
         for completing in self.marker_sender.on_tick(turn):
             self._answer(turn, completing)
@@ -328,12 +347,12 @@ class TransactionCoordinator(Coordinator):
         try:
             self._written_here(turn, staged.hosted.partition, aborted)
         except StreamlogError:
-            postponed = staged.machine.state, turn.now_ms + ABORTED_AGAIN_MS
+            postponed = staged.machine.state, turn.now_ms + ABORT_RETRY_MS
             self.stage(turn, staged, msgspec.structs.replace(decision, records=[], changes=[postponed]), None)
         else:
-            self._see_through(turn, staged, aborted, None)
+            self._complete_prepared(turn, staged, aborted, None)
 
-    # -- loading -----------------------------------------------------------------------------------------------------
+    # -- loading ---------------------------------------------------------------------------------------------
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
         clock, metadata = self._broker.runtime.clock, self._broker.metadata
@@ -341,7 +360,8 @@ class TransactionCoordinator(Coordinator):
         end_offset = shard.partition.state.log_end_offset
         for name, hosted in shard.machines.items():
             state = hosted.machine.state
-            # What a process that is no more has left open nobody can end.
+            # The producer can still end its transaction only if it is a network client or has used the id
+            # since the cluster was opened. Otherwise its process has exited, and the transaction is aborted.
             hosted.machine.finish_loading(
                 now_ms, wall_ms, state.is_remote or name in metadata.transactional_ids
             )
@@ -356,7 +376,7 @@ class TransactionCoordinator(Coordinator):
 
 
 def are_written(turn: Turn, produces: tuple[Pending, ...]) -> bool:
-    """Whether these Produces are decided, in this turn or before. Raises TransactionAbortableError if one failed."""
+    """Return whether all these Produce requests have a reply. Raises TransactionAbortableError on failure."""
     for produce in produces:
         if produce.done:
             results, error = produce.reply, produce.error

@@ -1,4 +1,4 @@
-"""What the broker counts of each topic's traffic; Kafka's BrokerTopicMetrics."""
+"""Per-topic traffic counters, equivalent to Kafka's BrokerTopicMetrics."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from streamlog.errors import (
 from streamlog.metrics import Meter
 
 if TYPE_CHECKING:
-    from streamlog.broker.metrics.measuring import RequestTimes
+    from streamlog.broker.metrics.counters import RequestTimes
 
 
 class TopicMeters:
-    """The counters of one topic, or of all together."""
+    """The counters of one topic, or the totals of all topics."""
 
     __slots__ = (
         "messages_in",
@@ -41,7 +41,7 @@ class TopicMeters:
         everything: TopicMeters | None = None,
         times: RequestTimes | None = None,
     ) -> None:
-        """everything: the meters of all topics together, which count fetches along with these."""
+        """Create the meters. `everything` holds the all-topics totals, which are updated along with these."""
         self.messages_in: Meter = make("MessagesInPerSec")
         self.bytes_in: Meter = make("BytesInPerSec")
         self.bytes_out: Meter = make("BytesOutPerSec")
@@ -55,7 +55,7 @@ class TopicMeters:
         self.times = times
 
     def written(self, messages: int, size_bytes: int) -> None:
-        """Count one batch of a Produce. Only turns call it."""
+        """Count one batch written by a Produce. Called only inside turns."""
         self.produce_requests.count += 1
         self.messages_in.count += messages
         self.bytes_in.count += size_bytes
@@ -66,18 +66,20 @@ class TopicMeters:
             everything.bytes_in.count += size_bytes
 
     def not_written(self, error: BaseException, size_bytes: int) -> None:
-        """Count one refused batch of a Produce."""
+        """Count one rejected batch of a Produce."""
         for meters in (self,) if self.everything is None else (self, self.everything):
             meters.produce_requests.count += 1
             meters.refused(error, size_bytes)
 
     def begin_fetch(self) -> int:
-        """The time a fetch begins, for `fetched`."""
+        """Return the start time of a fetch, to be passed to `fetched`."""
         return 0 if self.times is None else self.times.fetches.clock_ns()
 
     def fetched(self, messages: int, size_bytes: int, begun_ns: int) -> int:
-        """Count one fetch; how long it took, in microseconds. Readers call it, each in its own thread:
-        plain additions, nothing called in between.
+        """Count one fetch, and return its duration in microseconds.
+
+        Readers call this from their own threads without a lock. The additions make no calls, so no thread
+        switch can interrupt them.
         """
         self.fetch_requests.count += 1
         self.messages_out.count += messages
@@ -96,7 +98,7 @@ class TopicMeters:
         return took_us
 
     def fetch_failed(self, error: StreamlogError) -> None:
-        """Count one fetch that failed. Kafka: a position out of range is no failure of the broker's."""
+        """Count a failed fetch. As in Kafka, an out-of-range offset does not count as a broker failure."""
         is_expected = isinstance(error, OffsetOutOfRangeError)
         for meters in (self,) if self.everything is None else (self, self.everything):
             meters.fetch_requests.count += 1
@@ -106,7 +108,7 @@ class TopicMeters:
             self.times.fetches.failed(error)
 
     def refused(self, error: BaseException, size_bytes: int) -> None:
-        """Count one refused batch as Kafka does: only what fails validation is a failed request."""
+        """Count a rejected batch. As in Kafka, only a validation error counts as a failed request."""
         if isinstance(error, RecordTooLargeError):
             self.bytes_rejected.count += size_bytes
         elif isinstance(error, (InvalidRecordError, InvalidTimestampError)):

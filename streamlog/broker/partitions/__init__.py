@@ -1,1 +1,1 @@
-"""Partitions of one broker where rules meet bytes: producing, reading, deleting, checkpoints."""
+"""The partitions of one broker: producing, reading, deleting and checkpointing."""

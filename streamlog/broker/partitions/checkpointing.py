@@ -1,15 +1,16 @@
-"""Saving folds: built and encoded outside of any turn, put into the store piece by piece, each in a turn of its own.
+"""Save checkpoints of state that is computed by replaying a log (a "fold"), to shorten later replays.
 
-    a fold has grown enough --> due --housekeeping's thread--> fold what is stored --encode in pieces--> PutCheckpoints
-                                                                                                    one turn a piece
+    checkpoint due --housekeeping thread--> fold the stored log --> encode in pieces --> PutCheckpoints
 
-So a turn writes at most one piece, however many keys there are. The last turn names the new pieces; before it the
-old checkpoint is in force. What was encoded is only believed if the log has not been compacted or cut meanwhile: the
-checkpoint would bring back what has been deleted.
+The fold of a coordinator's partition is the latest value of each key, and that of the metadata log is the
+cluster image. A checkpoint is built outside the broker's turns (rounds of request processing) and split into
+pieces. A turn writes at most one piece, however many keys the fold has. The last turn switches to the new
+pieces, and until then the old checkpoint stays valid. The new checkpoint is discarded if the log is compacted
+or truncated in the meantime, because it would bring back deleted records.
 
 Invariants:
- 1. One fold is saved by one thread at a time (`Housekeeping` sees to it).
- 2. A checkpoint at offset n is the fold of exactly the records below n.
+ 1. Only one thread at a time saves a given fold. `Housekeeping` ensures this.
+ 2. A checkpoint at offset n reflects exactly the records below n.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import msgspec
 
 from streamlog.broker.partitions.log_fold import LogFold, encode_fold
 from streamlog.broker.partitions.maintenance import PutCheckpoints
-from streamlog.broker.turns.pending import TOLD_WAIT_MS
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.core.cluster.cluster_image import ClusterImage
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.storage.fold_checkpoints import load_fold, plan_fold, split, stale_pieces
@@ -35,15 +36,17 @@ if TYPE_CHECKING:
 
 SLICE_BYTES: Final = 32 * 1024
 PAUSE_MS: Final = 1
-"""After each slice, about a millisecond of work: a thread that computes on end makes every call into the engine, which
-lets go of the interpreter, wait a switch interval of 5 ms to get it back, and a turn has several.
+"""The pause after each slice of the log. A slice takes about a millisecond to process.
+
+Every LMDB call releases the GIL, and a turn makes several. If this thread never paused, each of those calls
+would wait for a 5 ms switch interval to get the GIL back.
 """
 _STALE_PIECES_MAX: Final = 8
-"""Deleted in one turn."""
+"""The maximum number of stale pieces to delete in one turn."""
 
 
 def save_fold(broker: Broker, topic: str, number: int) -> int | None:
-    """Save the fold of one partition that a coordinator keeps. Returns its keys; None if it was not saved."""
+    """Save the fold of a coordinator's partition. Return its key count, or None if it was not saved."""
     try:
         partition = broker.partition(topic, number)
     except UnknownTopicOrPartitionError:
@@ -52,7 +55,7 @@ def save_fold(broker: Broker, topic: str, number: int) -> int | None:
     view = partition.view
     if view is None:
         return None
-    end_offset = view.last_stable_offset  # behind it are records of which nobody knows whether they count
+    end_offset = view.last_stable_offset  # later records may belong to undecided transactions
     waiter = broker.runtime.waiter()
 
     def pause() -> None:
@@ -61,7 +64,7 @@ def save_fold(broker: Broker, topic: str, number: int) -> int | None:
     latest = _folded(broker.environment, partition.log_id, view, pause)
 
     def is_current() -> bool:
-        # A log that is cut in this very turn has its next count of truncations only when that is applied.
+        # If the current turn truncates the log, `truncations` increases only when the turn is applied.
         is_whole = partition.view is not None and not partition.is_cutting
         return is_whole and (partition.truncations, partition.compactions) == seen
 
@@ -70,7 +73,7 @@ def save_fold(broker: Broker, topic: str, number: int) -> int | None:
 
 
 def save_image(metadata: MetadataLog, log_id: int) -> bool:
-    """Save the cluster's image as it is now. Returns whether it was."""
+    """Save the current cluster image, and return whether it was saved."""
     offset, image = metadata.copy_image()
     pieces = split(msgspec.msgpack.encode((offset, image.checkpoint())))
     if not _put(metadata, log_id, pieces, lambda: True):
@@ -80,7 +83,7 @@ def save_image(metadata: MetadataLog, log_id: int) -> bool:
 
 
 def copy_of(image: ClusterImage) -> ClusterImage:
-    """An image that stays as it is: what it holds is immutable, so copying the tables is enough."""
+    """Return a snapshot of an image. Its values are immutable, so copying the tables is enough."""
     copied = ClusterImage()
     for name, value in vars(image).items():
         setattr(copied, name, value.copy() if hasattr(value, "copy") else value)
@@ -90,7 +93,10 @@ def copy_of(image: ClusterImage) -> ClusterImage:
 def _folded(
     environment: Environment, log_id: int, view: ReplicaState, pause: Callable[[], object]
 ) -> dict[bytes, bytes]:
-    """What counts of the records below the last stable offset. Some of their markers may be behind it."""
+    """Return the latest committed value of each key below the last stable offset.
+
+    The log is read past that offset to find the markers of transactions that began below it.
+    """
     fold, end_offset = LogFold(log_id), view.last_stable_offset
     with environment.snapshot() as snapshot:
         pieces = load_fold(snapshot, log_id)
@@ -112,19 +118,23 @@ def _put(
     with handler.environment.snapshot() as snapshot:
         plan = plan_fold(snapshot, log_id, pieces)
     for entry in plan:
-        if not handler.call(PutCheckpoints(log_id, (entry,), is_current), TOLD_WAIT_MS):
+        if not handler.call(PutCheckpoints(log_id, (entry,), is_current), INTERNAL_WAIT_MS):
             return False
     with handler.environment.snapshot() as snapshot:
         stale = stale_pieces(snapshot, log_id)
     for start in range(0, len(stale), _STALE_PIECES_MAX):
         handler.call(
-            PutCheckpoints(log_id, tuple(stale[start : start + _STALE_PIECES_MAX]), is_current), TOLD_WAIT_MS
+            PutCheckpoints(log_id, tuple(stale[start : start + _STALE_PIECES_MAX]), is_current),
+            INTERNAL_WAIT_MS,
         )
     return True
 
 
-def try_to(save: Callable[[], object]) -> None:
-    """A checkpoint only saves time, so a store that is full or closing may refuse it; the next one covers more."""
+def try_to_save(save: Callable[[], object]) -> None:
+    """Save a checkpoint, ignoring errors such as a full or closing store.
+
+    A checkpoint only saves time, and the next one will cover the same records.
+    """
     try:
         save()
     except StreamlogError:

@@ -1,4 +1,4 @@
-"""How many records a partition has. Offsets are more: markers of transactions and what compaction took had some."""
+"""Count a partition's records, which may be fewer than its offsets because of markers and compaction."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.reading import LogReader
 
 _BATCHES_MAX: Final = 20_000
-"""Looked at in one snapshot: it holds back pages that the owner has freed."""
+"""The most batches to read per snapshot. An open snapshot keeps freed pages from being reused."""
 
 
 def count_records(reader: LogReader, partition: Partition, *, has_transactions: bool) -> int:
-    """The records between log start offset and high watermark. Reads headers only, and none where offsets say it.
+    """Count the records between the log start offset and the high watermark.
 
-    has_transactions: whether the cluster ever had any, and so the log may have markers.
+    Only batch headers are read, and not even those if every offset holds a record.
+
+    Args:
+        has_transactions: Whether the cluster has ever had transactions, so that the log may have markers.
     """
     view, snapshot = reader.open(partition)
     try:
@@ -51,7 +54,10 @@ def count_records(reader: LogReader, partition: Partition, *, has_transactions: 
 
 
 def _records_in(value: memoryview, offsets: int) -> int:
-    """Of a stored batch that ends so many offsets further; a damaged one, which `verify` tells about, has as many."""
+    """Count the records in the last `offsets` offsets of a stored batch.
+
+    A corrupt batch, which `verify` reports, counts as one record per offset.
+    """
     if len(value) < BATCH_START + HEADER_BYTES:
         return offsets
     header = unpack_header(value, BATCH_START)

@@ -1,20 +1,22 @@
-"""Deleting slice by slice: heads of logs below their start, and whole logs of topics that are gone.
+"""Incremental deletion of batches below the log start offset, and of the logs of deleted topics.
 
     RaiseLogStart, DeleteRecords --effect--> trimming --Tick: one slice--> ... --> done
     DropTopic, orphans           --effect--> doomed   --Tick: one slice--> ... --> done
 
-What is to be deleted is invisible already (the view's start offset, the cluster image); the bytes follow when
-the broker's
-thread ticks, one slice a turn, with a pause in which others have theirs.
+`trimming` holds the partitions with batches left below their log start offset, and `doomed` holds the ids of
+the logs to delete entirely. Readers can no longer see this data. The broker's thread frees its space in small
+slices, one per turn (round of request processing), and pauses between slices to let other turns run.
 
 Invariants:
- 1. `trimming` and `doomed` change only in effects of a turn: a turn that is dropped forgets nothing.
- 2. A slice takes at most `SLICE_BYTES` and `SLICE_BATCHES`, about a millisecond.
- 3. While a partition is in `trimming` its `size_bytes` counts batches below its start: retention by size waits.
- 4. On a full disk or map a slice may need more pages than there are (copy-on-write): it is halved until it fits, and
-    grows again with the room it makes.
- 5. A crash loses both; loading a partition and `find_orphans` find what is left. A log of which a part is gone is
-    marked in the store: nobody takes the rest for a log, should the broker be its replica again.
+ 1. `trimming` and `doomed` change only in the effects of a turn, so a discarded turn loses no work.
+ 2. A slice deletes at most `SLICE_BYTES` and `SLICE_BATCHES`, which takes about a millisecond.
+ 3. While a partition is in `trimming`, its `size_bytes` includes batches below the log start offset, so
+    size-based retention waits.
+ 4. Because LMDB is copy-on-write, a slice may need more pages than a full disk or map has left. The slice is
+    then halved until it fits, and grows again as space is freed.
+ 5. A crash loses `trimming` and `doomed`. Loading a partition and `find_orphans` rediscover the remaining
+    work. A partly deleted log is marked in the store, so that the rest is not mistaken for a valid log if the
+    partition is assigned to this broker again.
 """
 
 from __future__ import annotations
@@ -36,65 +38,70 @@ if TYPE_CHECKING:
     from streamlog.storage.env import Environment, Snapshot, WriteTransaction
 
 _NOTHING: Final = pack_key(ENVIRONMENT_LOG_ID, 0)
-"""A key that is gone before its transaction ends."""
+"""A dummy key that is written and deleted in the same transaction, to force a commit."""
 SLICE_BYTES: Final = 4 * 1024 * 1024
 SLICE_BATCHES = 1024
 SLICE_PAUSE_MS = 1
-"""Not final: in simulations, whose logs are short, deleting takes its time, too."""
+"""The pause between slices.
+
+The slice limits are not `Final`, because simulations change them to make short logs slow to delete.
+"""
 FAILED_PAUSE_MS: Final = 500
-"""After a slice that the store refused (a full disk): others may free room meanwhile."""
+"""The pause after a failed slice (a full disk), during which space may be freed elsewhere."""
 
 
 class Deletions:
-    """What one broker still has to delete. Owned by its turn."""
+    """The pending deletions of one broker. Only its turns change them."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self.trimming: dict[Partition, None] = {}
         self.doomed: dict[int, None] = {}
         self.has_freed = False
-        """Whether the newest commit was a slice: only after one more does the engine use its pages again."""
+        """Whether the last commit was a slice. LMDB reuses the freed pages only after one more commit."""
         self.next_slice_ms = 0
-        self._shrunk = 0  # slices are halved so often
-        _use_freed(broker.environment)
+        self._shrunk = 0  # how many times the slice size has been halved
+        _release_freed_pages(broker.environment)
 
     def __repr__(self) -> str:
         return f"Deletions({len(self.trimming)} heads, {len(self.doomed)} logs)"
 
     def deadline_ms(self) -> int | None:
-        """When the next slice is due; None if nothing is to be deleted."""
+        """Return when the next slice is due, or None if there is nothing to delete."""
         return self.next_slice_ms if self.trimming or self.doomed or self.has_freed else None
 
     def trim(self, partition: Partition) -> None:
-        """Delete what is below a partition's start, slice by slice. Again changes nothing."""
+        """Schedule the deletion of the batches below a partition's log start offset. Idempotent."""
         self.trimming.setdefault(partition)
         self._broker.has_earlier_deadline = True
 
     def doom(self, log_ids: Iterable[int]) -> None:
-        """Delete whole logs, slice by slice."""
+        """Schedule the deletion of whole logs."""
         self.doomed.update(dict.fromkeys(log_ids))
         self._broker.has_earlier_deadline = True
 
     def is_doomed(self, log_id: int) -> bool:
-        """Whether a log is being deleted: its partition was given to others, and has come back meanwhile."""
+        """Return whether a log is being deleted, as when its partition was moved away and then back."""
         if log_id in self.doomed:
             return True
         if self._broker.replication is None:
-            return False  # the numbers of logs are not used again
+            return False  # without replication, partitions never move and log ids are never reused
         with self._broker.environment.snapshot() as snapshot:
             is_doomed = log.is_doomed(snapshot, log_id)
         if is_doomed:
-            self._broker.slip_in(DropLogs([log_id]))  # a crash came in between: the next turn goes on with it
+            self._broker.force_enqueue(DropLogs([log_id]))  # resume a deletion that a crash interrupted
         return is_doomed
 
     def find_orphans(self) -> int:
-        """Have logs deleted whose topics were before a crash, or that were reassigned to others while we were down.
-        Returns how many.
+        """Schedule the deletion of orphaned logs, and return their number.
+
+        A log is orphaned if its topic was deleted just before a crash, or if its partition was reassigned
+        while this broker was down.
         """
         broker = self._broker
         with broker.environment.snapshot() as snapshot:
             stored = log.log_ids(snapshot)
-        # The image is looked at after the store: a topic made in between is known, whatever the store holds of it.
+        # Read the image after the store, so that a topic created in between is not taken for an orphan.
         known = set(broker.metadata.image.log_ids(broker.id))
         orphans = [log_id for log_id in stored if log_id not in known]
         if orphans:
@@ -102,14 +109,14 @@ class Deletions:
         return len(orphans)
 
     def drop_orphans(self, log_ids: list[int]) -> None:
-        """Delete logs that were found to be nobody's, unless they have become ours meanwhile, and are whole."""
+        """Delete orphaned logs, except intact ones that have since been assigned to this broker."""
         broker = self._broker
-        ours = set(broker.metadata.image.log_ids(broker.id))
+        assigned = set(broker.metadata.image.log_ids(broker.id))
         with broker.environment.snapshot() as snapshot:
-            broker.drop_logs(_not_whole(snapshot, log_ids, ours))
+            broker.drop_logs(_deletable_logs(snapshot, log_ids, assigned))
 
     def shrink(self) -> bool:
-        """After a slice the store refused: halve it. False if it cannot be smaller."""
+        """Halve the slice size after a failed slice. Return False if it is already at the minimum."""
         if SLICE_BATCHES >> self._shrunk <= 1:
             return False
         self._shrunk += 1
@@ -130,19 +137,20 @@ class Deletions:
                 self._after(turn.now_ms, (lambda: self.doomed.pop(log_id, None)) if done else None)
             )
         elif self.has_freed:
-            # A store that is full would refuse every write, and so never come to that commit.
-            _put_nothing(self._broker.transaction(turn, reclaiming=True))
+            # LMDB reuses freed pages only after one more commit. Force it, because a full store rejects all
+            # other writes.
+            _force_commit(self._broker.transaction(turn, reclaiming=True))
             turn.effects.append(lambda: setattr(self, "has_freed", False))
 
     def _trim(self, turn: Turn, partition: Partition) -> None:
-        if partition.view is None:  # its topic is gone, and its log is doomed
+        if partition.view is None:  # the topic was deleted, so the whole log is being deleted
             turn.effects.append(self._after(turn.now_ms, lambda: self.trimming.pop(partition, None)))
             return
         transaction = self._broker.transaction(turn, reclaiming=True)
-        # What this very turn raises the start over goes in a later one: readers do not know of it yet.
+        # Use the published start offset: readers have not yet seen any increase made by this turn.
         published = partition.state.log_start_offset
         cut = log.delete_head(transaction, partition.log_id, published, *self.slice_max())
-        _forget_aborted(transaction, partition)
+        _delete_old_aborted(transaction, partition)
         draft = partition.draft(turn)
         state = draft.state
         if cut.batches:
@@ -151,20 +159,21 @@ class Deletions:
         def note() -> None:
             self.trimming.pop(partition, None)
             if not cut.done or state.log_start_offset > published:
-                self.trimming[partition] = None  # behind the others: they take turns
+                self.trimming[partition] = None  # requeue at the end, so that partitions alternate
 
         turn.effects.append(self._after(turn.now_ms, note))
 
     def trim_to_size(self, turn: Turn, draft: PartitionDraft, retention_bytes: int) -> ReplicaState:
-        """Retention by bytes goes along with the append that exceeds it: the file does not outgrow the live bytes.
+        """Enforce `retention.bytes` in the turn that exceeds it, so the file does not outgrow the data.
 
-        What goes is below the start that an earlier turn published; what this turn raises it over goes with the next.
+        Only batches below the previously published start offset are deleted. Those that fall below the new
+        start offset are deleted by a later turn.
         """
         from streamlog.storage import retention
 
         transaction, partition = self._broker.transaction(turn), draft.partition
         cut = log.delete_head(transaction, partition.log_id, partition.state.log_start_offset, SLICE_BYTES)
-        _forget_aborted(transaction, partition)
+        _delete_old_aborted(transaction, partition)
         if cut.batches:
             draft.state = head_deleted(draft.state, draft.state.log_start_offset, cut.bytes)
         state = draft.state
@@ -191,34 +200,34 @@ class Deletions:
         return effect
 
 
-def _put_nothing(transaction: WriteTransaction) -> None:
+def _force_commit(transaction: WriteTransaction) -> None:
     transaction.put(_NOTHING, b"")
     transaction.delete(_NOTHING)
 
 
-def _use_freed(environment: Environment) -> None:
-    """A crash may have come between the last slice and the commit after it: make up for that where room is scarce."""
+def _release_freed_pages(environment: Environment) -> None:
+    """If space is low, commit once to make freed pages reusable, in case a crash prevented that commit."""
     stats = environment.stats()
     if stats.file_bytes - stats.live_bytes <= stats.map_bytes - stats.file_bytes:
         return
     try:
         transaction = environment.write(reclaiming=True)
         try:
-            _put_nothing(transaction)
+            _force_commit(transaction)
             transaction.commit()
         except BaseException:
             transaction.abort()
             raise
     except StorageError:
-        pass  # a full disk: the next write that succeeds does it
+        pass  # the disk is full; the next successful write has the same effect
 
 
-def _not_whole(snapshot: Snapshot, log_ids: list[int], ours: set[int]) -> list[int]:
-    return [log_id for log_id in log_ids if log_id not in ours or log.is_doomed(snapshot, log_id)]
+def _deletable_logs(snapshot: Snapshot, log_ids: list[int], assigned: set[int]) -> list[int]:
+    return [log_id for log_id in log_ids if log_id not in assigned or log.is_doomed(snapshot, log_id)]
 
 
-def _forget_aborted(transaction: WriteTransaction, partition: Partition) -> None:
-    """Of what is below the published start nobody reads anything."""
+def _delete_old_aborted(transaction: WriteTransaction, partition: Partition) -> None:
+    """Delete the aborted-transaction entries below the published log start offset."""
     if partition.producers is not None:
         from streamlog.storage.aborted import delete_aborted
 

@@ -1,10 +1,13 @@
-"""What one turn has decided about a partition, until it is committed and applied.
+"""Partition drafts, which hold the uncommitted changes to a partition.
 
-    partition.draft(turn) --decisions, one upon the other--> write the checkpoint --commit--> apply: current, published
+    partition.draft(turn) --successive decisions--> write the checkpoint --commit--> apply and publish
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction. It stages its
+changes to each partition in a draft, and applies the draft after the commit.
 
 Invariants:
- 1. Deciding changes the draft only; a turn that is dropped takes its drafts along.
- 2. A draft holds absolute values: applying it again changes nothing.
+ 1. Processing a request changes only the draft. Discarding a turn discards its drafts.
+ 2. A draft holds new values rather than deltas, so applying it is idempotent.
 """
 
 from __future__ import annotations
@@ -32,13 +35,13 @@ class PartitionDraft(msgspec.Struct, eq=False):
     before: ReplicaState
     state: ReplicaState
     has_one_replica: bool
-    """And nothing about that was decided in this very turn."""
+    """Whether the partition has one replica and this turn has not changed its leadership."""
     leadership: Leadership | None
     epochs: EpochHistory
     producers: dict[int, ProducerState | None] = {}
-    """Of whom this turn has news, by producer id; None: not known any more."""
+    """The producer states that this turn changed, by producer id. None removes the producer."""
     ended: list[tuple[int, int]] = []
-    """Transactions that got their markers: first offset, and the one behind the marker."""
+    """The transactions that this turn ended, as (first offset, offset after the marker)."""
     is_written: bool = False
 
     @property
@@ -50,11 +53,11 @@ class PartitionDraft(msgspec.Struct, eq=False):
         return self.state.high_watermark
 
     def lead(self, leadership: Leadership | None) -> None:
-        """What was decided about who leads; None: we follow."""
+        """Stage a new leadership state. None makes this replica a follower."""
         self.leadership, self.has_one_replica = leadership, False
 
     def append(self, turn: Turn, batch: Batch) -> int:
-        """Stage an admitted batch at the end, as the partition's leader. Returns its base offset."""
+        """Append a validated batch as the partition's leader, and return its base offset."""
         partition, state = self.partition, self.state
         base_offset, epoch, newest_ms = state.log_end_offset, state.leader_epoch, batch.max_timestamp
         if newest_ms < state.max_timestamp:
@@ -77,17 +80,17 @@ class PartitionDraft(msgspec.Struct, eq=False):
         return base_offset
 
     def write(self, turn: Turn) -> None:
-        """Before the commit: the checkpoint, in the transaction of what it covers."""
+        """Write the checkpoint before the commit, in the same transaction as the batches it covers."""
         state, partition = self.state, self.partition
         if state is self.before and not self.producers:
             return
         if (
-            turn.transaction is None  # so no batch has come or gone
+            turn.transaction is None  # so no batch was appended or deleted
             and not self.has_one_replica
             and state.log_start_offset == self.before.log_start_offset
             and state.leader_epoch == self.before.leader_epoch
         ):
-            return  # another high watermark is of itself no reason for a commit: see `Replication`
+            return  # a new high watermark alone does not justify a commit (see `Replication`)
         broker = partition.home
         config = partition.config
         if config.retention_bytes >= 0 and config.retention_bytes < state.size_bytes and config.deletes:
@@ -108,7 +111,7 @@ class PartitionDraft(msgspec.Struct, eq=False):
         save_producers(transaction, turn, self, broker.config.producer_id_expiration_ms)
 
     def apply(self, turn: Turn) -> None:
-        """Make it current, and visible."""
+        """Make the draft the partition's current state and publish it."""
         partition = self.partition
         if self.producers and partition.producers is not None:
             partition.producers.take(self, turn.wall_ms)

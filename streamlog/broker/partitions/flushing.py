@@ -1,16 +1,17 @@
-"""When what is committed goes to the disk, where commits do not see to that themselves (`sync="off"`).
+"""Sync committed data to disk when commits do not do so themselves (`sync="off"`).
 
-    commit --> unsynced --`flush_ms` of the cluster, `flush.ms` of a topic: by the broker's thread--> synced
-                        --`flush.messages` of a topic: in the turn, before it replies--------------->
+    commit --> unsynced --cluster `flush_ms` or topic `flush.ms`: in the broker's thread--> synced
+                        --topic `flush.messages`: in the turn, before it replies----------> synced
 
-One sync covers the whole environment, so the earliest deadline of any partition is everybody's.
+A sync covers the whole environment, so the earliest deadline of any partition applies to all of them.
 
 Invariants:
- 1. While anything is unsynced there is a deadline, and it is never later than the first unsynced turn plus the
-    shortest time any partition written since then allows.
- 2. A failed sync keeps the deadline: it is tried again. The error is kept until one works.
+ 1. While any data is unsynced, there is a deadline. It is no later than the time of the first unsynced
+    commit plus the shortest flush interval of any partition written since then.
+ 2. A failed sync keeps its deadline and is retried. The error is kept until a sync succeeds.
 
-Source: Kafka `UnifiedLog.append` (flush.messages counts records since the log's last flush), `LogManager.flushDirtyLogs`.
+Source: Kafka `UnifiedLog.append` (flush.messages counts records since the log's last flush),
+`LogManager.flushDirtyLogs`.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Turn
 from streamlog.config import TopicConfig
+from streamlog.config.option_rules import INT64_MAX
 from streamlog.errors import StorageError, StreamlogError
-from streamlog.options.option_rules import INT64_MAX
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -31,33 +32,33 @@ if TYPE_CHECKING:
 
 
 class Flushing:
-    """What one broker has still to sync. Changed in its turns, and by its own thread when it syncs."""
+    """The sync state of one broker. It changes in turns, and in the broker's thread during a sync."""
 
     def __init__(self, broker: Broker, flush_ms: int) -> None:
         environment, clock = broker.environment, broker.runtime.clock
         self._broker = broker
         self.is_needed = environment.sync_mode == "off"
         self.is_due = self.is_needed
-        """Whether the next commit has to be noted."""
+        """Whether the next commit must call `committed`."""
         self.deadline_ms: int | None = None
         self.error: StorageError | None = None
         self.times: Timer | None = None
         self.has_topic_rules = False
-        """Whether any topic has been seen that wants more than the cluster does: spares the others the look."""
+        """Whether any topic has had flush options. If not, the per-partition checks are skipped."""
         self.synced_ends: dict[int, int] = {}
-        """Where logs ended at the last sync, by log id: what a loss of power spares."""
+        """The end offset of each log at the last sync, by log id. Records below it survive a power loss."""
         self.ends: Callable[[], dict[int, int]] | None = None
         self._environment = environment
         self._clock = clock
         self._flush_ms = flush_ms
 
     def learn(self, config: TopicConfig) -> None:
-        """A topic's options are in force from now on."""
+        """Take a topic's flush options into account from now on."""
         if self.is_needed and (config.flush_ms != INT64_MAX or config.flush_messages != INT64_MAX):
             self.has_topic_rules = self.is_due = True
 
     def committed(self, turn: Turn) -> None:
-        """A turn has committed, and nothing sees to its syncing yet, or not soon enough. Again changes nothing."""
+        """Schedule a sync for a committed turn, unless one is already due early enough. Idempotent."""
         flush_ms = self._flush_ms
         if self.has_topic_rules:
             self._flush_full(turn)
@@ -66,20 +67,21 @@ class Flushing:
         if self.deadline_ms is None or self.deadline_ms > turn.now_ms + flush_ms:
             self.deadline_ms = turn.now_ms + flush_ms
             self._broker.due_by(self.deadline_ms)
-        self.is_due = (
-            self.has_topic_rules
-        )  # if it is being synced this very moment, so is what this turn has committed
+        # Unless topics have flush options, the scheduled sync covers later commits too. If a sync is just
+        # starting in the broker's thread, it covers this turn's commit. If it has already cleared the
+        # deadline, the next commit must set a new one.
+        self.is_due = self.has_topic_rules or self.deadline_ms is None
 
     def _flush_full(self, turn: Turn) -> None:
-        """Sync now if a partition has as many unsynced records as its topic allows. Again changes nothing.
+        """Sync now if a partition has reached its topic's `flush.messages`. Idempotent.
 
-        Where that fails, those who wrote into it are told the error: their records are there, and may not survive
-        a power loss. (Kafka's log has appended as well when its flush fails.)
+        If the sync fails, the producers of that partition get the error: their records are in the log but may
+        not survive a power loss. Kafka also keeps the appended records when a flush fails.
         """
         full: dict[Partition, int] = {}
         for partition, draft in turn.partition_drafts.items():
             end_offset = draft.state.log_end_offset
-            partition.synced_offset = min(partition.synced_offset, end_offset)  # truncated
+            partition.synced_offset = min(partition.synced_offset, end_offset)  # in case of a truncation
             if end_offset - partition.synced_offset >= partition.config.flush_messages:
                 full[partition] = end_offset
         if not full:
@@ -91,7 +93,7 @@ class Flushing:
             _fail_unsynced(turn, {(partition.topic, partition.number) for partition in full}, self.error)
 
     def flush(self) -> bool:
-        """Bring what is committed to the disk. Returns whether that worked."""
+        """Sync the committed data to disk, and return whether that succeeded."""
         deadline_ms, self.deadline_ms = self.deadline_ms, None
         self.is_due = self.is_needed
         ends = None if self.ends is None else self.ends()
@@ -104,19 +106,19 @@ class Flushing:
             if self.times is not None:
                 self.times.update((self._clock.monotonic_us() - begun_us) / 1_000)
         except StorageError as error:
-            self.error = error  # tried again, and told by closing if it never works
+            self.error = error  # the sync is retried, and `close` raises if it still fails
             self.deadline_ms = deadline_ms
             self.is_due = self.has_topic_rules
         except StreamlogError:
-            pass  # closed meanwhile: that syncs
+            pass  # the environment was closed in the meantime, which synced it
         return self.error is None
 
 
-def _fail_unsynced(turn: Turn, places: set[tuple[str, int]], error: StorageError) -> None:
+def _fail_unsynced(turn: Turn, keys: set[tuple[str, int]], error: StorageError) -> None:
     for index, (pending, results, failure) in enumerate(turn.replies):
         if type(pending.request) is api.Produce and failure is None:
-            told = [
-                api.Produced(-1, -1, -1, error) if entry[:2] in places and result.error is None else result
+            updated = [
+                api.Produced(-1, -1, -1, error) if entry[:2] in keys and result.error is None else result
                 for entry, result in zip(pending.request.entries, results, strict=True)
             ]
-            turn.replies[index] = (pending, told, None)
+            turn.replies[index] = (pending, updated, None)

@@ -1,11 +1,14 @@
-"""What a compacted log says: the newest value of each key, as far as it was read.
+"""Replay a compacted log to compute the latest value of each key. The result is called the log's "fold".
 
-    checkpoint, where there is one --> records behind it, read by read ---------------------> `latest`
-                                       those of open transactions --> `held` --their marker--^ or never
+    checkpoint, if any --> later records, read in chunks ------------------------------> `latest`
+                           records of open transactions --> `held` --commit marker-----> `latest`
+                                                                   --abort marker------> discarded
 
-Coordinators' partitions are kept so: their machines, their checkpoints and what readers see of them are made of it.
+Coordinators' partitions are read this way. Their state machines, their checkpoints and the state that readers
+see are all built from this fold.
 
-Invariant: `latest` is the fold of exactly the records below `offset`.
+Invariant: `latest` reflects exactly the committed records below `offset`, unless `only_markers` was
+used to skip some.
 """
 
 from __future__ import annotations
@@ -30,11 +33,11 @@ Latest: TypeAlias = dict[bytes, bytes]
 
 
 def no_pause() -> None:
-    """For who is waited for."""
+    """Do nothing. This is the default `pause` callback, for work that should not yield to other threads."""
 
 
 class LogFold:
-    """The fold of one log, which goes on from `offset`."""
+    """The latest value of each key in one log. `offset` is the next offset to read."""
 
     __slots__ = ("held", "latest", "log_id", "offset")
 
@@ -48,7 +51,10 @@ class LogFold:
         return f"{type(self).__name__}({len(self.latest)} keys, at offset {self.offset})"
 
     def start(self, pieces: Sequence[bytes] | None, pause: Callable[[], object] = no_pause) -> bool:
-        """Begin at a checkpoint, as `load_fold` has it. False if there is none that can be read: it is a cache."""
+        """Start from a checkpoint returned by `load_fold`.
+
+        Return False if it is missing or unreadable. That is not an error, since a checkpoint is a cache.
+        """
         if pieces is None:
             return False
         try:
@@ -58,7 +64,7 @@ class LogFold:
         return True
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        """A record that counts."""
+        """Apply a committed record. A value of None deletes the key."""
         if value is None:
             self.latest.pop(key, None)
         else:
@@ -67,9 +73,13 @@ class LogFold:
     def advance(
         self, reader: Reader, end_offset: int, bytes_max: int = READ_BYTES, *, only_markers: bool = False
     ) -> bool:
-        """Fold some more records below `end_offset`; False when there are none left. Raises CorruptRecordError.
+        """Apply the next chunk of records below `end_offset`, and return whether any remain.
 
-        only_markers:  of the records there, only what says whether those that are held count.
+        Args:
+            only_markers: Process only transaction markers, which commit or abort the held records.
+
+        Raises:
+            CorruptRecordError: A batch is corrupt.
         """
         if self.offset >= end_offset:
             return False
@@ -86,7 +96,7 @@ class LogFold:
     def follow(
         self, environment: Environment, end_offset: int, bytes_max: int = READ_BYTES
     ) -> Iterator[None]:
-        """Fold all records below `end_offset`; the caller goes on after each read, when no snapshot is open."""
+        """Apply all records below `end_offset`, yielding after each chunk, with its snapshot closed."""
         is_behind = True
         while is_behind:
             with environment.snapshot() as snapshot:
@@ -95,10 +105,9 @@ class LogFold:
 
 
 def decode_fold(pieces: Sequence[bytes], pause: Callable[[], object] = no_pause) -> tuple[int, Latest]:
-    """The checkpoint of a fold: its offset, and the newest value of each live key.
+    """Decode a checkpoint into its offset and the latest value of each live key.
 
-    pause:   called between pieces.
-    Raises   msgspec.DecodeError.
+    `pause` is called between pieces. Raises msgspec.DecodeError.
     """
     offsets: set[int] = set()
     latest: Latest = {}
@@ -108,12 +117,12 @@ def decode_fold(pieces: Sequence[bytes], pause: Callable[[], object] = no_pause)
         latest.update(some)
         pause()
     if len(offsets) != 1:
-        raise msgspec.DecodeError(f"pieces of different checkpoints, at {sorted(offsets)}")
+        raise msgspec.DecodeError(f"the pieces belong to different checkpoints, at offsets {sorted(offsets)}")
     return offsets.pop(), latest
 
 
 def encode_fold(offset: int, latest: Latest, pause: Callable[[], object] = no_pause) -> list[bytes]:
-    """The checkpoint in pieces: no call into the encoder or decoder is long, and nobody waits for the interpreter."""
+    """Encode a checkpoint in pieces, so that no call to the encoder or decoder holds the GIL for long."""
     pieces: list[bytes] = []
     some: Latest = {}
     size_bytes = 0

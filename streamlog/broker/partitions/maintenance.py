@@ -1,8 +1,10 @@
-"""Maintenance of logs: what a broker asks of its own turn, and how that and the like of clients are decided.
+"""Handle log maintenance requests, both the broker's internal ones and those from clients.
 
-    DeleteRecords, RaiseLogStart --> log start up --> trimmed slice by slice (`deletion`)
-    TruncateTail                 --> log end down, readers look again
-    SwapCompacted                --> other bytes at the same offsets
+    DeleteRecords, RaiseLogStart --> the log start offset advances, and `deletion` removes the old batches
+    TruncateTail                 --> the log end offset moves back, and readers retry
+    SwapCompacted                --> compacted batches replace the old ones at the same offsets
+
+Requests are handled in a turn: one round of the broker's request processing, with one write transaction.
 
 Source: Kafka `Partition.deleteRecordsOnLeader`, `UnifiedLog.truncateTo`, `Cleaner.cleanSegments`.
 """
@@ -33,29 +35,32 @@ if TYPE_CHECKING:
 
 
 class DropTopic(msgspec.Struct, frozen=True):
-    """The topic left the cluster image: stop serving it and delete its logs, slice by slice."""
+    """A request to stop serving a topic that was removed from the cluster image, and to delete its logs."""
 
     topic: TopicImage
 
 
 class RefreshTopic(msgspec.Struct, frozen=True):
-    """The topic's options changed: take them over."""
+    """A request to apply a topic's changed options."""
 
     name: str
 
 
-class TakeConfig(msgspec.Struct, frozen=True):
-    """The broker's options changed: take them over, and what topics have from them."""
+class ApplyConfig(msgspec.Struct, frozen=True):
+    """A request to apply the broker's changed options, including the defaults that topics inherit."""
 
     config: ClusterConfig
 
 
 class MoveHighWatermarks(msgspec.Struct, frozen=True):
-    """Options that high watermarks depend on have changed (min.insync.replicas): look where they stand now."""
+    """A request to recompute the high watermarks after a possible change of `min.insync.replicas`."""
 
 
 class RaiseLogStart(msgspec.Struct, frozen=True):
-    """Retention decided a new log start offset; ignored where the log was cut since `truncation_count`."""
+    """A request from retention to advance the log start offset.
+
+    It is ignored if the log was truncated or compacted since `truncation_count` was read.
+    """
 
     partition: Partition
     log_start_offset: int
@@ -63,19 +68,22 @@ class RaiseLogStart(msgspec.Struct, frozen=True):
 
 
 class TrimHead(msgspec.Struct, frozen=True):
-    """There are batches below the log start offset, left by a crash: delete them."""
+    """A request to delete the batches that a crash left below the log start offset."""
 
     partition: Partition
 
 
 class DropLogs(msgspec.Struct, frozen=True):
-    """Logs of topics that were deleted, but a crash or an interrupt came before DropTopic: delete them."""
+    """A request to delete orphaned logs, such as those whose DropTopic was lost to a crash or interrupt."""
 
     log_ids: list[int]
 
 
 class SwapCompacted(msgspec.Struct, frozen=True):
-    """Put recoded batches in the place of the old ones. Answers the change in bytes; None: the log moved on."""
+    """A request to replace batches with their compacted versions.
+
+    The reply is the change in size in bytes, or None if the log was truncated or deleted in the meantime.
+    """
 
     partition: Partition
     truncations: int
@@ -83,9 +91,13 @@ class SwapCompacted(msgspec.Struct, frozen=True):
 
 
 class PutCheckpoints(msgspec.Struct, frozen=True):
-    """Store what was encoded outside of the turn: (kind, value or None to delete) of one log. Answers whether it did.
+    """A request to store checkpoint entries of one log that were encoded outside the turn.
 
-    is_current:  asked in the turn: whether the log is still the one it was encoded from.
+    The reply is whether they were stored.
+
+    Attributes:
+        entries: Pairs of (kind, value). A value of None deletes the entry.
+        is_current: Called inside the turn to check that the entries still match the log.
     """
 
     log_id: int
@@ -101,7 +113,7 @@ class PutCheckpoints(msgspec.Struct, frozen=True):
 
 
 class SaveCleanerCheckpoint(msgspec.Struct, frozen=True):
-    """A compaction pass is complete: the next begins there."""
+    """A request to record the end of a compaction pass, where the next pass will start."""
 
     partition: Partition
     truncations: int
@@ -109,7 +121,7 @@ class SaveCleanerCheckpoint(msgspec.Struct, frozen=True):
 
 
 def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> object:
-    """Decide a request that is neither a client's produce or group nor replication's. May return DEFER."""
+    """Handle any request other than produce, coordinator and replication requests. May return DEFER."""
     match request:
         case api.DeleteRecords():
             _delete_records(broker, turn, pending, request)
@@ -137,7 +149,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> obj
             return _decide_swap(broker, turn, pending, request)
         case SaveCleanerCheckpoint():
             partition = request.partition
-            # One that is cut in this very turn has its next count of truncations only when that is applied.
+            # If this turn truncates the log, `truncations` increases only when the turn is applied.
             is_current = partition.truncations == request.truncations and not partition.is_cutting
             if partition.view is not None and is_current:
                 from streamlog.storage import cleaner
@@ -157,11 +169,11 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> obj
         case RefreshTopic():
             turn.effects.append(lambda: broker.refresh(request.name))
             turn.reply(pending, None)
-        case TakeConfig():
+        case ApplyConfig():
             turn.effects.append(lambda: broker.configure(request.config))
             turn.reply(pending, None)
         case _:
-            raise TypeError(f"a broker does not know {type(request).__name__}")
+            raise TypeError(f"unknown request type for a broker: {type(request).__name__}")
     return None
 
 
@@ -172,8 +184,8 @@ def _delete_records(broker: Broker, turn: Turn, pending: Pending, request: api.D
         leadership = None if replication is None else replication.check_leads(turn, partition.draft(turn), 1)
         if not partition.config.deletes:  # Kafka, Partition.deleteRecordsOnLeader
             raise PolicyViolationError(
-                f"records of {partition.topic}-{partition.number} cannot be deleted: its cleanup.policy is "
-                f"{','.join(partition.config.cleanup_policy)}, allowed where it has 'delete'",
+                f"cannot delete records from {partition.topic}-{partition.number}: its cleanup.policy is "
+                f"{','.join(partition.config.cleanup_policy)}, which does not include 'delete'",
                 topic=partition.topic,
                 partition=partition.number,
             )
@@ -187,7 +199,7 @@ def _delete_records(broker: Broker, turn: Turn, pending: Pending, request: api.D
 
 
 def _loaded(broker: Broker, turn: Turn, pending: Pending, topic: str, number: int) -> Partition | None:
-    """The partition; None if the store could not read it, which is this request's trouble only."""
+    """Return a partition. If the store cannot load it, fail only this request and return None."""
     try:
         return broker.partition(topic, number)
     except StorageError as error:
@@ -227,7 +239,7 @@ def _decide_swap(broker: Broker, turn: Turn, pending: Pending, request: SwapComp
     partition = request.partition
     draft = partition.draft(turn)
     if draft.state.truncation_count != partition.state.truncation_count:
-        return DEFER  # cut in this very turn: its count of truncations rises when that is applied
+        return DEFER  # this turn truncates the log, and `truncations` increases only when it is applied
     if partition.view is None or partition.truncations != request.truncations:
         turn.reply(pending, None)
         return None
@@ -239,7 +251,8 @@ def _decide_swap(broker: Broker, turn: Turn, pending: Pending, request: SwapComp
     draft.state = recoded(draft.state, change)
     if partition.producers is not None:
         partition.producers.cover(request.plan.replacements[-1].last_offset)
-    # Now, and when it is done: who reads in between has seen neither.
+    # Increment the counter twice: now, and when the turn is applied. A thread that starts building a
+    # checkpoint between the two increments then also detects the compaction.
     partition.compactions += 1
     turn.effects.append(lambda: setattr(partition, "compactions", partition.compactions + 1))
     turn.reply(pending, change)

@@ -1,11 +1,12 @@
-"""One partition on one broker: its rules (`core.replica`), its bytes (`storage.log`), and the view readers see.
+"""One partition on one broker: its state (`core.replica`), its log (`storage.log`) and its published view.
 
-Readers never take the turn lock. They read `view`, an immutable `ReplicaState` (None: this partition is not served),
-open a snapshot, and look at the view again: if the leader epoch, the start offset or the truncation count differ, what
-the snapshot holds may not belong to the view, and they try again.
+Only the broker's turns (rounds of request processing) change a partition, and readers never wait for them.
+Readers read `view`, an immutable `ReplicaState` that is None if the partition is not served, then open an
+LMDB snapshot and read `view` again. If the leader epoch, the log start offset or the truncation count has
+changed, the snapshot may not match the view, and they retry.
 
 Invariants:
- 1. `state` changes only in the turn that committed it; `view` is the last state that was published.
+ 1. `state` changes only in the turn that committed the change. `view` is the last published state.
  2. The checkpoint in the store was written in the same transaction as the batches it covers.
 """
 
@@ -18,10 +19,11 @@ import msgspec
 from streamlog.broker.partitions.drafts import PartitionDraft
 from streamlog.broker.turns.watching import Watched
 from streamlog.config import TopicConfig
+from streamlog.config.option_rules import INT64_MAX
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.leader_epochs import EpochEntry, EpochHistory
 from streamlog.core.replica.replica import ReplicaState
-from streamlog.core.replica.timestamps import timestamp_refusal
+from streamlog.core.replica.timestamps import timestamp_rejection_reason
 from streamlog.errors import (
     CorruptRecordError,
     CorruptStoreError,
@@ -33,7 +35,6 @@ from streamlog.errors import (
 from streamlog.format.batch import Batch
 from streamlog.format.batch_header import CODEC_MASK, CONTROL, NO_TIMESTAMP
 from streamlog.format.compression import CODECS
-from streamlog.options.option_rules import INT64_MAX
 from streamlog.storage import log
 from streamlog.storage.env import Environment, Snapshot, WriteTransaction
 from streamlog.storage.keys import CheckpointKind
@@ -52,7 +53,7 @@ _encode_epochs = msgspec.msgpack.Encoder().encode
 
 
 class Partition(Watched):
-    """What the broker knows of one partition it hosts. Owned by the broker's turn; `view` may be read by anybody."""
+    """A broker's replica of a partition. Only turns change it, but any thread may read `view`."""
 
     __slots__ = (
         "topic",
@@ -100,24 +101,28 @@ class Partition(Watched):
         self.topic_id = topic.topic_id
         self.log_id = image.log_id
         self.internal = topic.internal
-        # Who leads: with one replica we do, alone; else `broker.replication` tells, in a turn.
+        # A sole replica is its own leader. Otherwise `broker.replication` assigns the role in a turn.
         self.has_one_replica = True
-        self.serves = True  # to clients
+        self.serves = True  # whether clients may read and write here
         self.leadership: Leadership | None = None
         self.epochs = NO_EPOCHS
-        self.producers: ProducerTable | None = None  # None: no batch with a producer id was ever written
+        self.producers: ProducerTable | None = None  # None if no batch ever had a producer id
         self.leader_id = -1
         self.role_epoch = -1
         self.caught_up_with: tuple[Broker, FetchPosition, Partition] | None = None
-        """The leader at whose log end we stood, where that was, and its replica: what it appends comes next here."""
+        """Set on a follower that has caught up: the leader, the fetch position and the leader's replica.
+
+        The next batches from that leader can be copied without checking again whether the logs diverge.
+        """
         self.configure(config)
         self.state = state
         self.view: ReplicaState | None = state
         self.is_cutting = False
-        self.synced_offset = state.log_end_offset  # where `flush.messages` counts from
-        # Counts truncations: a compaction planned before one must not be applied after it.
+        self.synced_offset = state.log_end_offset  # `flush.messages` counts from this offset
+        # A compaction planned before a truncation must not be applied after it, and a checkpoint encoded
+        # before a compaction must not be stored after it. These counters detect both cases.
         self.truncations = 0
-        self.compactions = 0  # and a checkpoint encoded before a compaction must not be stored after it
+        self.compactions = 0  # incremented twice per SwapCompacted request (see `maintenance`)
         self.meters = meters
 
     @property
@@ -132,10 +137,10 @@ class Partition(Watched):
         )
 
     def configure(self, config: TopicConfig) -> None:
-        """Take over the topic's options."""
+        """Apply the topic's options."""
         self.config = config
         self.codec = CODECS[config.compression_type]
-        # Whether nothing but its size and newest timestamp decides about a client's batch.
+        # Whether validating a client's batch only requires checking its size and maximum timestamp.
         self.is_plain = (
             not self.internal
             and not config.compacts
@@ -143,11 +148,12 @@ class Partition(Watched):
             and config.message_timestamp_type == "CreateTime"
             and config.message_timestamp_before_max_ms == INT64_MAX
         )
-        # And nothing more is to be done for it, see `writing_at_once`.
+        # Whether the above holds and an append cannot trigger retention or a flush. `direct_writes` requires
+        # this.
         self.takes_all = self.is_plain and config.retention_bytes < 0 and config.flush_messages == INT64_MAX
 
     def draft(self, turn: Turn) -> PartitionDraft:
-        """The partition with what this turn has decided about it: what it decides next is written there."""
+        """Return this partition's draft in `turn`, creating it on first use."""
         draft: PartitionDraft | None = turn.partition_drafts.get(self)
         if draft is None:
             state = self.state
@@ -156,7 +162,7 @@ class Partition(Watched):
         return draft
 
     def publish(self, state: ReplicaState) -> None:
-        """Make `state` current and visible, and tell who waits."""
+        """Make `state` the current state and the view, and notify the watchers."""
         producers = self.producers
         if producers is not None and (
             producers.open_offsets or producers.decided or state.first_unstable_offset >= 0
@@ -167,11 +173,11 @@ class Partition(Watched):
         if self.view is not None:
             self.view = state
             self.is_cutting = False
-            if self.watches and (self.has_one_replica or _is_news(before, state)):
+            if self.watches and (self.has_one_replica or _is_visible_change(before, state)):
                 self.notify()
 
     def take_role(self, leader_id: int, role_epoch: int, serves: bool, has_one_replica: bool) -> None:
-        """Lead or follow from now on; whoever reads here looks again."""
+        """Become a leader or a follower, and notify the readers."""
         self.leader_id, self.role_epoch = leader_id, role_epoch
         self.serves, self.has_one_replica = serves, has_one_replica
         self.caught_up_with = None
@@ -179,16 +185,19 @@ class Partition(Watched):
         self.notify()
 
     def stop_serving(self) -> None:
-        """The topic is gone: readers find no view and look up the cluster image."""
+        """Set `view` to None, so that readers look the partition up in the cluster image again."""
         self.view = None
         self.notify()
 
     def admit(self, batch: Batch, now_ms: int) -> Batch:
-        """Check a client's batch against the topic's rules; the batch to store, stamped and recoded as the topic says.
+        """Validate a client's batch against the topic's options, and return the batch to store.
 
-        now_ms:  wall clock.
-        Raises   InvalidTopicError, RecordTooLargeError, InvalidTimestampError, InvalidRecordError; nothing was written.
-        Source   Kafka `LogValidator`, `UnifiedLog.append`.
+        The batch is recompressed or given the log append time if the topic requires it. `now_ms` is the
+        wall-clock time. Nothing is written here.
+
+        Raises InvalidTopicError, RecordTooLargeError, InvalidTimestampError or InvalidRecordError.
+
+        Source: Kafka `LogValidator`, `UnifiedLog.append`.
         """
         config = self.config
         if (
@@ -197,40 +206,41 @@ class Partition(Watched):
             and batch.max_timestamp <= now_ms + config.message_timestamp_after_max_ms
             and not batch.attributes & CONTROL
         ):
-            return batch  # as nearly always
+            return batch  # the common case
         if self.internal:
             raise InvalidTopicError(
                 f"topic {self.topic!r} is internal; clients cannot write to it", topic=self.topic
             )
         if batch.is_control:
             raise InvalidRecordError(
-                f"a control batch for {self.topic}-{self.number}: clients do not write those, coordinators do",
+                f"cannot write a control batch to {self.topic}-{self.number}: only coordinators can write "
+                "control batches",
                 topic=self.topic,
                 partition=self.number,
             )
         if batch.size_bytes > config.max_message_bytes:
-            self._refuse_size(batch)
+            self._reject_size(batch)
         if self.codec is not None and batch.attributes & CODEC_MASK != self.codec:
-            # Producers of this process have asked before sealing; who has not pays for it here.
+            # In-process producers already use the topic's codec. Other batches are recompressed here.
             batch = batch.with_codec(self.codec)
             if batch.size_bytes > config.max_message_bytes:
-                self._refuse_size(batch)
+                self._reject_size(batch)
         if config.compacts:
             self._require_keys(batch)
         if config.message_timestamp_type == "LogAppendTime":
             return batch.with_log_append_time(now_ms)
         latest = now_ms + config.message_timestamp_after_max_ms
         earliest = now_ms - config.message_timestamp_before_max_ms
-        # The header tells the youngest record only: for the oldest, all have to be looked at.
+        # The header has only the maximum timestamp, so a lower bound requires checking every record.
         if batch.max_timestamp > latest or earliest > 0:
             self._check_timestamps(batch, earliest, latest, now_ms)
         return batch
 
-    def _refuse_size(self, batch: Batch) -> None:
+    def _reject_size(self, batch: Batch) -> None:
         raise RecordTooLargeError(
             f"a batch of {batch.size_bytes} bytes for {self.topic}-{self.number} is larger than the topic's "
-            f"max.message.bytes={self.config.max_message_bytes}; send smaller records, lower "
-            "batch_size, or raise the option",
+            f"max.message.bytes={self.config.max_message_bytes}; send smaller records, lower batch_size, or "
+            "raise max.message.bytes",
             topic=self.topic,
             partition=self.number,
             size_bytes=batch.size_bytes,
@@ -247,7 +257,8 @@ class Partition(Watched):
         if at_fault:
             first = timestamps[at_fault[0]]
             raise InvalidTimestampError(
-                f"a record for {self.topic}-{self.number}: {timestamp_refusal(first, now_ms, self.config)}",
+                f"invalid record for {self.topic}-{self.number}: "
+                f"{timestamp_rejection_reason(first, now_ms, self.config)}",
                 topic=self.topic,
                 partition=self.number,
                 timestamp=first,
@@ -266,8 +277,8 @@ class Partition(Watched):
             )
 
 
-def _is_news(before: ReplicaState, state: ReplicaState) -> bool:
-    """Whether readers see something else now."""
+def _is_visible_change(before: ReplicaState, state: ReplicaState) -> bool:
+    """Return whether the change is visible to readers."""
     return (
         state.high_watermark != before.high_watermark
         or state.log_start_offset != before.log_start_offset
@@ -277,32 +288,32 @@ def _is_news(before: ReplicaState, state: ReplicaState) -> bool:
 
 
 def load_epochs(snapshot: Snapshot, log_id: int, state: ReplicaState) -> EpochHistory:
-    """The epoch list as it was stored; without one that can be read, as the batches tell it."""
+    """Load the leader epoch list, or rebuild it from the batch headers if it is missing or unreadable."""
     value = log.get_extra(snapshot, log_id, CheckpointKind.LEADER_EPOCHS)
     if value is not None:
         try:
             entries = msgspec.msgpack.decode(value, type=list[tuple[int, int]])
             return EpochHistory(tuple(EpochEntry(*entry) for entry in entries))
         except msgspec.MsgspecError:
-            pass  # a cache
+            pass  # the stored list is only a cache
     history = EpochHistory()
     if state.log_end_offset > state.log_start_offset:
-        from streamlog.broker.partitions.producer_states import whole_headers
+        from streamlog.broker.partitions.producer_states import intact_headers
 
-        for header in whole_headers(snapshot, log_id, state.log_start_offset):
+        for header in intact_headers(snapshot, log_id, state.log_start_offset):
             history = history.entered(header.leader_epoch, max(header.base_offset, state.log_start_offset))
     return history
 
 
 def save_epochs(transaction: WriteTransaction, log_id: int, epochs: EpochHistory) -> None:
-    """Write the epoch list along with what a transaction writes of its log."""
+    """Write a log's leader epoch list in the given transaction."""
     log.put_extra(transaction, log_id, CheckpointKind.LEADER_EPOCHS, _encode_epochs(epochs.entries))
 
 
 def known_epochs(epochs: EpochHistory, state: ReplicaState) -> EpochHistory:
-    """The epoch list of a log that is compared with others from now on.
+    """Return an epoch list that covers all of a log's records. Replication needs it to detect divergence.
 
-    What was written while there was one replica is not in it: then nobody compares.
+    If the log was written while it had one replica, its list is empty, so add an entry for those records.
     """
     if epochs.entries or state.log_end_offset == state.log_start_offset:
         return epochs
@@ -310,7 +321,7 @@ def known_epochs(epochs: EpochHistory, state: ReplicaState) -> EpochHistory:
 
 
 def load_producers(snapshot: Snapshot, log_id: int, state: ReplicaState) -> ProducerTable | None:
-    """The producers a log knows; None, as nearly always, if it never had one."""
+    """Load a log's producer states. Return None in the common case that it never had any."""
     if log.get_extra(snapshot, log_id, CheckpointKind.PRODUCER_STATE) is None:
         return None
     from streamlog.broker.partitions import producer_states
@@ -319,9 +330,9 @@ def load_producers(snapshot: Snapshot, log_id: int, state: ReplicaState) -> Prod
 
 
 def load_state(environment: Environment, log_id: int, leader_epoch: int) -> tuple[ReplicaState, bool]:
-    """The state of a log as its checkpoint tells it, and whether a crash left batches below its start.
+    """Return a log's checkpointed state, and whether a crash left batches below its start offset.
 
-    A log never written to is empty.
+    A log that was never written to is empty.
     """
     with environment.snapshot() as snapshot:
         checkpoint = _load_checkpoint(snapshot, log_id)
@@ -330,7 +341,7 @@ def load_state(environment: Environment, log_id: int, leader_epoch: int) -> tupl
 
 
 def state_of(checkpoint: log.LogCheckpoint | None, leader_epoch: int) -> ReplicaState:
-    """What a checkpoint says; None: of a log never written to."""
+    """Convert a checkpoint to a replica state. None represents a log that was never written to."""
     if checkpoint is None:
         return ReplicaState(leader_epoch=leader_epoch)
     return ReplicaState(
@@ -344,11 +355,12 @@ def state_of(checkpoint: log.LogCheckpoint | None, leader_epoch: int) -> Replica
 
 
 def _load_checkpoint(snapshot: Snapshot, log_id: int) -> log.LogCheckpoint | None:
-    """The checkpoint; built anew, by walking the log, if it is missing or the newest batch contradicts it.
+    """Load the checkpoint, or rebuild it from the log if it is missing or contradicts the newest batch.
 
-    Appending behind a wrong end would overwrite batches. Raises CorruptStoreError where there is no batch to tell.
+    Appending at a wrong end offset would overwrite batches. Raises CorruptStoreError if the checkpoint is
+    corrupt and there are no batches to rebuild it from.
     """
-    newest = log.newest_place(snapshot, log_id)
+    newest = log.newest_batch_end(snapshot, log_id)
     checkpoint = None
     try:
         checkpoint = log.load_checkpoint(snapshot, log_id)
@@ -358,7 +370,7 @@ def _load_checkpoint(snapshot: Snapshot, log_id: int) -> log.LogCheckpoint | Non
             return checkpoint
         if newest is None:
             raise CorruptStoreError(
-                f"the checkpoint of log {log_id} contradicts itself: {checkpoint}", log_id=log_id
+                f"the checkpoint of log {log_id} is inconsistent: {checkpoint}", log_id=log_id
             )
     except CorruptStoreError:
         if newest is None:
@@ -374,7 +386,7 @@ def _load_checkpoint(snapshot: Snapshot, log_id: int) -> log.LogCheckpoint | Non
 
 
 def is_untrimmed(snapshot: Snapshot, log_id: int, log_start_offset: int) -> bool:
-    """Whether there are whole batches below the start."""
+    """Return whether the log still has whole batches below its start offset."""
     if log_start_offset == 0:
         return False
     try:

@@ -1,19 +1,22 @@
-"""The producers a partition knows, and their checkpoints: `core.transaction.producer_state` where it meets bytes.
+"""A partition's producer states and their checkpoints: the storage side of `core.transaction.producer_state`.
 
-    headers of the log --observed, one by one--> ProducerTable         in the turn that appends them
-    PRODUCER_STATE (covers the log up to an offset) + the headers behind it --load--> ProducerTable
+    appending   each batch header --observed--> ProducerTable, in the turn that appends the batch
+    loading     PRODUCER_STATE checkpoint + the headers after it --load--> ProducerTable
 
-Writing every state with every batch would cost each acknowledged record a third put. So a checkpoint is written only now
-and then, and loading replays the headers behind it.
+Saving the states with every batch would add a third LMDB put to each acknowledged write. Instead, a
+checkpoint is written periodically, and loading replays the headers after it.
 
 Invariants:
- 1. A log without any of these checkpoints never held a batch with a producer id: the first one brings a checkpoint along.
- 2. A checkpoint never covers more than the log has: who cuts the log removes those that do (`cut`). The one before the
-    newest is kept, unless the high watermark had not reached it when the newest was written: a cut above the high
-    watermark finds one of them.
- 3. A checkpoint covers at least everything below the log's start, and what compaction has touched: what is gone cannot
-    be replayed. Without its marker a transaction would be open again.
- 4. What a turn staged is in the partition's draft, by producer id; None: not known any more.
+ 1. The first batch with a producer id is written together with a checkpoint, so a log without a producer
+    checkpoint has never held such a batch.
+ 2. A checkpoint never extends past the log end offset, because truncation (`cut`) removes any that would.
+    When a new checkpoint is written, the previous one is kept as a fallback, unless it extends past the high
+    watermark. A truncation above the high watermark therefore finds a usable checkpoint.
+ 3. A checkpoint covers at least everything below the log start offset and everything that compaction has
+    touched, because deleted batches cannot be replayed. A transaction whose marker was deleted would
+    otherwise appear open again.
+ 4. Until they are committed, changed producer states are kept in the `PartitionDraft`, by producer id. None
+    removes the producer.
 """
 
 from __future__ import annotations
@@ -46,14 +49,14 @@ _KINDS: Final = (CheckpointKind.PRODUCER_STATE, CheckpointKind.PRODUCER_STATE_BE
 
 
 class ProducerCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """The producers of a log as it was up to an offset."""
+    """The producer states of a log up to `end_offset`."""
 
     end_offset: int
     states: dict[int, ProducerState]
     written_ms: dict[int, int]
-    """When each wrote last, as `ProducerTable.written_ms`."""
+    """The time of each producer's last write (see `ProducerTable.written_ms`)."""
     decided: list[tuple[int, int]] = []
-    """As `ProducerTable.decided`: transactions whose markers were not replicated then."""
+    """The transactions whose markers were not yet replicated (see `ProducerTable.decided`)."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -61,16 +64,16 @@ decode: Final = msgspec.msgpack.Decoder(ProducerCheckpoint).decode
 
 
 SAVE_BATCHES: Final = 256
-"""Batches behind the checkpoint after which another is due; one more for every fourth producer, whose state it holds."""
+"""The number of batches between checkpoints. It grows by one for every four producers in the table."""
 
 
 class ProducerTable:
-    """The producers of one partition. Changes only as a turn is applied."""
+    """The producer states of one partition. They change only when a turn is applied."""
 
     __slots__ = ("decided", "open_offsets", "saved_offset", "states", "unsaved_batches", "written_ms")
 
     unsaved_min: ClassVar = SAVE_BATCHES
-    """With fewer batches behind the checkpoint no other is due."""
+    """No checkpoint is due while there are fewer unsaved batches than this."""
 
     def __init__(
         self,
@@ -82,34 +85,37 @@ class ProducerTable:
     ) -> None:
         self.states = states
         self.written_ms = {} if written_ms is None else written_ms
-        """When each wrote last, by our clock: records may carry any timestamp. Who is missing has just been read from the
-        log."""
+        """The time of each producer's last write, by the broker's clock.
+
+        Record timestamps are not used because they can be arbitrary. A producer that was just replayed from
+        the log has no entry.
+        """
         self.saved_offset = saved_offset
-        """Up to here the newest checkpoint goes."""
+        """The end offset of the newest checkpoint."""
         self.unsaved_batches = unsaved_batches
-        """About so many batches are behind it."""
+        """The approximate number of batches after that checkpoint."""
         self.open_offsets = {
             producer_id: state.open_offset for producer_id, state in states.items() if state.open_offset >= 0
         }
-        """Where each open transaction begins, by producer id."""
+        """The first offset of each open transaction, by producer id."""
         self.decided = list(decided)
-        """Transactions whose markers may be above the high watermark: first offset, and the one behind the marker."""
+        """The (first offset, offset after the marker) of transactions whose markers may be unreplicated."""
 
     def __repr__(self) -> str:
         return f"ProducerTable({len(self.states)} producers, saved up to {self.saved_offset})"
 
     @property
     def is_due(self) -> bool:
-        """Whether enough batches came since the checkpoint to write another."""
+        """Whether enough batches have been appended to write another checkpoint."""
         return self.unsaved_batches >= SAVE_BATCHES + len(self.states) // 4
 
     def cover(self, offset: int) -> None:
-        """Have the turn under way save a checkpoint, unless the newest goes beyond `offset`."""
+        """Make the current turn save a checkpoint, unless the newest one already covers `offset`."""
         if self.saved_offset <= offset:
             self.unsaved_batches += SAVE_BATCHES + len(self.states) // 4
 
     def stabilized(self, state: ReplicaState) -> ReplicaState:
-        """A state that is about to be published, with its first unstable offset."""
+        """Return `state` with its first unstable offset updated, ready to be published."""
         mark = state.high_watermark
         if self.decided:
             self.decided = [(first, end) for first, end in self.decided if end > mark]
@@ -121,7 +127,7 @@ class ProducerTable:
         return msgspec.structs.replace(state, first_unstable_offset=first)
 
     def take(self, draft: PartitionDraft, wall_ms: int) -> None:
-        """Take over what a turn staged. Again changes nothing."""
+        """Apply the producer states that a turn staged. Idempotent."""
         if draft.ended:
             self.decided += [one for one in draft.ended if one not in self.decided]
         for producer_id, state in draft.producers.items():
@@ -139,12 +145,12 @@ class ProducerTable:
 
 
 def state_of(turn: Turn, partition: Partition, producer_id: int) -> ProducerState | None:
-    """What is known of a producer, with what this turn has staged."""
+    """Return a producer's state, including the changes staged in `turn`."""
     return known_in(partition.draft(turn), producer_id)
 
 
 def known_in(draft: PartitionDraft, producer_id: int) -> ProducerState | None:
-    """What is known of a producer, with what the turn of this draft has staged."""
+    """Return a producer's state, including the changes staged in `draft`."""
     if producer_id in draft.producers:
         return draft.producers[producer_id]
     table = draft.partition.producers
@@ -152,24 +158,31 @@ def known_in(draft: PartitionDraft, producer_id: int) -> ProducerState | None:
 
 
 def known_to(broker: Broker, topic: str, number: int, producer_id: int) -> ProducerState | None:
-    """What a partition knows of a producer before its coordinator is asked: for `check_verified`. By any thread."""
+    """Return a producer's current state, to be passed to `check_verified` later. Thread-safe.
+
+    Call this before verifying the transaction with the coordinator.
+    """
     try:
-        # Not `broker.partitions.partition`, which may wait for the partition's role.
+        # Avoid `Broker.partition`, which may block until the replica has become leader or follower.
         partition = broker.partitions.get((topic, number)) or broker.load_partition(topic, number)
     except StreamlogError:
-        return None  # whoever writes there is told
+        return None  # the write itself reports the error
     return None if partition.producers is None else partition.producers.states.get(producer_id)
 
 
 def check_verified(known: ProducerState | None, partition: Partition, verified: ProducerState | None) -> None:
-    """Before what a client of before KIP-890 sends opens its transaction here: has it ended since `verified`?
+    """Check that a pre-KIP-890 client's transaction has not ended since `verified` was read.
 
-    The same object counts, not an equal one: a marker that had nothing to end leaves all as it was.
-    Raises   InvalidTxnStateError: no marker would follow.      Source: KIP-890, Kafka VerificationGuard.
+    This is called before the transaction's first batch is appended to this partition. The states are compared
+    by identity, because a marker can leave an equal state if the partition had no open transaction.
+
+    Raises InvalidTxnStateError if the transaction has ended, since no marker would follow the batch.
+
+    Source: KIP-890, Kafka VerificationGuard.
     """
     if known is not None and known.open_offset < 0 and known is not verified:
         raise InvalidTxnStateError(
-            f"what is written to {partition.name} comes after the end of its transaction",
+            f"cannot write to {partition.name}: the transaction has already ended",
             topic=partition.topic,
             partition=partition.number,
         )
@@ -183,7 +196,7 @@ def observe_marker(
     kind: ControlType,
     coordinator_epoch: int,
 ) -> None:
-    """Stage that a producer's marker, which says `kind` and `coordinator_epoch`, is appended at `base_offset`."""
+    """Stage the producer state that results from appending a marker at `base_offset`."""
     producer_id, table = batch.producer_id, draft.partition.producers
     before = known_in(draft, producer_id)
     draft.producers[producer_id] = ended(before, batch, coordinator_epoch)
@@ -193,11 +206,11 @@ def observe_marker(
             aborted = AbortedTransaction(producer_id, before.open_offset, base_offset)
             put_aborted(draft.partition.home.transaction(turn), draft.partition.log_id, aborted)
     if table is not None:
-        table.unsaved_batches += 1  # a rough count: also of a turn that is dropped
+        table.unsaved_batches += 1  # approximate: discarded turns are counted too
 
 
 def observe_data(draft: PartitionDraft, batch: Batch, base_offset: int) -> None:
-    """Stage that a producer's records are appended at `base_offset`."""
+    """Stage the producer state that results from appending a data batch at `base_offset`."""
     producer_id, producers, table = batch.producer_id, draft.producers, draft.partition.producers
     if table is None:
         producers[producer_id] = observed(producers.get(producer_id), batch, base_offset)
@@ -208,9 +221,9 @@ def observe_data(draft: PartitionDraft, batch: Batch, base_offset: int) -> None:
 
 
 def load(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> ProducerTable | None:
-    """The producers of a log that ends at `end_offset`; None if it never had one.
+    """Load the producer states of a log that ends at `end_offset`. Return None if it never had any.
 
-    A damaged batch tells nothing of its producer, who is asked for the sequence behind the one before.
+    A corrupt batch is skipped, so its producer is expected to continue from the batch before it.
     """
     found = [_checkpoint(reader, log_id, kind, end_offset) for kind in _KINDS]
     if all(checkpoint is None and not exists for checkpoint, exists in found):
@@ -220,13 +233,14 @@ def load(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> Pro
         saved = ProducerCheckpoint(start_offset, {}, {})
     states, written_ms, decided = dict(saved.states), dict(saved.written_ms), list(saved.decided)
     if saved.end_offset < start_offset:
-        # What was between them is deleted, markers too: a transaction is open if a record of it is still there.
+        # The batches after the checkpoint were deleted, including any markers. Treat a transaction as open
+        # only if one of its records remains.
         states = {
             producer_id: msgspec.structs.replace(state, open_offset=NO_OFFSET)
             for producer_id, state in states.items()
         }
     batches = 0
-    for header in whole_headers(reader, log_id, saved.end_offset):
+    for header in intact_headers(reader, log_id, saved.end_offset):
         if header.base_offset >= end_offset:
             break
         batches += 1
@@ -237,14 +251,14 @@ def load(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> Pro
             try:
                 fold(reader, log_id, states, header)
             except CorruptRecordError:
-                # a marker that does not say which: the transaction has ended all the same
+                # The marker is unreadable, but it still ends the transaction.
                 states[header.producer_id] = ended(known, header, -1)
             written_ms.pop(header.producer_id, None)
     return ProducerTable(states, saved.end_offset, written_ms, batches, decided)
 
 
-def whole_headers(reader: Reader, log_id: int, offset: int) -> Iterator[BatchHeader]:
-    """The headers from an offset on that can be read."""
+def intact_headers(reader: Reader, log_id: int, offset: int) -> Iterator[BatchHeader]:
+    """Yield the batch headers from `offset` on, skipping corrupt batches."""
     while True:
         try:
             for stored in log.iterate_headers(reader, log_id, offset):
@@ -255,7 +269,7 @@ def whole_headers(reader: Reader, log_id: int, offset: int) -> Iterator[BatchHea
 
 
 def fold(reader: Reader, log_id: int, states: dict[int, ProducerState], header: BatchHeader) -> None:
-    """Take one batch of the log into the producers' states."""
+    """Update `states` with one batch of the log."""
     if header.producer_id < 0:
         return
     known = states.get(header.producer_id)
@@ -269,21 +283,21 @@ def fold(reader: Reader, log_id: int, states: dict[int, ProducerState], header: 
 def _checkpoint(
     reader: Reader, log_id: int, kind: CheckpointKind, end_offset: int
 ) -> tuple[ProducerCheckpoint | None, bool]:
-    """A checkpoint, None if it cannot be used; and whether there is one."""
+    """Return a checkpoint (None if it is missing or unusable) and whether it exists."""
     value = log.get_extra(reader, log_id, kind)
     if value is None:
         return None, False
     try:
         checkpoint = decode(value)
     except msgspec.MsgspecError:
-        return None, True  # a cache: the log is read from its start instead
+        return None, True  # it is only a cache, so the log is replayed instead
     return (checkpoint if checkpoint.end_offset <= end_offset else None), True
 
 
 def save_producers(
     transaction: WriteTransaction, turn: Turn, draft: PartitionDraft, expiration_ms: int
 ) -> None:
-    """Write a checkpoint of the producers as they are once this turn is committed. Who expired goes."""
+    """Write a checkpoint of the producer states as of this turn's commit, removing expired producers."""
     partition, state = draft.partition, draft.state
     table = partition.producers
     staged = draft.producers
@@ -327,9 +341,11 @@ def _put(transaction: WriteTransaction, log_id: int, checkpoint: ProducerCheckpo
 
 
 def stage_cut(transaction: WriteTransaction, turn: Turn, draft: PartitionDraft) -> None:
-    """The tail of a partition was cut in this turn, and its draft has what is left. Who is known then is told by the log.
+    """Stage the producer states that remain after this turn has truncated the log.
 
-    Where nothing is left of it nobody is known. Source: Kafka ProducerStateManager.truncateFullyAndStartAt.
+    The states are reloaded from the log. If the log is now empty, all of them are removed.
+
+    Source: Kafka ProducerStateManager.truncateFullyAndStartAt.
     """
     partition, state = draft.partition, draft.state
     table = cut(transaction, partition.log_id, state.log_start_offset, state.log_end_offset)
@@ -349,7 +365,10 @@ def stage_cut(transaction: WriteTransaction, turn: Turn, draft: PartitionDraft) 
 def cut(
     transaction: WriteTransaction, log_id: int, start_offset: int, end_offset: int
 ) -> ProducerTable | None:
-    """The log ends at `end_offset` now: remove what covers more. Who is known still; None: no producer ever was."""
+    """Remove the checkpoints and aborted-transaction entries that extend past the new `end_offset`.
+
+    Return the remaining producer states, or None if the log never had any.
+    """
     table = load(transaction, log_id, start_offset, end_offset)
     if table is None:
         return None

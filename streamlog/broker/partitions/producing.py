@@ -1,6 +1,6 @@
-"""Produce: how clients' batches get into logs.
+"""Handle `Produce` requests, which append clients' batches to logs.
 
-entry --leads? admitted? known already?--> appended to the partition's draft --> answered, or parked until replicated
+entry --> check leadership, validate, deduplicate --> append to the draft --> reply, or park for acks=all
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 
 def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> object:
-    """Append each entry, or say why not."""
+    """Append each entry of the request, or record the error that prevents it."""
     if turn.reclaiming:
-        return DEFER  # its room is kept for deleting
+        return DEFER  # this turn may use the space reserved for deletions, which a Produce must not
     replication, acks = broker.replication, request.acks
     results: list[Produced] = []
-    waiting: list[tuple[Partition, int, int]] = []  # what acks=all waits for, see `acknowledgements`
+    waiting: list[tuple[Partition, int, int]] = []  # the entries that await replication (`acknowledgements`)
     for name, number, batch in request.entries:
         try:
             partition = broker.partition(name, number)
@@ -58,37 +58,40 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     if waiting and replication is not None:
         replication.acknowledgements.park(turn, pending, results, waiting, request.timeout_ms)
         return None
-    if not acks:  # Kafka answers nothing: nobody is told an offset, but failures are not kept quiet
+    if not acks:  # Kafka sends no response for acks=0, so omit the offsets, but still report errors
         results = [Produced(-1, -1, -1, result.error) for result in results]
     turn.replies.append((pending, results, None))
     return None
 
 
-def _join_transaction(broker: Broker, turn: Turn, request: Produce, batch: Batch, place: Partition) -> None:
-    """Have a transaction's coordinator take in the batch's partition, in its producer's place (KIP-890).
+def _join_transaction(
+    broker: Broker, turn: Turn, request: Produce, batch: Batch, partition: Partition
+) -> None:
+    """Add the batch's partition to its transaction on behalf of the producer (KIP-890).
 
-    Raises   what it is refused with.
+    Raises the coordinator's error if it rejects the request.
     """
     if request.transactional_id is None:
         raise InvalidTxnStateError(
-            f"a transactional batch for {place.name} without a transactional id",
-            topic=place.topic,
-            partition=place.number,
+            f"the transactional batch for {partition.name} has no transactional id",
+            topic=partition.topic,
+            partition=partition.number,
         )
-    event = AddPartitions(batch.producer_id, batch.producer_epoch, [(place.topic, place.number)])
+    event = AddPartitions(batch.producer_id, batch.producer_epoch, [(partition.topic, partition.number)])
     broker.coordinators.transactions.ask(turn, request.transactional_id, event)
 
 
 def _known(
     broker: Broker, turn: Turn, draft: PartitionDraft, batch: Batch, request: Produce
 ) -> KnownBatch | None:
-    """What a producer's batch is a retry of.
+    """Return the original batch if `batch` is a retry, or None if it is new.
 
-    Raises   InvalidProducerEpochError, OutOfOrderSequenceError, InvalidTxnStateError.
+    Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
     """
     partition, is_transactional = draft.partition, batch.attributes & TRANSACTIONAL
-    # What comes by way of the dispatcher is part of its transaction (`transaction_partitions`). What a producer has put
-    # into the inbox itself has not, also if the broker has got to know others since.
+    # With replication, the dispatcher has already added the partition (see `cluster.transaction_partitions`).
+    # The exception is a request with an `identity`: an in-process producer put it directly into the inbox,
+    # bypassing the dispatcher. Add its partition here, even if replication has started in the meantime.
     if is_transactional and (broker.replication is None or request.identity is not None):
         _join_transaction(broker, turn, request, batch, partition)
     states = _producer_states()
@@ -103,13 +106,13 @@ def _known(
 
 @cache
 def _producer_states() -> Any:
-    """The module, loaded with the first batch that has a producer id. An `import` takes 3 us, each time."""
+    """Import the module when the first batch with a producer id arrives. Cached: an `import` takes 3 us."""
     from streamlog.broker.partitions import producer_states
 
     return producer_states
 
 
-def count_refused(broker: Broker, turn: Turn, request: Produce, error: StreamlogError) -> None:
-    """The store has refused a whole request."""
+def count_rejected(broker: Broker, turn: Turn, request: Produce, error: StreamlogError) -> None:
+    """Update the failure metrics for a request that the store rejected as a whole."""
     for name, _, batch in request.entries:
         turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))

@@ -1,15 +1,18 @@
-"""Reading a partition without the turn lock: the read protocol.
+"""The protocol for reading a partition without locking, while the broker may be writing to it.
 
-    view --> open snapshot --> view again --> same? --> read the batches between offset and the bound of the view
-                                   |
-                                   +-- leader epoch, start offset or truncation count differ: try again
+    read view --> open snapshot --> read view again --same--> read from the offset up to the view's end
+                                          |
+                                          +-- leader epoch, start offset or truncation count differs: retry
 
-The snapshot was opened between two equal views, so it holds at least what the view promises, and nothing that was cut
-off in between. No snapshot outlives the call.
+A view is an immutable copy of the partition's offsets and leader epoch, which the broker publishes after each
+change. A snapshot is an LMDB read transaction. If the views read before and after opening a snapshot match,
+the snapshot contains at least the records in the view, and no truncation has happened in between. No snapshot
+outlives the call.
 
-A truncation takes bytes away that the view still promises until it is published. So its partition says `is_cutting` from
-before the commit until after the publishing, and readers try again meanwhile. Bytes at the head are deleted in a later
-turn than the one that published the start above them.
+Between the commit of a truncation and the publication of the new view, the old view still includes the
+removed batches. The partition therefore sets `is_cutting` from before the commit until after publishing, and
+readers retry during that time. Batches at the head of the log are deleted by a later commit, after the new
+start offset is published.
 """
 
 from __future__ import annotations
@@ -38,11 +41,11 @@ if TYPE_CHECKING:
     from streamlog.storage.cleaned_transactions import AbortedTransaction
 
 READ_UNCOMMITTED = "read_uncommitted"
-CUTTING_LOOK_MS: Final = 1
+TRUNCATION_POLL_MS: Final = 1
 
 
 class PartitionLog(Protocol):
-    """A partition as clients look at it: a broker's own, or one of another cluster."""
+    """A partition as clients see it, either on a local broker or in another cluster."""
 
     @property
     def topic(self) -> str: ...
@@ -56,24 +59,24 @@ class PartitionLog(Protocol):
     def config(self) -> TopicConfig: ...
     @property
     def serves(self) -> bool:
-        """Whether clients are answered here."""
+        """Whether this replica serves clients."""
 
     @property
     def view(self) -> ReplicaState | None:
-        """Its offsets now."""
+        """The partition's current offsets."""
 
     @property
     def leadership(self) -> Leadership | None:
-        """What its leader knows of the followers. None: nothing has to be known."""
+        """The leader's record of its followers' progress, or None if this replica tracks no followers."""
 
 
 def view_of(partition: PartitionLog) -> ReplicaState:
-    """The published view. Raises NotLeaderOrFollowerError where the partition is not served."""
+    """Return the published view. Raises NotLeaderOrFollowerError if the partition is not served."""
     view = partition.view
     if view is None or not partition.serves:
         raise NotLeaderOrFollowerError(
-            f"{partition.topic}-{partition.number} is not served here: another broker leads it, its topic was deleted, "
-            "or the cluster is closing",
+            f"this broker does not serve {partition.topic}-{partition.number}: another broker is the "
+            "leader, the topic was deleted, or the cluster is closing",
             topic=partition.topic,
             partition=partition.number,
         )
@@ -81,13 +84,14 @@ def view_of(partition: PartitionLog) -> ReplicaState:
 
 
 def end_for(view: ReplicaState, isolation_level: str) -> int:
-    """Where a client must stop reading."""
+    """Return the offset at which a client with this isolation level must stop reading."""
     return view.high_watermark if isolation_level == READ_UNCOMMITTED else view.last_stable_offset
 
 
 def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
-    """Before saying where a log ends, or that it has nothing so young. Raises OffsetNotAvailableError while a new leader
-    does not know yet what is replicated.
+    """Raise OffsetNotAvailableError while a new leader does not yet know which records are replicated.
+
+    Call this before reporting the end of a log, or that a search by timestamp found no record.
     """
     leadership = partition.leadership
     if leadership is None:
@@ -96,17 +100,18 @@ def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
 
     if not is_readable(leadership, view):
         raise OffsetNotAvailableError(
-            f"{partition.name} has just got another leader, which does not know yet what is replicated",
+            f"the new leader of {partition.name} has not determined the high watermark yet",
             topic=partition.topic,
             partition=partition.number,
         )
 
 
-def reach_of(partition: PartitionLog) -> ReplicaState:
-    """`view_of`, for who says how many records there are. Raises OffsetNotAvailableError while a new leader is about to
-    learn what is replicated: until then its high watermark may lie below records that were acknowledged.
+def settled_view_of(partition: PartitionLog) -> ReplicaState:
+    """Like `view_of`, but require a reliable high watermark. For callers that report record counts.
 
-    With fewer replicas in sync than min.insync.replicas the high watermark stands still; then it is told as it is.
+    Raises OffsetNotAvailableError until a new leader knows which records are replicated, because its high
+    watermark may be below acknowledged records until then. If the ISR is smaller than `min.insync.replicas`,
+    the high watermark cannot advance, so the view is returned as it is.
     """
     view = view_of(partition)
     leadership = partition.leadership
@@ -121,14 +126,17 @@ def reach_of(partition: PartitionLog) -> ReplicaState:
 def aborted_of(
     partition: Partition, snapshot: Snapshot, offset: int, end_offset: int
 ) -> list[AbortedTransaction]:
-    """What readers of committed records step over between two offsets. Of a partition with producers only."""
+    """Return the aborted transactions that `read_committed` consumers skip between two offsets.
+
+    The partition must have producer states.
+    """
     from streamlog.storage.aborted import aborted_between
 
     return aborted_between(snapshot, partition.log_id, offset, end_offset)
 
 
 def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:
-    """Whether what a snapshot taken between the two holds belongs to `before`."""
+    """Return whether a snapshot opened between the two views is consistent with `before`."""
     return after is not None and (
         after is before
         or (
@@ -140,34 +148,37 @@ def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:
 
 
 class LogReader:
-    """Reads of one environment by any thread."""
+    """A reader of the logs in one environment. Any thread may use it."""
 
     __slots__ = ("environment", "_waiter")
 
     def __init__(self, environment: Environment, waiter: Callable[[], Waiter]) -> None:
-        """waiter: makes what a reader waits with while a turn cuts the log."""
+        """Create a reader. `waiter` creates the object to wait on while a turn truncates the log."""
         self.environment = environment
         self._waiter = waiter
 
     def open(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """A view and a snapshot that belong together. The caller closes the snapshot, soon."""
+        """Return a view and a matching snapshot. The caller must close the snapshot promptly."""
         while True:
             view = partition.view
             if view is None or not partition.serves:
-                view = view_of(partition)  # which says why
+                view = view_of(partition)  # raises the appropriate error
             snapshot = self.environment.snapshot()
-            if not partition.is_cutting and partition.view is view:  # as nearly always
+            if not partition.is_cutting and partition.view is view:  # the common case
                 return view, snapshot
             if self._is_same_log(partition, view, snapshot):
                 return view, snapshot
 
     def open_follower(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """The same of a follower, for consumers in its rack (KIP-392). Raises NotLeaderOrFollowerError if it is none."""
+        """Open a follower's replica like `open`, for consumers in its rack (KIP-392).
+
+        Raises NotLeaderOrFollowerError if the replica is no longer following a leader.
+        """
         while True:
             view = partition.view
             if view is None or partition.leader_id < 0 or partition.role_epoch < 0:
                 raise NotLeaderOrFollowerError(
-                    f"{partition.topic}-{partition.number} is not followed here any more",
+                    f"this broker is no longer a follower of {partition.topic}-{partition.number}",
                     topic=partition.topic,
                     partition=partition.number,
                 )
@@ -176,21 +187,21 @@ class LogReader:
                 return view, snapshot
 
     def open_as_replica(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """The same for the brokers themselves, who read replicas that no client may."""
+        """Open a replica like `open`, but for brokers, which may read replicas that clients may not."""
         while True:
-            view = partition.view or view_of(partition)  # which says why there is none
+            view = partition.view or view_of(partition)  # `view_of` raises the appropriate error
             snapshot = self.environment.snapshot()
             if self._is_same_log(partition, view, snapshot):
                 return view, snapshot
 
     def _is_same_log(self, partition: Partition, view: ReplicaState, snapshot: Snapshot) -> bool:
-        """Whether a snapshot holds what the view before it promises. Else the log was cut meanwhile, and it is closed."""
-        # In this order: once it is not cutting any more, the new view is there to be seen.
+        """Return whether a snapshot matches the view read before it. If not, close the snapshot."""
+        # The order matters: once `is_cutting` is false, the new view has been published.
         if not partition.is_cutting and same_log(view, partition.view):
             return True
         snapshot.close()
         if partition.is_cutting:
-            self._waiter().wait(CUTTING_LOOK_MS)  # a commit takes what it takes, on a slow disk long
+            self._waiter().wait(TRUNCATION_POLL_MS)  # the commit can take long on a slow disk
         return False
 
     def read(
@@ -201,9 +212,10 @@ class LogReader:
         isolation_level: str = READ_UNCOMMITTED,
         check_crcs: bool = True,
     ) -> tuple[ReplicaState, list[Batch]]:
-        """The batches from `offset` to the isolation level's end, whole, at least one if there is any.
+        """Return the view and whole batches from `offset` up to the end for the isolation level.
 
-        Raises   OffsetOutOfRangeError, CorruptRecordError, NotLeaderOrFollowerError.
+        At least one batch is returned if there is any. Raises OffsetOutOfRangeError, CorruptRecordError or
+        NotLeaderOrFollowerError.
         """
         meters = partition.meters
         begun_ns = meters.begin_fetch()
@@ -232,7 +244,7 @@ class LogReader:
     def offset_for_timestamp(
         self, partition: Partition, timestamp: int, isolation_level: str = READ_UNCOMMITTED
     ) -> OffsetAndTimestamp | None:
-        """The first offset in offset order whose record is not older; None if there is none."""
+        """Return the first offset whose record has a timestamp of at least `timestamp`, or None."""
         view, snapshot = self.open(partition)
         try:
             end = end_for(view, isolation_level)
@@ -251,10 +263,11 @@ class LogReader:
 def corrupt_at(
     topic: str, number: int, offset: int | None, error: StreamlogError, last_offset: int | None = None
 ) -> CorruptRecordError:
-    """The error for a damaged batch, with what a reader needs to go on behind it.
+    """Build the error for a corrupt batch, including the offset at which a reader can continue.
 
-    offset:       the first offset that cannot be read (None: only the batch's last one is known).
-    last_offset:  of the batch; None = the error knows it.
+    Args:
+        offset: The first unreadable offset, or None if only the batch's last offset is known.
+        last_offset: The batch's last offset. By default it is taken from `error`.
     """
     if last_offset is None:
         last_offset = error.facts.get("last_offset", offset)  # type: ignore[assignment]
@@ -262,8 +275,8 @@ def corrupt_at(
         last_offset = -1
     first = last_offset if offset is None else offset
     return CorruptRecordError(
-        f"{topic}-{number} is corrupt at offset {first}, up to {last_offset}: {error}. The rest is readable: go on at "
-        f"next_offset={last_offset + 1}; `streamlog verify` shows all damage",
+        f"{topic}-{number} is corrupt at offset {first}, up to {last_offset}: {error}; to skip the corrupt "
+        f"batch, resume at next_offset={last_offset + 1}; run `streamlog verify` to find all corruption",
         topic=topic,
         partition=number,
         offset=first,
@@ -273,11 +286,14 @@ def corrupt_at(
 
 
 def check_range(partition: PartitionLog, view: ReplicaState, offset: int) -> None:
-    """Kafka: below the start or above the end is an error; between high watermark and end is an empty answer."""
+    """Raise OffsetOutOfRangeError if `offset` is below the log start offset or above the log end offset.
+
+    As in Kafka, an offset between the high watermark and the log end offset is valid and yields no records.
+    """
     if not view.log_start_offset <= offset <= view.log_end_offset:
         raise OffsetOutOfRangeError(
-            f"offset {offset} of {partition.topic}-{partition.number} is out of range; "
-            f"allowed: {view.log_start_offset} to {view.log_end_offset}",
+            f"offset {offset} of {partition.topic}-{partition.number} is out of range; valid offsets: "
+            f"{view.log_start_offset} to {view.log_end_offset}",
             topic=partition.topic,
             partition=partition.number,
             offset=offset,

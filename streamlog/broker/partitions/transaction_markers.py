@@ -1,9 +1,9 @@
-"""Markers: how the decision about a transaction gets into the partitions it wrote to.
+"""Write the commit or abort markers of a transaction to the partitions that it wrote to.
 
-    WriteMarkers --each partition: leads? epoch? --> control batch appended, the transaction ends --> replicated --> told
+    WriteMarkers --> check leadership and epoch --> append a control batch --> replicate --> reply
 
-A marker is a batch like any other: it takes an offset, is copied, and survives a failover. Writing one again is harmless:
-the coordinator repeats itself until it was told that each is there.
+A marker is an ordinary batch: it takes an offset, is replicated and survives a failover. Writing a marker
+again is harmless, and the coordinator retries until every marker has been acknowledged.
 
 Source: Kafka WriteTxnMarkers, ProducerAppendInfo.appendEndTxnMarker.
 """
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 def append_marker(
     turn: Turn, partition: Partition, marker: Batch, kind: ControlType, coordinator_epoch: int
 ) -> None:
-    """Stage a marker, which says `kind` and `coordinator_epoch`, in a partition that we lead.
+    """Stage a marker in a partition that this broker leads.
 
-    In those of a coordinator what its transaction has written counts from then on, or never did.
+    In a coordinator's partition, this also applies or discards the records that the transaction wrote.
     """
     if partition.internal:
         is_commit = kind is ControlType.COMMIT
@@ -44,7 +44,7 @@ def append_marker(
 
 
 def write_markers(broker: Broker, turn: Turn, pending: Pending, request: WriteMarkers) -> None:
-    """Append a marker to each partition, or say why not; answered when those are replicated, one `Produced` each."""
+    """Append a marker to each partition, and reply after replication with one `Produced` per marker."""
     kind = ControlType.COMMIT if request.is_commit else ControlType.ABORT
     marker = control_batch(
         kind,
@@ -70,7 +70,8 @@ def write_markers(broker: Broker, turn: Turn, pending: Pending, request: WriteMa
         if is_new:
             append_marker(turn, partition, marker, kind, request.coordinator_epoch)
         elif known is not None:
-            # Fences the coordinator before this one, and what was verified before, see `producer_states.check_verified`.
+            # No new marker is needed, but replace the state anyway. That fences the previous coordinator and
+            # invalidates earlier verifications (see `producer_states.check_verified`).
             again = msgspec.structs.replace(known, coordinator_epoch=request.coordinator_epoch)
             partition.draft(turn).producers[request.producer_id] = again
         draft = partition.draft(turn)

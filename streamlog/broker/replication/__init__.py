@@ -1,1 +1,1 @@
-"""How brokers keep replicas alike: roles, followers' fetches, in-sync sets, answers that wait for them."""
+"""Replication between brokers: roles, follower fetches, ISR changes and requests that wait for followers."""

@@ -1,15 +1,17 @@
-"""Where a Produce with acks=all waits until all in sync have it: Kafka's DelayedProduce purgatory, one per broker.
+"""Hold ("park") acks=all requests until the ISR has their records, like Kafka's DelayedProduce.
 
-    appended at the leader --> parked, in offset order, in the queue of each of its partitions
-        high watermark >= its end   --> done, or NOT_ENOUGH_REPLICAS_AFTER_APPEND
-        deadline                    --> REQUEST_TIMED_OUT: it may still become readable
-        leadership lost             --> NOT_LEADER_OR_FOLLOWER: it may have been cut off
-    all entries of the request decided --> answered, each entry with its own outcome
+    appended at the leader --> parked in offset order in the queue of each of its partitions
+        high watermark >= its end offset --> success, or NOT_ENOUGH_REPLICAS_AFTER_APPEND
+        deadline passed                  --> REQUEST_TIMED_OUT: the records may still become readable
+        leadership lost                  --> NOT_LEADER_OR_FOLLOWER: the records may be truncated
+    all entries of the request decided --> reply, with a separate result for each entry
 
 Invariants:
- 1. A request is answered once, when its last entry is decided.
- 2. A queue is in the order of end offsets: a retry of what is written already waits among those of its time.
- 3. Everything here happens in effects of a turn or after publishing; doing it twice changes nothing.
+ 1. A request gets one reply, when its last entry is decided.
+ 2. Each queue is sorted by end offset, so a retry of an already written batch is queued by the offset of the
+    original batch.
+ 3. Everything here is idempotent, and runs after the broker's commit: in `Turn.effects`, or once the
+    partitions' new state is published.
 
 Source: Kafka DelayedProduce, Partition.checkEnoughReplicasReachOffset.
 """
@@ -38,35 +40,35 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.wording import plural
+from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
 
 
 class ParkedProduce(msgspec.Struct, eq=False):
-    """A request whose answer waits for the high watermark of its partitions."""
+    """A request whose reply waits for the high watermarks of its partitions."""
 
     pending: Pending
     reply: Any
-    """The answer once everything is replicated: a list of `Produced`, or a group's reply."""
+    """The reply to send after replication: a list of `Produced`, or a group's reply."""
     deadline_ms: int
     parked_ns: int
     undecided: dict[ParkedEntry, None] = {}
-    """What it waits for still. An entry goes as it is decided: then the two do not keep each other alive."""
+    """The entries still waiting. Each is removed when it is decided, which breaks the reference cycle."""
     error: StreamlogError | None = None
     is_parked: bool = False
     is_answered: bool = False
 
 
 class ParkedEntry(msgspec.Struct, eq=False):
-    """What a parked request waits for in one partition."""
+    """The offset that a parked request waits for in one partition."""
 
     produce: ParkedProduce
     partition: Partition
     end_offset: int
     index: int = -1
-    """Which of the `Produced` is meant; -1: the answer is one for all."""
+    """The index of this entry's `Produced` in the reply, or -1 if one reply covers all entries."""
 
     @property
     def is_decided(self) -> bool:
@@ -74,7 +76,7 @@ class ParkedEntry(msgspec.Struct, eq=False):
 
 
 class Acknowledgements:
-    """The requests of one broker that wait for followers."""
+    """The requests on one broker that are waiting for followers."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -87,7 +89,7 @@ class Acknowledgements:
 
     @property
     def count(self) -> int:
-        """Entries that wait (Kafka's PurgatorySize)."""
+        """The number of waiting entries (Kafka's PurgatorySize)."""
         return sum(len(queue) for queue in list(self._queues.values()))
 
     def park(
@@ -98,7 +100,7 @@ class Acknowledgements:
         waiting: list[tuple[Partition, int, int]],
         timeout_ms: int,
     ) -> None:
-        """Answer `pending` with `reply` once each (partition, end offset, index in the reply) is replicated."""
+        """Send `reply` once each (partition, end offset, index in the reply) has been replicated."""
         produce = ParkedProduce(pending, reply, turn.now_ms + timeout_ms, self._broker.monotonic_ns())
         for partition, end_offset, index in waiting:
             produce.undecided[ParkedEntry(produce, partition, end_offset, index)] = None
@@ -111,14 +113,14 @@ class Acknowledgements:
             queue = self._queues.get(entry.partition)
             if queue is None:
                 queue = self._queues[entry.partition] = deque()
-            # Ends rise along a queue, so who is behind its last entry is not in it.
+            # The queue is sorted, so an entry that ends after the last one cannot be in it already.
             if not queue or queue[-1].end_offset < entry.end_offset:
                 queue.append(entry)
             elif entry not in queue:
-                place = bisect_right(queue, entry.end_offset, key=lambda one: one.end_offset)
-                queue.insert(place, entry)
+                index = bisect_right(queue, entry.end_offset, key=lambda one: one.end_offset)
+                queue.insert(index, entry)
         while self._deadlines and self._deadlines[0][2].is_answered:
-            # Here, where only the runner comes: another's pop would take what was just pushed.
+            # Pop only inside a turn. Another thread could pop an entry that a turn has just pushed.
             heappop(self._deadlines)
         self._parked_total += 1
         heappush(self._deadlines, (produce.deadline_ms, self._parked_total, produce))
@@ -126,38 +128,38 @@ class Acknowledgements:
         produce.is_parked = True
 
     def release(self, partition: Partition, leadership: Leadership, state: ReplicaState) -> None:
-        """The high watermark of a partition may have moved."""
+        """Complete the entries that the partition's high watermark has reached."""
         queue = self._queues.get(partition)
         while queue:
             entry = queue[0]
             if entry.end_offset > state.high_watermark and not entry.is_decided:
                 return
-            # Decided already: in an application that was cut short, perhaps before it answered.
+            # An entry may already be decided but not replied to, if applying a turn was interrupted.
             is_short = len(leadership.isr) != len(leadership.replicas)
-            self._decide(entry, self._shortage(partition, leadership) if is_short else None)
+            self._decide(entry, self._min_isr_error(partition, leadership) if is_short else None)
             queue.popleft()
 
     def fail(self, partition: Partition, error: StreamlogError) -> None:
-        """The leadership is lost: what was appended may be cut off by the next leader, or be there."""
+        """Fail a partition's entries after a loss of leadership. Their records may or may not survive."""
         error.indefinite = True  # type: ignore[misc]
         for entry in self._queues.get(partition, ()):
             self._decide(entry, error)
         self._queues.pop(partition, None)
 
     def expire(self, now_ms: int) -> None:
-        """Give up on what has waited for too long."""
+        """Fail the requests whose deadline has passed."""
         while self._deadlines and (self._deadlines[0][0] <= now_ms or not self._deadlines[0][2].undecided):
             produce = self._deadlines[0][2]
             for entry in list(produce.undecided):
                 queue = self._queues.get(entry.partition)
                 if queue is not None and entry in queue:
                     queue.remove(entry)
-                self._decide(entry, self._too_late(entry.partition))
+                self._decide(entry, self._timeout_error(entry.partition))
             self._answer_if_done(produce)
             heappop(self._deadlines)
 
     def next_deadline_ms(self) -> int | None:
-        """When `expire` has something to do, at the earliest. By any thread: it looks, and changes nothing."""
+        """Return the earliest time at which `expire` has work. Read-only, so any thread may call it."""
         try:
             return self._deadlines[0][0]
         except IndexError:
@@ -166,7 +168,7 @@ class Acknowledgements:
     def close(
         self, refusal: StreamlogError, answer: Callable[[Pending, object, BaseException | None], None]
     ) -> None:
-        """No turn runs any more: whoever is parked learns it. What they wait for is in the log here."""
+        """Fail all parked requests on shutdown. Mark the error `indefinite`: the records may survive."""
         in_doubt = type(refusal)(str(refusal), **{**refusal.facts, "indefinite": True})
         for queue in self._queues.values():
             for entry in queue:
@@ -178,7 +180,7 @@ class Acknowledgements:
         produce = entry.produce
         if error is not None and not entry.is_decided:
             if entry.index < 0:
-                produce.error = produce.error or _of_coordinator(error)
+                produce.error = produce.error or _coordinator_error(error)
             else:
                 produce.reply[entry.index] = Produced(-1, -1, -1, error)
         produce.undecided.pop(entry, None)
@@ -191,39 +193,40 @@ class Acknowledgements:
         if times is not None and not pending.done and type(pending.request) is Produce:
             times.replicated(produce.parked_ns)
         self._broker.answer(pending, None if produce.error else produce.reply, produce.error)
-        produce.is_answered = True  # last: an interrupt before it answers again, never not at all
+        produce.is_answered = True  # last, so that an interrupt repeats the reply instead of losing it
 
-    def _shortage(self, partition: Partition, leadership: Leadership) -> StreamlogError | None:
+    def _min_isr_error(self, partition: Partition, leadership: Leadership) -> StreamlogError | None:
         isr_min = effective_min_isr(partition.config.min_insync_replicas, len(leadership.replicas))
         if len(leadership.maximal_isr) >= isr_min:
             return None
         return NotEnoughReplicasAfterAppendError(
-            f"{partition.name}: the records were written and replicated, but only "
-            f"{plural(len(leadership.isr), 'replica')} in sync now, fewer than min.insync.replicas={isr_min}",
+            f"the records were written to {partition.name} and replicated, but it now has only "
+            f"{plural(len(leadership.isr), 'in-sync replica')}, fewer than min.insync.replicas={isr_min}",
             topic=partition.topic,
             partition=partition.number,
             isr=leadership.isr,
         )
 
-    def _too_late(self, partition: Partition) -> StreamlogTimeoutError:
+    def _timeout_error(self, partition: Partition) -> StreamlogTimeoutError:
         leadership = partition.leadership
         isr = () if leadership is None else leadership.isr
         return StreamlogTimeoutError(
-            f"{partition.name}: written at the leader, but not replicated in time to all in sync "
-            f"(brokers {', '.join(map(str, isr))}); the records may still become readable",
+            f"the records were written to the leader of {partition.name}, but not replicated in time to all "
+            f"in-sync replicas (brokers {', '.join(map(str, isr))}); they may still become readable",
             topic=partition.topic,
             partition=partition.number,
             isr=isr,
         )
 
 
-def _of_coordinator(error: StreamlogError) -> StreamlogError:
-    """What a group's member is told when the group's record was not replicated. Source: Kafka CoordinatorRuntime,
-    GroupCoordinatorService.handleOperationException.
+def _coordinator_error(error: StreamlogError) -> StreamlogError:
+    """Convert a failure to replicate a coordinator's record into the error for its client.
+
+    Source: Kafka CoordinatorRuntime, GroupCoordinatorService.handleOperationException.
     """
     kind = (
         NotCoordinatorError if isinstance(error, NotLeaderOrFollowerError) else CoordinatorNotAvailableError
     )
-    told = kind(str(error), **error.facts)
-    told.__cause__ = error
-    return told
+    converted = kind(str(error), **error.facts)
+    converted.__cause__ = error
+    return converted

@@ -1,6 +1,6 @@
-"""The follower's side of a turn: cut where the leader's log parts from ours, then append what it has, byte for byte.
+"""The follower's side of replication: truncate where the logs diverge, and append batches unchanged.
 
-    CopiedPart --(epoch still ours?)--> truncate | restart at the leader's start | append --> state, epochs, checkpoint
+    CopiedPart --if the epoch is current--> truncate | restart the log | append --> state, epochs, checkpoint
 
 Source: Kafka ReplicaFetcherThread.processPartitionData, AbstractFetcherThread.handleOutOfRangeError.
 """
@@ -28,21 +28,22 @@ if TYPE_CHECKING:
     from streamlog.broker.replication.replication import Replication
 
 TRUNCATE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""So many bytes are cut in one turn; the next fetch finds the log still diverging and goes on."""
+"""The most bytes to truncate per turn. If the log still diverges, the next fetch truncates more."""
 
 
 def take_over(
     follower: Broker, parts: list[CopiedPart], wait: Callable[[Broker, int, Pending], None], wait_ms: int
 ) -> None:
-    """Have the follower's turn take over what a fetch brought. Raises what the store raises."""
-    appended = follower.slip_in(AppendAsFollower(parts))
+    """Apply fetched data in a turn of the follower. Storage errors propagate."""
+    appended = follower.force_enqueue(AppendAsFollower(parts))
     follower.advance()
     if not appended.done:
         wait(follower, wait_ms, appended)
     if appended.error is None:
         return
     if isinstance(appended.error, StorageError):
-        # It is full, perhaps. What the leaders have deleted goes here as well, and makes room for the next attempt.
+        # The store may be full. Apply the leaders' deletions without the batches, to free space for the next
+        # attempt.
         without_batches = [msgspec.structs.replace(part, batches=[]) for part in parts]
         wait(follower, wait_ms, follower.post(AppendAsFollower(without_batches)))
     appended.result()
@@ -51,7 +52,7 @@ def take_over(
 def append_as_follower(
     broker: Broker, replication: Replication, turn: Turn, pending: Pending, request: AppendAsFollower
 ) -> None:
-    """Take over what a fetch brought, all partitions in this turn's transaction."""
+    """Apply the fetched data of all partitions in this turn's transaction."""
     for part in request.parts:
         partition, position = part.partition, part.position
         draft = partition.draft(turn)
@@ -59,9 +60,9 @@ def append_as_follower(
             draft.leadership is not None
             or partition.role_epoch != position.leader_epoch
             or partition.view is None
-            or not _stands_at(draft, position)
+            or not _log_ends_at(draft, position)
         ):
-            continue  # the role or the log has changed since the fetch: what it brought is of another leader, or late
+            continue  # stale: the role or the log has changed since the fetch
         if part.diverging is None and part.restart_at is None:
             _append(broker, replication, turn, draft, part)
         else:
@@ -69,9 +70,11 @@ def append_as_follower(
     turn.replies.append((pending, None, None))
 
 
-def _stands_at(draft: PartitionDraft, position: FetchPosition) -> bool:
-    """Whether the log is still the one that was fetched for. Who fetched may have given up waiting for us, and fetched
-    again since (Kafka AbstractFetcherThread: only if the offset is the one that was asked for).
+def _log_ends_at(draft: PartitionDraft, position: FetchPosition) -> bool:
+    """Return whether the log still ends where it did at the time of the fetch.
+
+    The fetcher may have timed out waiting for this turn and fetched again since. Kafka's
+    AbstractFetcherThread likewise applies a response only at the offset that it requested.
     """
     offset = position.fetch_offset
     return draft.state.log_end_offset == offset and (
@@ -84,7 +87,7 @@ def _cut(
 ) -> None:
     partition, state, epochs = draft.partition, draft.state, draft.epochs
     if part.restart_at is not None and part.restart_at > state.log_end_offset:
-        target = 0  # the leader's log begins behind our end: nothing of ours is of use
+        target = 0  # the leader's log starts after this one ends, so discard everything
     elif part.restart_at is not None:
         target = part.restart_at
     else:
@@ -98,7 +101,8 @@ def _cut(
         partition.is_cutting = True
         max_timestamp = cut.max_timestamp if cut.batches else state.max_timestamp
         if cut.done and target < state.log_start_offset:
-            # Who was elected uncleanly may end below where we begin (Kafka: truncateFullyAndStartAt).
+            # After an unclean election, the leader's log may end before this one starts (Kafka:
+            # truncateFullyAndStartAt).
             state = msgspec.structs.replace(state, log_start_offset=end)
         state = truncated(state, end, cut.bytes, max_timestamp)
         epochs = epochs.truncated(end)
@@ -110,7 +114,8 @@ def _cut(
                 log_end_offset=part.restart_at,
             )
         if cut.batches:
-            # What is folded from the old tail must not be believed by whoever leads here next.
+            # The coordinator's checkpoint may include the truncated records, so it must not be loaded if this
+            # replica becomes the leader.
             broker.transaction(turn).delete(checkpoint_key(partition.log_id, CheckpointKind.FOLD))
         draft.state = state
         stage_cut(broker.transaction(turn), turn, draft)
@@ -129,10 +134,10 @@ def _append(
     for batch in part.batches:
         base_offset, next_offset = batch.base_offset, batch.base_offset + batch.last_offset_delta + 1
         if next_offset <= end_offset:
-            continue  # another fetch brought it
-        # Records may have been deleted up to the middle of the leader's first batch: who begins there takes it whole, as
-        # Kafka does (ReplicaManager, UnexpectedAppendOffsetException). Else half of it is here, so this is not the log
-        # we know; the next fetch will say where it parts.
+            continue  # already appended by another fetch
+        # The leader's log may start in the middle of its first batch. A follower that starts there takes the
+        # whole batch, as in Kafka (ReplicaManager, UnexpectedAppendOffsetException). Any other overlap means
+        # that the logs diverge, and the next fetch will find where.
         if base_offset < end_offset and end_offset > state.log_start_offset:
             break
         if newest_ms < batch.max_timestamp:
@@ -148,8 +153,8 @@ def _append(
         else:
             observe_data(draft, batch, base_offset)
         if not epochs.is_in(epoch, end_offset):
-            # An epoch we led without writing anything in it has left no record; the leader's log may go on with an older
-            # one.
+            # If this replica led an epoch without writing any records, the leader's log may continue with an
+            # older epoch.
             epochs = epochs.truncated(end_offset)
             epochs = epochs.entered(epoch, max(base_offset, state.log_start_offset))
         end_offset = next_offset

@@ -1,13 +1,14 @@
-"""Where a DeleteRecords waits until the followers have deleted, too: Kafka's DelayedDeleteRecords, one per broker.
+"""Hold DeleteRecords requests until the followers have deleted too, like Kafka's DelayedDeleteRecords.
 
-    log start raised at the leader --> parked
-        low watermark >= what was asked for  --> answered with it
-        deadline                             --> REQUEST_TIMED_OUT: deleted here, and sooner or later everywhere
-        leadership lost, topic gone          --> NOT_LEADER_OR_FOLLOWER: the next leader may begin earlier
+    log start offset advanced at the leader --> parked
+        low watermark >= requested offset --> reply with the low watermark
+        deadline passed                   --> REQUEST_TIMED_OUT: the followers delete the records later
+        leadership lost, topic deleted    --> NOT_LEADER_OR_FOLLOWER: the next leader may still have them
 
 Invariants:
- 1. A request is answered once.
- 2. Everything here happens in effects of a turn or after publishing; doing it twice changes nothing.
+ 1. A request gets one reply.
+ 2. Everything here is idempotent, and runs after the broker's commit: in `Turn.effects`, or once the
+    partitions' new state is published.
 
 Source: Kafka DelayedDeleteRecords, Partition.lowWatermarkIfLeader.
 """
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class ParkedDelete(msgspec.Struct, eq=False):
-    """A request whose answer waits for the followers' log starts."""
+    """A request whose reply waits for the followers' log start offsets to advance."""
 
     pending: Pending
     partition: Partition
@@ -39,7 +40,7 @@ class ParkedDelete(msgspec.Struct, eq=False):
 
 
 class DelayedDeletes:
-    """The deletions of one broker that wait for followers."""
+    """The DeleteRecords requests on one broker that are waiting for followers."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -50,13 +51,13 @@ class DelayedDeletes:
 
     @property
     def count(self) -> int:
-        """Requests that wait (Kafka's PurgatorySize)."""
+        """The number of waiting requests (Kafka's PurgatorySize)."""
         return len(self.parked)
 
     def park(
         self, turn: Turn, pending: Pending, partition: Partition, log_start_offset: int, timeout_ms: int
     ) -> None:
-        """Answer `pending` once no live replica begins below `log_start_offset`."""
+        """Reply to `pending` once every live replica has advanced its start to `log_start_offset`."""
         parked = ParkedDelete(pending, partition, log_start_offset, turn.now_ms + timeout_ms)
 
         def effect() -> None:
@@ -66,10 +67,13 @@ class DelayedDeletes:
         turn.effects.append(effect)
 
     def release(self, turn: Turn) -> None:
-        """After publishing: followers may have told of another log start, or count no longer; others may lead now."""
+        """Reply to the parked requests that have completed, timed out or lost their leadership.
+
+        This is called after publishing, since followers may have advanced or become unavailable.
+        """
         for parked in list(self.parked):
             partition = parked.partition
-            # Without a view its topic, or our replica, is gone, whatever it led.
+            # Without a view, the topic or this replica was deleted, so its leadership no longer counts.
             leadership: Leadership | None = None if partition.view is None else partition.leadership
             if parked.pending.done:
                 self.parked.pop(parked, None)
@@ -80,26 +84,26 @@ class DelayedDeletes:
                 if lowest >= parked.log_start_offset:
                     self._answer(parked, lowest, None)
                 elif turn.now_ms >= parked.deadline_ms:
-                    self._answer(parked, None, _too_late(parked, leadership))
+                    self._answer(parked, None, _timeout_error(parked, leadership))
 
     def next_deadline_ms(self) -> int | None:
-        """When a turn has something to give up on."""
+        """Return the earliest deadline of a parked request."""
         return min([parked.deadline_ms for parked in list(self.parked)], default=None)
 
     def close(
         self, refusal: StreamlogError, answer: Callable[[Pending, object, BaseException | None], None]
     ) -> None:
-        """No turn runs any more: whoever is parked learns it."""
+        """Fail all parked requests, because no more turns will run."""
         for parked in self.parked:
             answer(parked.pending, None, refusal)
         self.parked.clear()
 
     def _answer(self, parked: ParkedDelete, value: object, error: StreamlogError | None) -> None:
         self._broker.answer(parked.pending, value, error)
-        self.parked.pop(parked, None)  # last: an interrupt before it answers again, never not at all
+        self.parked.pop(parked, None)  # last, so that an interrupt repeats the reply instead of losing it
 
 
-def _too_late(parked: ParkedDelete, leadership: Leadership) -> StreamlogTimeoutError:
+def _timeout_error(parked: ParkedDelete, leadership: Leadership) -> StreamlogTimeoutError:
     partition = parked.partition
     late = [
         follower
@@ -107,8 +111,9 @@ def _too_late(parked: ParkedDelete, leadership: Leadership) -> StreamlogTimeoutE
         if follower not in leadership.unavailable and progress.log_start_offset < parked.log_start_offset
     ]
     return StreamlogTimeoutError(
-        f"{partition.name}: the records below {parked.log_start_offset} are deleted at the leader, but not in time at "
-        f"brokers {', '.join(map(str, late))}; there they go as soon as those fetch again",
+        f"the records of {partition.name} below offset {parked.log_start_offset} were deleted on the "
+        f"leader, but brokers {', '.join(map(str, late))} did not delete them in time; they will do so "
+        "after their next fetch",
         topic=partition.topic,
         partition=partition.number,
         log_start_offset=parked.log_start_offset,

@@ -1,19 +1,25 @@
-"""Who copies for the followers: their fetchers' threads, or the callers that wait for it.
+"""Decide which thread runs a follower's fetch: the fetcher's own, or a caller that is waiting for it.
 
-    leader's turn --news--> marks at a fetcher --> a caller is at it already: it will find them
-                                               --> left to callers: one will come; the watch looks whether it did
-                                               --> else the fetcher's thread is woken
+A caller is a thread that waits for replication, such as a producer with acks=all. When a leader has new data,
+it adds the partition to the set that each follower's fetcher must fetch (it "marks" the partition), and then:
 
-Waking a thread costs the one who wakes, and then both of them the interpreter's lock: for a caller that sends a record
-and waits for it at once, more than the copying itself. So a fetcher whose last step a caller took is not woken
-with each record: the next is expected of a caller, too. One thread, the watch, looks every WATCH_MS, while there is
-traffic, for fetchers whose marks nobody has taken, and wakes them; from then on they are woken at once, until a caller
-comes again.
+    a caller is already fetching --> that caller will see the mark
+    a caller ran the last fetch  --> wait for the next caller, with the watchdog as a fallback
+    otherwise                    --> wake the fetcher's thread
+
+Waking a thread takes time, and the two threads then contend for the GIL. For a caller that sends one record
+and waits for it, that costs more than copying the record. So if a caller ran a fetcher's last fetch, the
+fetcher's thread is not woken for each record, on the assumption that a caller will run the next fetch too.
+
+While there is traffic, a watchdog thread checks every WATCH_MS for fetchers whose marked partitions are
+still unfetched, and wakes their threads. Those threads are then woken for every record, until a caller
+fetches again.
 
 Invariants:
- 1. News is marked first. Then either a caller will look (it looks after it has taken itself off the list), or the watch
-    will (it looks after it has said that it does not watch any more), or the fetcher's thread was woken.
- 2. What a fetcher asks is its own affair (`fetcher.ReplicaFetcher`); here is only decided who takes the step.
+ 1. No mark is missed, because it is set before a thread is chosen. A caller checks for marks after it
+    unregisters, and the watchdog checks after it clears `_is_watching`. Otherwise the fetcher's thread is
+    woken.
+ 2. This module only decides which thread fetches. `fetcher.ReplicaFetcher` decides what to fetch.
 """
 
 from __future__ import annotations
@@ -31,64 +37,64 @@ if TYPE_CHECKING:
 
 CALLER_ROUNDS_MAX: Final = 64
 WATCH_MS: Final = 2
-QUIET_LOOKS_MAX: Final = 25
-"""After so many looks without any traffic the watch sleeps until there is news."""
+IDLE_CHECKS_MAX: Final = 25
+"""After this many checks without traffic, the watchdog sleeps until there is new data."""
 
 
 class FetchScheduler:
-    """The news of one cluster's followers, and who sees to it."""
+    """The scheduler that assigns the pending fetches of a cluster's followers to threads."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._clock = runtime.clock
         self._wakes_cost = runtime.wakes_cost
         self._callers: dict[object, None] = {}
         self._marked: dict[ReplicaFetcher, None] = {}
-        self._watch = Service(runtime, "streamlog-replication-watch", self._look)
+        self._watch = Service(runtime, "streamlog-replication-watch", self._run_watchdog)
         self._is_watching = False
-        self._quiet_looks = 0
+        self._idle_checks = 0
         self._waiting: dict[ReplicaFetcher, int] = {}
-        """Fetchers that had marks at the last look -> how many fetches they had done."""
+        """The fetchers that had marks at the last check, with their fetch counts at that time."""
         self._with_later: dict[ReplicaFetcher, None] = {}
-        """Fetchers that have something to ask later: their threads may know nothing of it yet."""
-        self._has_news = False
-        """Whether callers were expected since the last look."""
+        """The fetchers with a delayed fetch that their threads may not know about yet."""
+        self._has_traffic = False
+        """Whether any fetch was left to callers since the last check."""
 
     def __repr__(self) -> str:
         return f"FetchScheduler({len(self._callers)} callers, {len(self._marked)} fetchers marked)"
 
-    def news(self, fetcher: ReplicaFetcher, key: Key) -> None:
-        """The leader has something for this fetcher. Called by any thread."""
+    def mark(self, fetcher: ReplicaFetcher, key: Key) -> None:
+        """Mark a partition for which the leader has new data. Any thread may call this."""
         fetcher.marks[key] = None
         self._marked[fetcher] = None
         if not self._callers:
-            self._rouse(fetcher)
+            self._ensure_fetch(fetcher)
 
     def note(self, fetcher: ReplicaFetcher) -> None:
-        """A fetcher has marked something itself: it goes on where it stands, or tries again."""
+        """Track a fetcher that has set its own marks, because it has more to fetch or must retry."""
         self._marked[fetcher] = None
 
     def fetch_until(self, begin: Callable[[], None], is_done: Callable[[], bool]) -> None:
-        """Run `begin`, then the work it made for healthy followers' fetchers, until `is_done`."""
+        """Call `begin`, then run the resulting fetches of healthy followers until `is_done` is true."""
         caller = object()
         try:
             self._callers[caller] = None
             begin()
-            self._work_for_them(is_done)
+            self._run_fetches(is_done)
         finally:
             self._callers.pop(caller, None)
             for fetcher in list(self._marked):
                 if fetcher.marks:
-                    self._rouse(fetcher)
+                    self._ensure_fetch(fetcher)
 
     def call(self, broker: Broker, request: object, timeout_ms: int) -> Any:
-        """Post and wait, as `broker.call`, for an answer that followers have a part in."""
+        """Post a request and wait, like `broker.call`, running the fetches that the reply depends on."""
         pending = broker.post(request)
         self.fetch_until(lambda: None, lambda: pending.done)
         if not pending.done:
             broker.wait(pending, timeout_ms)
         return pending.result()
 
-    def _work_for_them(self, is_done: Callable[[], bool]) -> None:
+    def _run_fetches(self, is_done: Callable[[], bool]) -> None:
         for _ in range(CALLER_ROUNDS_MAX):
             if is_done():
                 return
@@ -100,7 +106,7 @@ class FetchScheduler:
         self._watch.stop()
 
     def _with_marks(self) -> list[ReplicaFetcher]:
-        """Those that have marks. The others are forgotten until there is news for them."""
+        """Return the fetchers that have marks, and stop tracking the others until they get one."""
         marked = self._marked
         found = []
         for fetcher in list(marked):
@@ -108,20 +114,20 @@ class FetchScheduler:
                 marked.pop(fetcher, None)
                 if not fetcher.marks:
                     continue
-                marked[fetcher] = None  # marked in between
+                marked[fetcher] = None  # it was marked in the meantime
             found.append(fetcher)
         return found
 
-    def _rouse(self, fetcher: ReplicaFetcher) -> None:
+    def _ensure_fetch(self, fetcher: ReplicaFetcher) -> None:
         if not (fetcher.is_left_to_callers and self._wakes_cost):
             fetcher.wake()
             return
-        self._has_news = True
+        self._has_traffic = True
         if not self._is_watching:
             self._watch.wake()
 
     def note_later(self, fetcher: ReplicaFetcher) -> None:
-        """A fetcher has something to ask later, and its thread may know nothing of it."""
+        """Make sure that a fetcher's thread learns about a delayed fetch."""
         if not self._wakes_cost:
             fetcher.wake()
             return
@@ -129,23 +135,23 @@ class FetchScheduler:
         if not self._is_watching:
             self._watch.wake()
 
-    def _look(self, now_ms: int) -> int | None:
-        """The watch: wake the fetchers whose marks nobody has taken since the last look."""
+    def _run_watchdog(self, now_ms: int) -> int | None:
+        """Run the watchdog: wake the fetchers that have marks but have not fetched since the last check."""
         self._is_watching = True
-        self._wake_forgotten()
-        self._quiet_looks = 0 if self._has_news or self._waiting else self._quiet_looks + 1
-        self._has_news = False
-        if self._quiet_looks <= QUIET_LOOKS_MAX:
+        self._wake_unattended()
+        self._idle_checks = 0 if self._has_traffic or self._waiting else self._idle_checks + 1
+        self._has_traffic = False
+        if self._idle_checks <= IDLE_CHECKS_MAX:
             return now_ms + WATCH_MS
         self._is_watching = False
-        self._quiet_looks = 0
+        self._idle_checks = 0
         while self._with_later:
             self._with_later.popitem()[0].wake()
-        if self._with_marks():  # marked by somebody who saw us watching
+        if self._with_marks():  # marked by a thread that saw `_is_watching` still set
             return now_ms
         return None
 
-    def _wake_forgotten(self) -> None:
+    def _wake_unattended(self) -> None:
         before, self._waiting = self._waiting, {}
         for fetcher in self._with_marks():
             if not fetcher.is_left_to_callers:

@@ -1,20 +1,22 @@
-"""How a follower copies its leaders: fetch, append, and by fetching again acknowledge.
+"""The replica fetcher: a follower fetches, appends, and acknowledges the append with its next fetch.
 
-    leader appends --mark--> marks --run_once--> FollowerFetch (leader's turn) --> read the leader's store
-                                                                               --> AppendAsFollower (our turn) --> marks
+    leader appends --> marks --run_once--> FollowerFetch (leader's turn) --> read the leader's store
+                                       --> AppendAsFollower (follower's turn) --> marks
 
-One fetcher serves some of the partitions that one broker follows at one other. It is a step that anybody may take, one
-at a time: its own thread, which `wake` wakes, or a caller that waits for acks=all and fetches meanwhile.
-A fetch asks for what is marked only; what has no news costs nothing.
+A fetcher handles some of the partitions that one broker replicates from one other broker. Any thread can run
+a fetch, but only one at a time: the fetcher's own thread (see `wake`), or a caller that is waiting for
+acks=all. A partition is marked when its leader may have new data. A fetch includes only the marked
+partitions, so idle partitions cost nothing. A turn is one round in which a broker processes its queued
+requests in one LMDB transaction.
 
 Invariants:
- 1. At most one thread is inside `run_once` of a fetcher.
- 2. A mark goes only when what it asked for was done; a fetch that fails or is interrupted leaves all its marks.
- 3. Bytes are copied as the leader stored them, never decoded or encoded again.
- 4. No snapshot of the leader's store is open while our own turn runs.
+ 1. At most one thread is inside a fetcher's `run_once`.
+ 2. A mark is cleared only when its fetch has completed. A failed or interrupted fetch restores all its marks.
+ 3. Batches are copied as the leader stored them, and are never decoded or re-encoded.
+ 4. No snapshot of the leader's store is open while the follower's turn runs.
 
 Sources: Kafka ReplicaFetcherThread, AbstractFetcherThread; KIP-595 (truncate on fetch).
-Not implemented: fetch sessions (a fetch here names only what has news), throttles.
+Not implemented: fetch sessions (a fetch already lists only changed partitions), throttling.
 """
 
 from __future__ import annotations
@@ -53,35 +55,38 @@ from streamlog.storage import log
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
-    from streamlog.broker.cluster.peers import Peers
+    from streamlog.broker.replication.transport import Transport
     from streamlog.format.batch import Batch
 
 Key = tuple[str, int]
 Reads = dict[tuple[Partition, int, int, int, int], "list[Batch]"]
 
 FETCH_PARTITIONS_MAX: Final = 512
-STOP_LOOK_MS: Final = 50
+STOP_POLL_MS: Final = 50
 LEADER_WAIT_MS: Final = 30_000
-"""Kafka's replica.socket.timeout.ms: how long an answer is waited for."""
-ROLES_LOOK_MS: Final = 20
-"""After an answer that says that roles are not settled yet: they are, soon."""
+"""The timeout for a response (Kafka's replica.socket.timeout.ms)."""
+ROLES_RETRY_MS: Final = 20
+"""The retry delay during a leadership change. It is short because such changes finish quickly."""
 CALLER_WAIT_MS: Final = 100
-"""A caller waits this long for another broker's turn at most."""
+"""The longest time that a caller waits for another broker's turn."""
 
 
 class ReplicaFetcher:
-    """Copies some partitions of one leader broker into one follower broker."""
+    """A fetcher that copies some partitions from one leader broker to one follower broker."""
 
-    def __init__(self, peers: Peers, follower: Broker, source_id: int, index: int) -> None:
+    def __init__(self, peers: Transport, follower: Broker, source_id: int, index: int) -> None:
         self._peers = peers
         self._follower = follower
         self.source_id = source_id
         self._clock = follower.runtime.clock
         self.marks: OrderedDict[Key, None] = OrderedDict()
-        """Partitions whose leader has something for us, or may have."""
+        """The partitions for which the leader may have new data."""
         self.delayed: dict[Key, int] = {}
-        """Partitions whose high watermark is behind their log end: asked again when the time has come, even if
-        callers have asked since. Nobody marks them: our thread must know when."""
+        """When to fetch each partition again, for example because its high watermark trails its log end.
+
+        These fetches happen even if callers have fetched since. Nothing else marks these partitions, so the
+        fetcher's thread must know the times.
+        """
         self._lock = follower.runtime.turn_lock()
         self._service = Service(
             follower.runtime, f"streamlog-fetcher-{follower.id}-from-{source_id}.{index}", self._serve
@@ -91,29 +96,29 @@ class ReplicaFetcher:
         self._min_bytes_since_ms: int | None = None
         self._stopped = False
         self._keys: list[Key] = []
-        """Marks taken by the fetch under way."""
+        """The partitions that the current fetch has removed from `marks`."""
         self.is_left_to_callers = False
-        """Whether a caller did the last step: then the next is expected of one, too. See `fetch_scheduler`."""
+        """Whether a caller ran the last fetch and is expected to run the next (see `fetch_scheduler`)."""
         self.counts = peers.counts.fetcher(follower.id, source_id, index)
         self.failed: dict[Key, int] = {}
-        """Partitions that are damaged at the leader, by its epoch: not fetched again before another leads."""
+        """The partitions that are corrupt at the leader, each with the leader epoch in which to skip it."""
         self.failures = 0
 
     def __repr__(self) -> str:
         return f"ReplicaFetcher({self._follower.id} from {self.source_id}, {len(self.marks)} marked)"
 
-    # -- marks, by any thread ------------------------------------------------------------------------------------------
+    # -- marking, from any thread ----------------------------------------------------------------------------
 
     def mark(self, key: Key) -> None:
-        """The leader has something for us, or may have."""
+        """Record that the leader may have new data for a partition."""
         self.marks[key] = None
 
     def wake(self) -> None:
-        """Let our thread look at the marks."""
+        """Wake the fetcher's thread to process the marks."""
         self._service.wake()
 
     def retry_now(self) -> None:
-        """What kept us from fetching may be over (a network that healed)."""
+        """Cancel the backoff, because its cause may have gone (for example, the network has healed)."""
         self._not_before_ms = 0
         if self.marks:
             self._service.wake()
@@ -126,10 +131,10 @@ class ReplicaFetcher:
     def join(self) -> None:
         self._service.stop()
 
-    # -- the step ------------------------------------------------------------------------------------------------------
+    # -- fetching --------------------------------------------------------------------------------------------
 
     def may_caller_fetch(self) -> bool:
-        """Whether a caller of ours may fetch in our place: both brokers run, the link is prompt, nobody rests."""
+        """Return whether a caller may fetch: both brokers are up, with a healthy link and no backoff."""
         return (
             not self._stopped
             and not self._follower.paused
@@ -138,13 +143,13 @@ class ReplicaFetcher:
         )
 
     def run_once(self, wait_ms: int = LEADER_WAIT_MS) -> bool:
-        """Fetch once for what is marked. False if there was nothing to do, or somebody else is doing it."""
+        """Fetch the marked partitions once. Return False if there are none or another thread is fetching."""
         return run_together([self], wait_ms)
 
     def _begin(self, wait_ms: int, reads: Reads) -> _Fetch | None:
-        """Take over what goes on where the leader had no more; what to ask it then.
+        """Copy new batches for partitions that had caught up, then return the fetch to send.
 
-        Called with the lock held, as those below.
+        This method and those below are called with the lock held.
         """
         followed = self._followed()
         if not followed:
@@ -166,10 +171,11 @@ class ReplicaFetcher:
         return _Fetch(self, source, followed, [_position_of(partition, follower) for partition in followed])
 
     def _continued(self, source: Broker, followed: list[Partition], reads: Reads) -> list[CopiedPart]:
-        """What the leader has appended since it told us that there is no more. Of other partitions it has to be asked.
+        """Return what the leader has appended to the partitions that had caught up with it.
 
-        Kafka's leader keeps such a fetch until there is something to answer; here it is the follower that remembers
-        having asked. What the leader appends in the same epoch continues the log it compared with ours.
+        Other partitions need a fetch request. This replaces Kafka's long polling: the follower remembers the
+        position of its last fetch. The leader has already checked that the logs match up to that position, so
+        the batches that it appends in the same epoch can be copied without another check.
         """
         parts: list[CopiedPart] = []
         bytes_left = self._follower.config.replica_fetch_response_max_bytes
@@ -177,8 +183,8 @@ class ReplicaFetcher:
             known = partition.caught_up_with
             if known is None or bytes_left <= 0:
                 continue
-            leader, position, theirs = known
-            view, offset = theirs.view, position.fetch_offset
+            leader, position, leader_replica = known
+            view, offset = leader_replica.view, position.fetch_offset
             if (
                 leader is not source
                 or view is None
@@ -187,7 +193,7 @@ class ReplicaFetcher:
                 or partition.state.log_end_offset != offset
             ):
                 continue
-            newest = None if source.replication is None else source.replication.newest.get(theirs)
+            newest = None if source.replication is None else source.replication.newest.get(leader_replica)
             if (
                 newest is not None
                 and newest.base_offset == offset
@@ -196,9 +202,11 @@ class ReplicaFetcher:
                 batches, size_bytes = [newest], newest.size_bytes
             else:
                 try:
-                    batches = self._read(source, theirs, position, view.log_end_offset, bytes_left, reads)
+                    batches = self._read(
+                        source, leader_replica, position, view.log_end_offset, bytes_left, reads
+                    )
                 except (CorruptRecordError, FencedLeaderEpochError, OffsetOutOfRangeError):
-                    continue  # found again by who asks
+                    continue  # the fetch request will run into the same error
                 size_bytes = sum([batch.size_bytes for batch in batches])
             parts.append(CopiedPart(partition, position, batches, view.high_watermark, view.log_start_offset))
             bytes_left -= size_bytes
@@ -206,7 +214,7 @@ class ReplicaFetcher:
         return parts
 
     def _finish(self, fetch: _Fetch, answers: list[FetchAnswer], wait_ms: int, reads: Reads) -> None:
-        """Take over what the leader says there is."""
+        """Apply the leader's responses, reading any new batches from its store."""
         source, is_caller = fetch.source, wait_ms == CALLER_WAIT_MS
         parts: list[CopiedPart] = []
         part: CopiedPart | None
@@ -216,13 +224,13 @@ class ReplicaFetcher:
             if position.fetch_offset == answer.log_end_offset and answer.diverging is None:
                 assert answer.partition is not None
                 partition.caught_up_with = source, position, answer.partition
-                if not _moves(partition, answer, is_caller):
+                if not _advances_offsets(partition, answer, is_caller):
                     if key not in self.delayed:
                         self._plan_high_watermark(partition, key)
                     continue
                 part = self._copied(partition, position, answer, [])
                 if answer.log_start_offset > position.log_start_offset:
-                    self.marks[key] = None  # who deletes waits to hear that we begin there, too
+                    self.marks[key] = None  # fetch again: a DeleteRecords may be waiting for our new start
             elif answer.error is not None:
                 part = self._on_error(partition, position, answer.error)
             elif answer.diverging is not None:
@@ -235,8 +243,8 @@ class ReplicaFetcher:
                         source, answer.partition, position, answer.log_end_offset, bytes_left, reads
                     )
                 except CorruptRecordError as error:
-                    # Kafka: the partition is marked failed and not fetched again; a damaged record is never copied.
-                    self._peers.trace(f"{partition.name} is damaged at its leader: {error}")
+                    # As in Kafka, mark the partition failed and stop fetching. Never copy a corrupt batch.
+                    self._peers.trace(f"{partition.name} is corrupt on its leader: {error}")
                     self.failed[key] = position.leader_epoch
                     continue
                 except OffsetOutOfRangeError as error:
@@ -246,7 +254,7 @@ class ReplicaFetcher:
                     bytes_left -= size_bytes
                     self.counts.bytes += size_bytes
                     part = self._copied(partition, position, answer, batches)
-                    self.marks[key] = None  # what we append now is acknowledged by the next fetch
+                    self.marks[key] = None  # the next fetch acknowledges this append
             else:
                 part, self.marks[key] = None, None
             if part is not None:
@@ -261,26 +269,26 @@ class ReplicaFetcher:
 
     def _await_answers(self, source: Broker, pending: Pending, wait_ms: int) -> list[FetchAnswer]:
         if not pending.done:
-            source.advance()  # one turn for all who have asked it by now
+            source.advance()  # one turn serves all fetches queued so far
             if not pending.done:
                 self._wait(source, wait_ms, pending)
         answers: list[FetchAnswer] = pending.result()
         return answers
 
     def _wait(self, broker: Broker, wait_ms: int, pending: Pending) -> None:
-        """Until it is answered, or we are stopped: who stops us must not wait for a broker that is silent."""
+        """Wait for a reply. Give up if the fetcher is stopped, so a paused broker cannot block shutdown."""
         deadline_ms = self._clock.monotonic_ms() + wait_ms
         while not pending.done:
             left_ms = deadline_ms - self._clock.monotonic_ms()
             if left_ms <= 0 or self._stopped:
-                raise StreamlogTimeoutError(f"broker {broker.id} did not answer within {wait_ms} ms")
+                raise StreamlogTimeoutError(f"broker {broker.id} did not respond within {wait_ms} ms")
             try:
-                broker.wait(pending, min(left_ms, STOP_LOOK_MS))
+                broker.wait(pending, min(left_ms, STOP_POLL_MS))
             except StreamlogTimeoutError:
                 continue
 
-    def _give_up(self, error: StreamlogError, is_caller: bool) -> None:
-        """A fetch failed: try again after a while. A caller is only less patient than our thread, no measure."""
+    def _back_off(self, error: StreamlogError, is_caller: bool) -> None:
+        """Back off after a failed fetch, unless it only exceeded the short timeout that callers use."""
         self._put_back()
         if is_caller and isinstance(error, StreamlogTimeoutError):
             return
@@ -288,21 +296,21 @@ class ReplicaFetcher:
         self._not_before_ms = self._clock.monotonic_ms() + self._follower.config.replica_fetch_backoff_ms
 
     def _put_back(self) -> None:
-        """Whatever was taken and not done is marked again."""
+        """Restore the marks that the current fetch took but did not complete."""
         for key in self._keys:
             self.marks[key] = None
         self._keys = []
 
     def _followed(self) -> list[Partition]:
-        """Take the marks; our replicas of these partitions, where we follow this leader."""
-        # Remembered before they go: an interrupt in between marks them again.
+        """Clear the marks for one fetch, and return the marked replicas that follow this leader."""
+        # Save the keys before clearing their marks, so that they can be restored after an interrupt.
         self._keys = keys = list(self.marks)[:FETCH_PARTITIONS_MAX]
         followed: list[Partition] = []
         for key in keys:
             self.marks.pop(key, None)
             partition = self._follower.partitions.get(key) or self._loaded(key)
             if partition is None or partition.leader_id != self.source_id or partition.leadership is not None:
-                continue  # it follows another by now, or leads
+                continue  # it now follows another broker, or is the leader
             if self.failed and self.failed.pop(key, None) == partition.role_epoch:
                 self.failed[key] = partition.role_epoch
                 continue
@@ -310,45 +318,46 @@ class ReplicaFetcher:
         return followed
 
     def _loaded(self, key: Key) -> Partition | None:
-        """A replica that nobody has touched yet, or of a topic that was made anew; None: it is not ours, or not there."""
+        """Load a replica on first use or after its topic was recreated. Return None if there is none."""
         try:
             if self._follower.id in self._peers.image.partition(*key).replicas:
                 return self._follower.partition(*key)
         except (UnknownTopicOrPartitionError, CorruptStoreError):
-            pass  # the second: nobody knows where this log ended, but the others go on
+            pass  # a corrupt log has no known end offset, but must not block the others
         except ReplicaNotAvailableError:
-            self._follower.advance()  # it still deletes what it had of it, in turns
-            self._ask_for_roles(key)
+            self._follower.advance()  # its turns are still deleting the previous copy of the log
+            self._retry_after_role_change(key)
         return None
 
     def _read(
         self,
         source: Broker,
-        theirs: Partition,
+        leader_replica: Partition,
         position: FetchPosition,
         end: int,
         bytes_left: int,
         reads: Reads,
     ) -> list[Batch]:
-        """The leader's batches from our offset on, up to the end it told us.
+        """Read the leader's batches from the fetch offset up to `end`.
 
-        reads:  what others read for this round; followers side by side ask for the same.
+        Args:
+            reads: A cache of this round's reads, since followers at the same offset need the same batches.
         """
         offset = position.fetch_offset
         bytes_max = min(bytes_left, self._follower.config.replica_fetch_max_bytes)
-        asked = (theirs, position.leader_epoch, offset, end, bytes_max)
-        batches = reads.get(asked)
+        request = (leader_replica, position.leader_epoch, offset, end, bytes_max)
+        batches = reads.get(request)
         if batches is not None:
             return batches
-        view, snapshot = source.reader.open_as_replica(theirs)
+        view, snapshot = source.reader.open_as_replica(leader_replica)
         with snapshot:
             if view.leader_epoch != position.leader_epoch:
-                raise FencedLeaderEpochError(f"{theirs.name} is led in another epoch by now")
+                raise FencedLeaderEpochError(f"the leader epoch of {leader_replica.name} has changed")
             if view.log_start_offset > offset:
-                # Deleted since the answer: what is left begins behind a gap.
-                raise out_of_range(theirs, view, self._follower.id, offset)
+                # Records were deleted after the response, so the remaining ones would leave a gap.
+                raise out_of_range(leader_replica, view, self._follower.id, offset)
             end = min(end, view.log_end_offset)
-            reads[asked] = batches = log.read(snapshot, theirs.log_id, offset, end, bytes_max)
+            reads[request] = batches = log.read(snapshot, leader_replica.log_id, offset, end, bytes_max)
             return batches
 
     def _copied(
@@ -359,7 +368,11 @@ class ReplicaFetcher:
     def _on_error(
         self, partition: Partition, position: FetchPosition, error: StreamlogError
     ) -> CopiedPart | None:
-        """Out of range: go on where the leader's log is. Else the roles are not known yet: ask again a little later."""
+        """Handle a fetch error for one partition.
+
+        If the offset is out of range, restart the log within the leader's range. Otherwise a leadership
+        change is in progress, so retry shortly.
+        """
         if isinstance(error, OffsetOutOfRangeError):
             facts: dict[str, Any] = error.facts
             start, end = facts["log_start_offset"], facts["log_end_offset"]
@@ -368,32 +381,33 @@ class ReplicaFetcher:
                 self.marks[position.topic, position.number] = None
                 mark = partition.state.high_watermark
                 return CopiedPart(partition, position, [], mark, -1, None, restart_at)
-            # It knows nothing of our last epoch, yet reaches as far as we do: nothing is cut on a guess.
+            # The leader's log covers our offset, but it does not know our last epoch. The point of divergence
+            # is unknown, so retry instead of truncating.
         elif isinstance(error, UnknownTopicIdError):
             self._loaded((position.topic, position.number))
         self.failures += 1
         self._peers.mark_dirty(self._follower, [(position.topic, position.number)])
-        self._ask_for_roles((position.topic, position.number))
+        self._retry_after_role_change((position.topic, position.number))
         return None
 
-    def _ask_for_roles(self, key: Key) -> None:
-        self._ask_later(key, min(ROLES_LOOK_MS, self._follower.config.replica_fetch_backoff_ms))
+    def _retry_after_role_change(self, key: Key) -> None:
+        self._fetch_later(key, min(ROLES_RETRY_MS, self._follower.config.replica_fetch_backoff_ms))
 
     def _plan_high_watermark(self, partition: Partition, key: Key) -> None:
-        """What we hold, but do not know to be replicated yet, is asked for again though nothing may be appended."""
+        """If our high watermark trails our log end, schedule a fetch to update it even if no data arrives."""
         if key in self.delayed or key in self.marks:
             return
         if partition.state.high_watermark < partition.state.log_end_offset:
-            self._ask_later(key, self._follower.config.replica_fetch_wait_max_ms)
+            self._fetch_later(key, self._follower.config.replica_fetch_wait_max_ms)
 
-    def _ask_later(self, key: Key, pause_ms: int) -> None:
-        """Have our thread ask when the time has come, also if a caller is here in its place."""
+    def _fetch_later(self, key: Key, pause_ms: int) -> None:
+        """Schedule a delayed fetch in the fetcher's thread, even if a caller is running this one."""
         scheduler = self._peers.fetch_scheduler
-        scheduler.note_later(self)  # first: after an interrupt it looks in vain, at worst
+        scheduler.note_later(self)  # before scheduling, so that an interrupt causes at most an extra wake-up
         self.delayed[key] = self._clock.monotonic_ms() + pause_ms
-        scheduler.note_later(self)  # it may have looked in between
+        scheduler.note_later(self)  # and after, since the thread may have checked in between
 
-    # -- its own thread --------------------------------------------------------------------------------------------------
+    # -- the fetcher's thread --------------------------------------------------------------------------------
 
     def _serve(self, now_ms: int) -> int | None:
         if self._stopped:
@@ -412,7 +426,7 @@ class ReplicaFetcher:
         return self._next_ms()
 
     def _waits_for_min_bytes(self) -> bool:
-        """replica.fetch.min.bytes: whether to wait for more before fetching."""
+        """Return whether to wait for more data before fetching (`replica.fetch.min.bytes`)."""
         bytes_min = self._follower.config.replica_fetch_min_bytes
         if bytes_min <= 1:
             return False
@@ -438,7 +452,7 @@ class ReplicaFetcher:
 
 
 class _Fetch(msgspec.Struct, eq=False):
-    """What one fetcher asks of its leader."""
+    """One fetcher's part of a request to its leader."""
 
     fetcher: ReplicaFetcher
     source: Broker
@@ -447,8 +461,10 @@ class _Fetch(msgspec.Struct, eq=False):
 
 
 def run_together(fetchers: list[ReplicaFetcher], wait_ms: int = CALLER_WAIT_MS) -> bool:
-    """Fetch once with each: what they ask of one leader is one request, what they read there is read once. Those that
-    somebody else is busy with are left out. False if there was nothing to do.
+    """Run one fetch for each fetcher, and return False if there was nothing to do.
+
+    Fetchers with the same leader share one request and its reads. Fetchers that another thread is running are
+    skipped.
     """
     is_caller = wait_ms == CALLER_WAIT_MS
     mine: list[ReplicaFetcher] = []
@@ -458,9 +474,9 @@ def run_together(fetchers: list[ReplicaFetcher], wait_ms: int = CALLER_WAIT_MS) 
     try:
         try:
             for fetcher in fetchers:
-                if fetcher._stopped or not fetcher.marks or _is_at_it(fetcher):
+                if fetcher._stopped or not fetcher.marks or _is_reentered(fetcher):
                     continue
-                mine.append(fetcher)  # first: whatever strikes now, it is let go
+                mine.append(fetcher)  # before locking, so that it is released after any interrupt
                 if not fetcher._lock.acquire(False):
                     continue
                 try:
@@ -468,20 +484,22 @@ def run_together(fetchers: list[ReplicaFetcher], wait_ms: int = CALLER_WAIT_MS) 
                     if fetch is not None:
                         fetches.setdefault(fetch.source, []).append(fetch)
                 except StreamlogError as error:
-                    fetcher._give_up(error, is_caller)
+                    fetcher._back_off(error, is_caller)
             for source, together in fetches.items():
                 worked |= _ask(source, together, wait_ms, reads)
         finally:
-            _let_go(mine)
+            _release_fetchers(mine)
     except BaseException:
-        _let_go(mine)  # an interrupt may have struck there; again changes nothing
+        _release_fetchers(mine)  # the `finally` may have been interrupted; this is idempotent
         raise
     return worked
 
 
-def _is_at_it(fetcher: ReplicaFetcher) -> bool:
-    """Whether this very thread fetches already, and an interrupt's handler has brought us here. If not, two interrupts in
-    a row have kept it from letting go.
+def _is_reentered(fetcher: ReplicaFetcher) -> bool:
+    """Return whether this thread is already fetching, and has re-entered from a signal handler.
+
+    If the thread owns the lock but is not fetching, two consecutive interrupts prevented its release, so
+    release it now.
     """
     if not fetcher._lock._is_owned():
         return False
@@ -490,31 +508,32 @@ def _is_at_it(fetcher: ReplicaFetcher) -> bool:
         if frame.f_code is run_together.__code__:
             return True
         frame = frame.f_back
-    _let_go([fetcher])
+    _release_fetchers([fetcher])
     return False
 
 
 def _ask(source: Broker, together: list[_Fetch], wait_ms: int, reads: Reads) -> bool:
-    """Ask one leader, and have each fetcher take over what it is answered. Whether one of them could."""
+    """Send one request to a leader and apply the responses. Return whether any fetcher succeeded."""
     is_caller, worked, end = wait_ms == CALLER_WAIT_MS, False, 0
-    asked = Pending(FollowerFetch([position for fetch in together for position in fetch.positions]))
-    source.put(asked)
+    request = Pending(FollowerFetch([position for fetch in together for position in fetch.positions]))
+    source.put(request)
     for fetch in together:
         fetcher, begin, end = fetch.fetcher, end, end + len(fetch.positions)
         try:
-            answers = fetcher._await_answers(source, asked, wait_ms)
-            if begin and source.request_times is not None:  # the turn has timed the first follower's
-                source.request_times.by_name["FetchFollower"].took(asked.took_us)
+            answers = fetcher._await_answers(source, request, wait_ms)
+            # The leader recorded the request time only for the first follower.
+            if begin and source.request_times is not None:
+                source.request_times.by_name["FetchFollower"].took(request.took_us)
             fetcher._finish(fetch, answers[begin:end], wait_ms, reads)
             worked = True
             if is_caller:
                 fetcher.is_left_to_callers = True
         except StreamlogError as error:
-            fetcher._give_up(error, is_caller)
+            fetcher._back_off(error, is_caller)
     return worked
 
 
-def _let_go(fetchers: list[ReplicaFetcher]) -> None:
+def _release_fetchers(fetchers: list[ReplicaFetcher]) -> None:
     for fetcher in fetchers:
         if fetcher._lock._is_owned():
             if fetcher._keys:
@@ -525,7 +544,7 @@ def _let_go(fetchers: list[ReplicaFetcher]) -> None:
 
 
 def _position_of(partition: Partition, follower: Broker) -> FetchPosition:
-    """Where a replica stands."""
+    """Return a replica's fetch position."""
     state = partition.state
     end = state.log_end_offset
     last_epoch = partition.epochs.epoch_of(end - 1) if end else UNDEFINED
@@ -542,11 +561,11 @@ def _position_of(partition: Partition, follower: Broker) -> FetchPosition:
     )
 
 
-def _moves(partition: Partition, answer: FetchAnswer, is_caller: bool) -> bool:
-    """Whether an answer without records still tells something: a high watermark, a log start.
+def _advances_offsets(partition: Partition, answer: FetchAnswer, is_caller: bool) -> bool:
+    """Return whether a response without records has a high watermark or log start offset to apply.
 
-    A caller waits for an acknowledgement, which the high watermark here adds nothing to: unless somebody listens, it
-    comes with the next records, or when it has been asked for again.
+    A caller is only waiting for an acknowledgement, which does not depend on the follower's high watermark.
+    Unless the replica has watchers, that update is left to the next append or delayed fetch.
     """
     state = partition.state
     if answer.log_start_offset > state.log_start_offset:
@@ -557,4 +576,4 @@ def _moves(partition: Partition, answer: FetchAnswer, is_caller: bool) -> bool:
 
 
 def _lost(source_id: int) -> StreamlogError:
-    return NetworkError(f"broker {source_id} does not answer", broker_id=source_id)
+    return NetworkError(f"broker {source_id} is not responding", broker_id=source_id)

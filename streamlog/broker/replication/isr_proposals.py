@@ -1,13 +1,18 @@
-"""The in-sync sets of what one broker leads: who is behind, what is proposed to the controller, what became of it.
+"""The leader's side of ISR changes: detect lagging followers, propose changes and handle the results.
 
-    a follower lags too long --> proposal without it ---.
-    a follower has caught up --> proposal with it ------+--> AlterPartition --> the image has news --> `changed`
-                                                        '--> no answer: again -- refused: see `leadership.refused`
+    a follower lags too long --> propose removing it --+
+    a follower has caught up --> propose adding it ----+--> AlterPartition
+        accepted: the image changes --> `changed`
+        rejected                    --> `leadership.refused`
+        no response                 --> sent again
 
 Invariants:
- 1. One proposal of a partition is in flight; it is sent again every `PROPOSAL_RETRY_MS` until there is an answer.
- 2. Whoever may have a follower behind its end is in `behind`; it leaves when a check has found all level.
- 3. Everything but queries and `_send` happens inside turns; what it changes here is an effect of the turn.
+ 1. A partition has at most one proposal in flight. It is resent every `PROPOSAL_RETRY_MS` until there is a
+    response.
+ 2. Every partition that may have a lagging follower is in `behind`, until a check finds that all its
+    followers have caught up.
+ 3. Everything except queries and `_send` runs inside the broker's turns (rounds of request processing). That
+    code changes this object only after the commit, in `Turn.effects`.
 
 Sources: KIP-497; Kafka Partition.maybeShrinkIsr, AlterPartitionManager.
 """
@@ -26,29 +31,29 @@ from streamlog.errors import NotControllerError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
-    from streamlog.broker.cluster.peers import Peers
     from streamlog.broker.partitions.drafts import PartitionDraft
+    from streamlog.broker.replication.transport import Transport
     from streamlog.config import ClusterConfig
 
 PROPOSAL_RETRY_MS: Final = 500
-"""A proposal that got no answer is sent again after this."""
+"""The delay before an unanswered proposal is resent."""
 
 
 class IsrProposals:
-    """What one broker does for the in-sync sets of its partitions."""
+    """The ISR management for the partitions that one broker leads."""
 
     def __init__(
-        self, broker: Broker, peers: Peers, move_high_watermark: Callable[[Turn, PartitionDraft], None]
+        self, broker: Broker, peers: Transport, move_high_watermark: Callable[[Turn, PartitionDraft], None]
     ) -> None:
         self._broker = broker
         self._peers = peers
         self._move_high_watermark = move_high_watermark
         self.behind: dict[Partition, None] = {}
         self.proposals: dict[Partition, tuple[int, int]] = {}
-        """Of those in flight: when it was sent last, in ms, and first, in us."""
+        """For each proposal in flight, when it was last sent (in ms) and first sent (in us)."""
         self.next_check_ms: int | None = None
         self._messages: tuple[Turn, list[tuple[Partition, Leadership]]] | None = None
-        """Of the turn under way: what it proposes."""
+        """The current turn and the proposals that it has made."""
         self.counts = peers.counts.broker(broker.id)
         self.configure(broker.config)
 
@@ -57,28 +62,28 @@ class IsrProposals:
 
     @property
     def is_busy(self) -> bool:
-        """Whether there is something to look after."""
+        """Whether any follower may be lagging or any proposal is in flight."""
         return bool(self.behind or self.proposals)
 
     def configure(self, config: ClusterConfig) -> None:
         self.limits = LagLimits(config.replica_lag_time_max_ms, config.replica_lag_max_messages)
         self.next_check_ms = None
 
-    def look_after(self, partition: Partition) -> None:
-        """It may have a follower behind its end."""
+    def monitor(self, partition: Partition) -> None:
+        """Start checking a partition for lagging followers."""
         self.behind[partition] = None
         if self.next_check_ms is None:
             self._broker.has_earlier_deadline = True
 
     def forget(self, partition: Partition) -> None:
-        """It is led by others, or gone. Again changes nothing."""
+        """Stop tracking a partition that was deleted or has another leader. Idempotent."""
         self.behind.pop(partition, None)
         self.proposals.pop(partition, None)
 
     def changed(self, partition: Partition, old: tuple[int, ...], new: tuple[int, ...]) -> None:
-        """The image has another set."""
+        """Record that the image has a new ISR for a partition."""
         sent = self.proposals.pop(partition, None)
-        self.look_after(partition)
+        self.monitor(partition)
         self.counts.isr_expands += not set(new) <= set(old)
         self.counts.isr_shrinks += not set(old) <= set(new)
         if sent is not None:
@@ -86,12 +91,12 @@ class IsrProposals:
             self._peers.counts.isr_change_times.update(took_us / 1_000)
         self._peers.trace(f"isr of {partition.name} {list(old)} => {list(new)}")
 
-    # -- proposals ---------------------------------------------------------------------------------------------------
+    # -- proposals -------------------------------------------------------------------------------------------
 
     def propose(
         self, turn: Turn, draft: PartitionDraft, leadership: Leadership, isr: tuple[int, ...]
     ) -> None:
-        """Ask the controller for another set."""
+        """Propose a new ISR to the controller."""
         proposal = rules.proposed(leadership, isr)
         proposal.check_invariants()
         draft.lead(proposal)
@@ -100,15 +105,17 @@ class IsrProposals:
 
         def effect() -> None:
             self.proposals[partition] = sent
-            self.next_check_ms = None  # sooner than it was planned: see `next_deadline_ms`
+            self.next_check_ms = None  # makes `next_deadline_ms` schedule an earlier check
             self._broker.has_earlier_deadline = True
 
         turn.effects.append(effect)
-        self._tell(turn, partition, proposal)
+        self._queue_proposal(turn, partition, proposal)
 
-    def _tell(self, turn: Turn, partition: Partition, proposal: Leadership) -> None:
-        """Send a proposal after the turn, with all others of it: what the image makes of one is taken over before the
-        next is sent, so that they do not nest as deep as there are partitions.
+    def _queue_proposal(self, turn: Turn, partition: Partition, proposal: Leadership) -> None:
+        """Queue a proposal to be sent after the turn, together with the turn's other proposals.
+
+        One callback sends them in a loop, and each result is applied before the next proposal is sent. With a
+        callback per proposal, the call stack would grow by one level for every partition.
         """
         if self._messages is None or self._messages[0] is not turn:
             messages: list[tuple[Partition, Leadership]] = []
@@ -122,7 +129,7 @@ class IsrProposals:
             self._send(partition, proposal, sent_ms)
 
     def _send(self, partition: Partition, proposal: Leadership, sent_ms: int) -> None:
-        """Outside of the turn: to the controller."""
+        """Send a proposal to the controller if it is still current. Called outside turns."""
         if partition.leadership is not proposal and (
             partition.leadership is None or partition.leadership.proposed_isr != proposal.proposed_isr
         ):
@@ -130,30 +137,33 @@ class IsrProposals:
         request = alter_partition(self._broker.id, self._broker.epoch, partition, proposal)
 
         def answered(pending: Pending) -> None:
-            # While there is no controller there is no answer: it is sent again after PROPOSAL_RETRY_MS.
+            # NotControllerError counts as no response: the proposal is resent after PROPOSAL_RETRY_MS.
             error = pending.error
             if isinstance(error, StreamlogError) and not isinstance(error, NotControllerError):
                 self._broker.offer(IsrRefused(partition, proposal.partition_epoch, sent_ms, error))
 
-        self._peers.tell_controller(self._broker.id, request, answered)
+        self._peers.send_to_controller(self._broker.id, request, answered)
 
     def refused(self, turn: Turn, request: IsrRefused) -> bool:
-        """The controller refused a proposal; whether it is one that counts: the image knows better than we."""
+        """Handle a rejected proposal. Return True if it was for the current partition epoch.
+
+        In that case the image may be more recent than the leader's state, so the caller must reconcile them.
+        """
         partition = request.partition
         draft = partition.draft(turn)
         leadership = draft.leadership
         if leadership is None or leadership.partition_epoch != request.partition_epoch:
             return False
         newest_ms, _ = self.proposals.get(partition, (request.sent_ms, 0))
-        if newest_ms == request.sent_ms:  # else it is on its way again, and may be accepted
+        if newest_ms == request.sent_ms:  # otherwise it has been resent, and may still be accepted
             draft.lead(rules.refused(leadership, request.error))
         self.counts.isr_failures += 1
         return True
 
-    # -- what is due -------------------------------------------------------------------------------------------------
+    # -- deadlines -------------------------------------------------------------------------------------------
 
     def on_tick(self, turn: Turn) -> None:
-        """Propose sets without those that have been behind for too long; send again what got no answer."""
+        """Propose removing the followers that have lagged too long, and resend unanswered proposals."""
         if self.next_check_ms is None or self.next_check_ms > turn.now_ms:
             return
         level: list[Partition] = []
@@ -166,14 +176,14 @@ class IsrProposals:
             out = rules.lagging(leadership, state, turn.now_ms, self.limits)
             if out:
                 self.propose(turn, draft, leadership, tuple(b for b in leadership.isr if b not in out))
-            self._move_high_watermark(turn, draft)  # one that lags outside of the set holds it no longer
+            self._move_high_watermark(turn, draft)  # a lagging non-ISR follower no longer holds it back
             if all(p.log_end_offset == state.log_end_offset for p in leadership.followers.values()):
                 level.append(partition)
         late = [p for p, sent in self.proposals.items() if turn.now_ms - sent[0] >= PROPOSAL_RETRY_MS]
         known = {partition: partition.draft(turn).leadership for partition in late}
         again = {p: term for p, term in known.items() if term is not None and term.proposed_isr is not None}
         for partition, leadership in again.items():
-            self._tell(turn, partition, leadership)
+            self._queue_proposal(turn, partition, leadership)
 
         def effect() -> None:
             self.next_check_ms = None
@@ -181,14 +191,14 @@ class IsrProposals:
             for partition in level:
                 self.behind.pop(partition, None)
             for partition in late:
-                sent = self.proposals.pop(partition, None)  # None: this very turn brought the answer
+                sent = self.proposals.pop(partition, None)  # None if this turn handled the response
                 if sent is not None and partition in again:
                     self.proposals[partition] = turn.now_ms, sent[1]
 
         turn.effects.append(effect)
 
     def next_deadline_ms(self, now_ms: int) -> int | None:
-        """When `on_tick` has something to do."""
+        """Return when `on_tick` next has work to do."""
         if not self.is_busy:
             return None
         if self.next_check_ms is None:

@@ -1,16 +1,19 @@
-"""One broker's part in replication, inside its turns: roles, followers' fetches, the ISR, acknowledgements.
+"""Replication within one broker: leader and follower roles, follower fetches, the ISR and acknowledgements.
 
-    image --Reconcile--> leader (epoch entered at the log end) | follower (of whom the image says)
-    Produce acks=all --append--> parked (`acknowledgements`) --followers fetch past it--> answered
-    FollowerFetch --> epochs checked, progress noted, high watermark, who may join the ISR (`isr_proposals`)
+    cluster image --Reconcile--> become the leader (and record the epoch at the log end) or a follower
+    Produce acks=all --append--> parked (`acknowledgements`) --followers fetch past it--> reply
+    FollowerFetch --> check epochs, record progress, move the high watermark, grow the ISR (`isr_proposals`)
 
-What is decided here is `core.replica`'s; this module hosts it: the overlay of a turn, the
-checkpoints, the requests that wait. A partition with one replica never comes here.
+`core.replica` makes the decisions. This module runs them inside the broker's turns, and manages the drafts,
+the checkpoints and the parked (delayed) requests. Partitions with one replica bypass the replication
+protocol. The glossary in docs/internals/architecture.md defines turn, draft and image.
 
 Invariants:
- 1. A partition leads in the epoch its broker has entered into its epoch list, durably, before it appends in it.
- 2. Marks in `dirty` go only after the turn that compared them; a change meanwhile marks anew.
- 3. High watermarks that moved without an append are written within `replica.high.watermark.checkpoint.interval.ms`.
+ 1. A leader durably records its epoch in the partition's epoch list before it appends in that epoch.
+ 2. A partition whose metadata changed stays in `dirty` until a turn has updated its role, and remains there
+    if it changed again in the meantime. If that turn cannot write, it is retried until it can.
+ 3. A high watermark that moved without an append is written within
+    `replica.high.watermark.checkpoint.interval.ms`.
 
 Sources: Kafka Partition, ReplicaManager, DelayedProduce.
 Not implemented: eligible leader replicas (KIP-966), replication quotas, tiered storage.
@@ -32,16 +35,15 @@ from streamlog.broker.replication.copying import append_as_follower
 from streamlog.broker.replication.delayed_deletes import DelayedDeletes
 from streamlog.broker.replication.isr_proposals import IsrProposals
 from streamlog.broker.replication.serving_followers import not_leader, serve_follower
-from streamlog.broker.requests.api import Produced
 from streamlog.broker.requests.replica_requests import (
     AppendAsFollower,
-    AwaitFollowers,
     FollowerFetch,
     ForgetReplica,
     IsrRefused,
     Reconcile,
     SaveHighWatermarks,
 )
+from streamlog.broker.turns.retries import is_transient
 from streamlog.broker.turns.turn import Pending, Turn
 from streamlog.core.cluster.cluster_image import NO_LEADER, PartitionImage
 from streamlog.core.replica import leadership as rules
@@ -49,31 +51,33 @@ from streamlog.core.replica.leader_epochs import UNDEFINED, EpochHistory
 from streamlog.core.replica.leadership import Leadership
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import NotCoordinatorError, NotEnoughReplicasError, StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.storage import log
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
-    from streamlog.broker.cluster.peers import Peers
+    from streamlog.broker.replication.transport import Transport
     from streamlog.config import ClusterConfig
     from streamlog.format.batch import Batch
 
 Key = tuple[str, int]
 
 RECONCILE_PARTITIONS_MAX: Final = 512
-"""Roles compared in one turn; the others follow in the next."""
+"""The most partitions to reconcile in one turn. The rest follow in later turns."""
 NEWEST_BYTES_MAX: Final = 64 * 1024
-"""What is larger is read from the store: reading it costs less than its copying, and nobody knows how long it is kept."""
+"""The largest batch to cache in `newest`.
+
+Larger batches are read from the store: the read is cheap compared with replicating them, and the cache could
+hold on to them indefinitely.
+"""
 ROLE_WAIT_MS: Final = 1_000
-FOLLOWERS_WAIT_MS: Final = 120_000
-"""Kafka's delivery.timeout.ms: long enough for those that do not copy any more to leave the in-sync set."""
 _REQUESTS: Final = (Reconcile, IsrRefused, MoveHighWatermarks, ForgetReplica, SaveHighWatermarks)
 
 
 class Replication:
-    """What one broker does for replication. Everything but `mark` and the queries runs inside its turns."""
+    """The replication state of one broker. Everything except `mark` and the queries runs in its turns."""
 
-    def __init__(self, broker: Broker, peers: Peers) -> None:
+    def __init__(self, broker: Broker, peers: Transport) -> None:
         self._broker = broker
         self.peers = peers
         self.isr_proposals = IsrProposals(broker, peers, self.move_high_watermark)
@@ -86,21 +90,20 @@ class Replication:
         self.truncations = 0
         self.trace = peers.trace
         self.newest: dict[Partition, Batch] = {}
-        """The batch that was stored last, by its partition: followers come for it at once."""
+        """A one-entry cache of the most recently stored batch, which followers are about to fetch."""
         broker.deciders.update(dict.fromkeys(_REQUESTS, self.decide))
         broker.deciders[FollowerFetch] = partial(serve_follower, broker, self)
-        broker.deciders[AwaitFollowers] = self._await_followers
         broker.deciders[AppendAsFollower] = partial(append_as_follower, broker, self)
 
     def __repr__(self) -> str:
         return f"Replication(broker {self._broker.id}, {self.acknowledgements.count} parked, {len(self.dirty)} dirty)"
 
     def configure(self, config: ClusterConfig) -> None:
-        self.peers.forget_fetchers()
+        self.peers.clear_fetcher_cache()
         self.isr_proposals.configure(config)
 
     def decide(self, turn: Turn, pending: Pending, request: object) -> None:
-        """Decide one of the rarer requests."""
+        """Handle one of the less frequent replication requests."""
         match request:
             case Reconcile():
                 return self.reconcile(turn, pending)
@@ -118,7 +121,7 @@ class Replication:
         turn.reply(pending, None)
 
     def apply(self, turn: Turn) -> None:
-        """Take over what a turn has decided, and tell who waits for it. Again changes nothing."""
+        """Apply a turn's drafts, and notify the followers and the parked requests. Idempotent."""
         for draft in turn.partition_drafts.values():
             partition, leadership = draft.partition, draft.leadership
             state, before = draft.state, draft.before
@@ -130,12 +133,10 @@ class Replication:
                 continue
             partition.publish(state)
             if partition.view is None:
-                continue  # dropped in this very turn
+                continue  # this turn dropped the partition
             if leadership is not None:
-                if (
-                    draft.is_written
-                ):  # else only the high watermark has moved, and nobody has anything to fetch
-                    self._tell_followers(partition, leadership, state, before)
+                if draft.is_written:  # otherwise only the high watermark moved, so there is nothing to fetch
+                    self._notify_lagging_followers(partition, leadership, state, before)
                 if state.high_watermark != before.high_watermark:
                     self.acknowledgements.release(partition, leadership, state)
             if not draft.is_written and partition not in self.unsaved:
@@ -146,33 +147,36 @@ class Replication:
         if self.deletes.parked:
             self.deletes.release(turn)
 
-    # -- roles -------------------------------------------------------------------------------------------------------
+    # -- roles -----------------------------------------------------------------------------------------------
 
     def mark(self, keys: list[Key], version: int) -> None:
-        """The image has news of these partitions. Called by any thread; `Reconcile` follows."""
+        """Mark partitions whose metadata changed. Thread-safe; the caller must then post `Reconcile`."""
         for key in keys:
             self.dirty[key] = version
 
     def wait_for_role(self, partition: Partition) -> None:
-        """A partition that has just come from the disk takes its role in a turn; inside of one that is the turn's own."""
+        """Wait for a newly loaded partition to become a leader or follower.
+
+        Inside a turn, return immediately, because that turn assigns the role.
+        """
         broker = self._broker
         if broker.is_runner or broker.paused:
             return
-        # Another thread's turn may have looked for it before it was there to be found.
+        # Mark it again: another thread's turn may have cleared the mark before the partition was visible.
         self.dirty.setdefault((partition.topic, partition.number), 0)
         try:
             broker.call(Reconcile(), ROLE_WAIT_MS)
         except StreamlogError:
-            return  # who reads or writes is told that nobody serves it
+            return  # reads and writes will report that the partition is not served
         if partition.leadership is not None:
-            # What was replicated before is so still: let the followers say it, before somebody asks for the end.
+            # Let the followers confirm what is already replicated before a client requests the end offset.
             self.peers.fetch_scheduler.fetch_until(lambda: None, lambda: is_readable(partition))
 
     def reconcile(self, turn: Turn, pending: Pending) -> None:
-        """Take the roles the image gives for what is marked."""
-        taken = list(self.dirty.items())[
-            :RECONCILE_PARTITIONS_MAX
-        ]  # copied in one step: others mark at any time
+        """Give each partition in `dirty` the role that the cluster image assigns to it."""
+        pending.on_done = self._on_reconciled
+        # Copied atomically, since other threads can add marks at any time.
+        taken = list(self.dirty.items())[:RECONCILE_PARTITIONS_MAX]
         for key, _ in taken:
             partition = self._broker.partitions.get(key)
             if partition is not None:
@@ -180,27 +184,31 @@ class Replication:
         turn.effects.append(lambda: self._clean(taken))
         turn.reply(pending, None)
 
+    def _on_reconciled(self, pending: Pending) -> None:
+        if is_transient(pending.error):
+            self.peers.reconcile_later(self._broker)
+
     def _clean(self, taken: list[tuple[Key, int]]) -> None:
         for key, version in taken:
-            newest = self.dirty.pop(key, version)  # in one step, too
+            newest = self.dirty.pop(key, version)  # also atomic
             if newest != version:
                 self.dirty.setdefault(key, newest)
         if self.dirty:
-            self._broker.slip_in(Reconcile())
+            self._broker.force_enqueue(Reconcile())
 
     def take_role(self, turn: Turn, partition: Partition) -> None:
-        """Become what the cluster image says this replica is."""
+        """Give this replica the role that the cluster image assigns to it."""
         if turn.shard_drafts:
-            self._broker.coordinators.write_staged(turn)  # decided in the role that ends now
+            self._broker.coordinators.write_staged(turn)  # staged under the previous role
         image = self.peers.image
         topic = image.topics.get(partition.topic)
         if topic is None or topic.topic_id != partition.topic_id:
-            return  # deleted: DropTopic is on its way
+            return  # the topic was deleted, and a DropTopic will follow
         of = topic.partitions[partition.number]
         if self._broker.id not in of.replicas:
             self._broker.on_coordinator_moved(turn, partition)
-            partition.draft(turn).lead(None)  # whoever comes later in this turn is refused
-            turn.effects.append(lambda: self._broker.drop_logs([partition.log_id]))  # reassigned to others
+            partition.draft(turn).lead(None)  # rejects later requests in this turn
+            turn.effects.append(lambda: self._broker.drop_logs([partition.log_id]))  # it was reassigned
             return
         draft = partition.draft(turn)
         leadership = draft.leadership
@@ -208,7 +216,7 @@ class Replication:
             if leadership is None or leadership.leader_epoch < of.leader_epoch:
                 self._become_leader(turn, draft, of)
             else:
-                self._go_on_leading(turn, draft, leadership, of)
+                self._update_leadership(turn, draft, leadership, of)
         elif (
             leadership is not None
             or partition.leader_id != of.leader
@@ -217,7 +225,7 @@ class Replication:
             self._become_follower(turn, draft, of)
 
     def forget(self, partition: Partition) -> None:
-        """Its topic is gone, or others have it now. Called by the runner; again changes nothing."""
+        """Stop tracking a partition that was deleted or reassigned. Runs in a turn. Idempotent."""
         partition.leadership = None
         self.acknowledgements.fail(partition, not_leader(partition, self._broker.id))
         self.isr_proposals.forget(partition)
@@ -238,7 +246,8 @@ class Replication:
             self._unavailable(of),
         )
         leadership.check_invariants()
-        # First: with a full disk nothing may be staged. In a full store who leads can be read, and deleted from.
+        # Begin the transaction first, so that nothing is staged if the disk is full. It may use the reserved
+        # space, because a full store needs a leader to serve reads and deletions.
         self._broker.transaction(turn, reclaiming=True)
         self.stage_epochs(turn, draft, entered)
         draft.lead(leadership)
@@ -247,13 +256,14 @@ class Replication:
 
         def lead() -> None:
             partition.take_role(self._broker.id, of.leader_epoch, True, len(of.replicas) == 1)
-            self.isr_proposals.look_after(partition)
+            self.isr_proposals.monitor(partition)
             self.trace(f"broker {self._broker.id} leads {partition.name} in epoch {of.leader_epoch}")
 
         turn.effects.append(lead)
         if partition.internal:
-            # Nobody may ask for what the leader before has left to do: it is looked for now.
-            self._broker.after_turn(turn, lambda: self._broker.coordinators.take_over(partition))
+            # Resume the previous coordinator's unfinished work now, since no client may ever ask for it.
+            load = partial(self._broker.coordinators.take_over, partition)
+            self._broker.after_turn(turn, lambda: self.peers.retries.attempt(partition, load))
 
     def _become_follower(self, turn: Turn, draft: PartitionDraft, of: PartitionImage) -> None:
         partition, state = draft.partition, draft.state
@@ -273,13 +283,13 @@ class Replication:
 
         turn.effects.append(follow)
         key = (partition.topic, partition.number)
-        self._broker.after_turn(turn, lambda: self.peers.news_for([self._broker.id], of.leader, key))
+        self._broker.after_turn(turn, lambda: self.peers.notify_followers([self._broker.id], of.leader, key))
         self._broker.on_coordinator_moved(turn, partition)
 
-    def _go_on_leading(
+    def _update_leadership(
         self, turn: Turn, draft: PartitionDraft, leadership: Leadership, of: PartitionImage
     ) -> None:
-        """Still the leader: take over ISR, replicas and who is there."""
+        """Update the ISR, replicas and unavailable brokers of a partition that this broker still leads."""
         partition = draft.partition
         epochs = {broker_id: known.broker_epoch for broker_id, known in self.peers.image.brokers.items()}
         updated = rules.updated(
@@ -289,13 +299,14 @@ class Replication:
             return
         updated.check_invariants()
         draft.lead(updated)
-        if updated.replicas != leadership.replicas:  # alone until now, perhaps, or from now on
+        if updated.replicas != leadership.replicas:  # it may now have, or no longer have, a single replica
             role = (self._broker.id, partition.role_epoch, True, updated.has_one_replica)
             turn.effects.append(lambda: partition.take_role(*role))
         if updated.isr != leadership.isr:
             turn.effects.append(lambda: self.isr_proposals.changed(partition, leadership.isr, updated.isr))
         self.move_high_watermark(turn, draft)
-        # Who was not eligible when it last fetched may be now, and has no reason to fetch again.
+        # A follower that was ineligible at its last fetch may be eligible now, but it will not fetch
+        # again while the partition is idle, so check here.
         joining = [
             follower for follower in updated.followers if rules.may_join(updated, draft.state, follower)
         ]
@@ -303,27 +314,35 @@ class Replication:
             self.isr_proposals.propose(turn, draft, updated, (*updated.isr, *joining))
 
     def on_loaded(self, partition: Partition, of: PartitionImage) -> None:
-        """A partition comes from the disk. One that is ours alone, in the epoch we know, goes on; others take a role."""
+        """Initialize a loaded partition and schedule its role assignment.
+
+        If this broker is the only replica and still leads in epoch 0, the partition skips role assignment and
+        can serve requests immediately.
+        """
         with self._broker.environment.snapshot() as snapshot:
             epochs = load_epochs(snapshot, partition.log_id, partition.state)
         partition.epochs = epochs
-        is_ours = of.replicas == (self._broker.id,) and of.leader == self._broker.id
-        if is_ours and epochs.latest_epoch in (of.leader_epoch, UNDEFINED) and of.leader_epoch == 0:
+        is_sole_leader = of.replicas == (self._broker.id,) and of.leader == self._broker.id
+        if is_sole_leader and epochs.latest_epoch in (of.leader_epoch, UNDEFINED) and of.leader_epoch == 0:
             return
         partition.take_role(NO_LEADER, -1, False, False)
         self.mark([(partition.topic, partition.number)], 0)
-        self._broker.slip_in(Reconcile())
+        self._broker.force_enqueue(Reconcile())
 
     def _unavailable(self, of: PartitionImage) -> frozenset[int]:
         image = self.peers.image
         return frozenset(broker for broker in of.replicas if not image.is_active(broker))
 
-    # -- appending as the leader ---------------------------------------------------------------------------------------
+    # -- appending as the leader -----------------------------------------------------------------------------
 
     def check_leads(self, turn: Turn, draft: PartitionDraft, acks: int) -> Leadership | None:
-        """Before a client's batch is appended. None: the partition has one replica.
+        """Check that this broker may append a client's batch, and return the leadership state.
 
-        Raises   NotLeaderOrFollowerError, NotEnoughReplicasError (acks=all and fewer in sync than min.insync.replicas).
+        Return None if the partition has one replica.
+
+        Raises:
+            NotLeaderOrFollowerError: This broker is not the leader.
+            NotEnoughReplicasError: `acks` is all and the ISR is smaller than `min.insync.replicas`.
         """
         if self.dirty:
             self._catch_up(turn, draft.partition)
@@ -338,9 +357,9 @@ class Replication:
         minimum = partition.config.min_insync_replicas
         if acks == -1 and len(leadership.isr) < minimum and rules.is_under_min_isr(leadership, minimum):
             raise NotEnoughReplicasError(
-                f"{partition.name} has {plural(len(leadership.isr), 'replica')} in sync "
-                f"({_brokers(leadership.isr)}), fewer than min.insync.replicas="
-                f"{minimum}; with acks='all' nothing is written until more are back",
+                f"{partition.name} has {plural(len(leadership.isr), 'in-sync replica')} "
+                f"({_brokers(leadership.isr)}), fewer than min.insync.replicas={minimum}; writes with "
+                "acks='all' are rejected until more replicas are in sync",
                 topic=partition.topic,
                 partition=partition.number,
                 isr=leadership.isr,
@@ -349,7 +368,7 @@ class Replication:
         return leadership
 
     def check_coordinates(self, turn: Turn, partition: Partition) -> None:
-        """Before a group, or a transactional id, is decided on. Raises NotCoordinatorError."""
+        """Raise NotCoordinatorError unless this broker leads the given coordinator partition."""
         if self.dirty:
             self._catch_up(turn, partition)
         draft = partition.draft(turn)
@@ -359,43 +378,29 @@ class Replication:
             self.take_role(turn, partition)
         if draft.leadership is None:
             raise NotCoordinatorError(
-                f"broker {self._broker.id} does not lead {partition.name}; {partition.leader_id} does",
+                f"broker {self._broker.id} is not the leader of {partition.name}; the leader is broker "
+                f"{partition.leader_id}",
                 leader=partition.leader_id,
             )
 
     def _catch_up(self, turn: Turn, partition: Partition) -> None:
-        """Before a leader of yesterday writes what waited while it was silent."""
-        if (partition.topic, partition.number) in self.dirty and self.peers.hears_metadata(self._broker.id):
+        """Apply a pending role change, so that a former leader does not execute queued writes."""
+        if (partition.topic, partition.number) in self.dirty and self.peers.can_reach_metadata(
+            self._broker.id
+        ):
             self.take_role(turn, partition)
 
     def appended(self, turn: Turn, draft: PartitionDraft, batch: Batch, base_offset: int) -> None:
-        """A batch is staged at the end of what we lead."""
+        """After the leader has staged a batch, update the high watermark and cache the batch in `newest`."""
         leadership = draft.leadership
-        if leadership is None or len(leadership.isr) == 1:  # else it waits for those in sync to fetch
+        if leadership is None or len(leadership.isr) == 1:  # otherwise it moves when the ISR fetches
             self.move_high_watermark(turn, draft)
         if batch.size_bytes <= NEWEST_BYTES_MAX:
             newest = {draft.partition: batch.with_offsets(base_offset, draft.state.leader_epoch)}
             turn.effects.append(partial(setattr, self, "newest", newest))
 
-    def _await_followers(self, turn: Turn, pending: Pending, request: AwaitFollowers) -> None:
-        """Answer once all in sync have what this leader has."""
-        partition = request.partition
-        assert partition is not None
-        draft = partition.draft(turn)
-        leadership, state = draft.leadership, draft.state
-        if leadership is None:
-            error = not_leader(partition, self._broker.id)
-            error.indefinite = True  # type: ignore[misc]  # the next leader may have it
-            return turn.reply(pending, [Produced(-1, -1, -1, error)])
-        if state.high_watermark >= state.log_end_offset:
-            return turn.reply(pending, list(request.produced))
-        waiting = [(partition, state.log_end_offset, 0)]
-        self.acknowledgements.park(turn, pending, list(request.produced), waiting, FOLLOWERS_WAIT_MS)
-        # They were not told: what is marked is fetched again.
-        turn.effects.append(lambda: self._tell_followers(partition, leadership, state, ReplicaState()))
-
     def move_high_watermark(self, turn: Turn, draft: PartitionDraft) -> None:
-        """Stage the high watermark that follows from what is staged."""
+        """Stage the high watermark that results from the draft's current state."""
         leadership, state = draft.leadership, draft.state
         if leadership is None:
             return
@@ -409,11 +414,11 @@ class Replication:
         if mark > state.high_watermark:
             draft.state = msgspec.structs.replace(state, high_watermark=mark)
 
-    def _tell_followers(
+    def _notify_lagging_followers(
         self, partition: Partition, leadership: Leadership, state: ReplicaState, before: ReplicaState
     ) -> None:
-        """Those that are behind have something to fetch."""
-        late: Iterable[int] = leadership.followers  # nobody has yet what has just been appended
+        """Notify the followers that are behind that there is data to fetch."""
+        late: Iterable[int] = leadership.followers  # after an append, all followers are behind
         if state.log_end_offset <= before.log_end_offset:
             late = [
                 follower
@@ -422,22 +427,22 @@ class Replication:
                 or progress.log_start_offset < state.log_start_offset
             ]
         if late:
-            self.isr_proposals.look_after(partition)
-            self.peers.news_for(late, self._broker.id, (partition.topic, partition.number))
+            self.isr_proposals.monitor(partition)
+            self.peers.notify_followers(late, self._broker.id, (partition.topic, partition.number))
 
-    # -- epochs, checkpoints, deadlines ----------------------------------------------------------------------------------
+    # -- epochs, checkpoints, deadlines ----------------------------------------------------------------------
 
     def stage_epochs(self, turn: Turn, draft: PartitionDraft, epochs: EpochHistory) -> None:
-        """Write another epoch list along with this turn."""
+        """Write a changed epoch list in this turn's transaction."""
         if epochs is draft.epochs or epochs == draft.epochs:
             return
         epochs.check_invariants()
-        transaction = self._broker.transaction(turn, reclaiming=True)  # first, as above
+        transaction = self._broker.transaction(turn, reclaiming=True)  # first, as in `_become_leader`
         draft.epochs = epochs
         save_epochs(transaction, draft.partition.log_id, epochs)
 
     def on_tick(self, turn: Turn) -> None:
-        """Do what is due: give up on acknowledgements, shrink ISRs, write high watermarks."""
+        """Do the work that is due: expire parked requests, shrink ISRs and write high watermarks."""
         turn.effects.append(lambda: self.acknowledgements.expire(turn.now_ms))
         self.isr_proposals.on_tick(turn)
         if self.unsaved and turn.now_ms >= self._save_deadline_ms():
@@ -455,7 +460,7 @@ class Replication:
         return self._unsaved_since_ms + self._broker.config.replica_high_watermark_checkpoint_interval_ms
 
     def next_deadline_ms(self, now_ms: int) -> int | None:
-        """When `on_tick` has something to do."""
+        """Return when `on_tick` next has work to do."""
         deadlines = (
             self.acknowledgements.next_deadline_ms(),
             self.deletes.next_deadline_ms(),
@@ -466,7 +471,7 @@ class Replication:
 
 
 def is_readable(partition: Partition) -> bool:
-    """Whether the end of the log may be told to clients."""
+    """Return whether the end of the log may be reported to clients."""
     leadership = partition.leadership
     return leadership is None or rules.is_readable(leadership, partition.state)
 

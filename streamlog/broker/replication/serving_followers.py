@@ -1,8 +1,9 @@
-"""The leader's side of a follower's fetch: fence it, compare the logs, note how far it has come, say what follows.
+"""The leader's side of a follower's fetch: check epochs, compare the logs and record the progress.
 
-    FollowerFetch --> same topic? same epoch? a replica? --> diverging | out of range | noted --> high watermark, ISR
+    FollowerFetch --> check topic, epoch, replica --> diverging | out of range | progress recorded
+                                                                                 --> high watermark, ISR
 
-Nothing is read here: the answer says up to where the fetching thread may read the leader's store.
+No records are read here. The response tells the fetching thread how far it may read the leader's store.
 
 Source: KIP-320, KIP-595; Kafka Partition.fetchRecords, updateFollowerFetchState.
 """
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 def serve_follower(
     broker: Broker, replication: Replication, turn: Turn, pending: Pending, request: FollowerFetch
 ) -> None:
-    """Note how far followers have come, and say where they may read on."""
+    """Record the followers' progress, and reply with how far each may read."""
     answers = []
     for position in request.positions:
         try:
@@ -51,19 +52,22 @@ def _fetch_one(broker: Broker, replication: Replication, turn: Turn, position: F
     follower, broker_epoch = position.follower_id, position.broker_epoch
     known = broker.metadata.image.brokers.get(follower)
     if known is None or -1 < broker_epoch < known.broker_epoch:
-        raise _stale(position)  # of a former life, whose log may have been another
+        raise _stale(position)  # sent before the follower restarted, when its log may have differed
     partition = broker.partitions.get((position.topic, position.number))
     if partition is None or partition.view is None or partition.topic_id != position.topic_id:
         partition = broker.partition(position.topic, position.number)
         if partition.topic_id != position.topic_id:
-            raise UnknownTopicIdError(f"topic {position.topic!r} was made anew", topic=position.topic)
+            raise UnknownTopicIdError(
+                f"topic {position.topic!r} was deleted and recreated", topic=position.topic
+            )
     draft = partition.draft(turn)
     leadership = draft.leadership
     if leadership is None or leadership.leader_epoch != position.leader_epoch:
-        leadership = _compared(broker, replication, turn, draft, position.leader_epoch)
+        leadership = _leadership_for_epoch(broker, replication, turn, draft, position.leader_epoch)
     if follower not in leadership.followers:
         raise ReplicaNotAvailableError(
-            f"broker {follower} is no replica of {partition.name}: {list(leadership.replicas)} are",
+            f"broker {follower} is not a replica of {partition.name}; the replicas are "
+            f"{list(leadership.replicas)}",
             topic=partition.topic,
             partition=partition.number,
         )
@@ -95,27 +99,27 @@ def _fetch_one(broker: Broker, replication: Replication, turn: Turn, position: F
     return FetchAnswer(partition, state.log_start_offset, state.high_watermark, state.log_end_offset)
 
 
-def _compared(
-    broker: Broker, replication: Replication, turn: Turn, draft: PartitionDraft, theirs: int
+def _leadership_for_epoch(
+    broker: Broker, replication: Replication, turn: Turn, draft: PartitionDraft, follower_epoch: int
 ) -> Leadership:
-    """The leadership in the follower's epoch, of a broker that may have to take that role first."""
-    if draft.leadership is None or draft.leadership.leader_epoch < theirs:
+    """Return the leadership state for the follower's epoch, first becoming the leader if necessary."""
+    if draft.leadership is None or draft.leadership.leader_epoch < follower_epoch:
         replication.take_role(turn, draft.partition)
     leadership = draft.leadership
     if leadership is None:
         raise not_leader(draft.partition, broker.id)
-    if leadership.leader_epoch != theirs:
-        _check_epoch(draft.partition, leadership.leader_epoch, theirs)
+    if leadership.leader_epoch != follower_epoch:
+        _check_epoch(draft.partition, leadership.leader_epoch, follower_epoch)
     return leadership
 
 
 def out_of_range(
     partition: Partition, state: ReplicaState, follower: int, fetch_offset: int
 ) -> OffsetOutOfRangeError:
-    """What a follower is told that asks for an offset its leader has not."""
+    """Build the error for a follower that requests an offset outside the leader's log."""
     return OffsetOutOfRangeError(
-        f"broker {follower} asks {partition.name} for offset {fetch_offset}; there are "
-        f"{state.log_start_offset} to {state.log_end_offset}",
+        f"broker {follower} requested offset {fetch_offset} of {partition.name}, which is out of range; "
+        f"valid offsets: {state.log_start_offset} to {state.log_end_offset}",
         topic=partition.topic,
         partition=partition.number,
         offset=fetch_offset,
@@ -124,27 +128,28 @@ def out_of_range(
     )
 
 
-def _check_epoch(partition: Partition, ours: int, theirs: int) -> None:
-    """An older epoch is fenced, a newer one is not known yet."""
-    if theirs < ours:
+def _check_epoch(partition: Partition, current_epoch: int, follower_epoch: int) -> None:
+    """Raise if the follower's epoch is older (fenced) or newer (not yet known) than the leader's."""
+    if follower_epoch < current_epoch:
         raise FencedLeaderEpochError(
-            f"{partition.name} is led in epoch {ours}; {theirs} is over",
+            f"stale leader epoch {follower_epoch} for {partition.name}: the current epoch is {current_epoch}",
             topic=partition.topic,
             partition=partition.number,
-            leader_epoch=ours,
+            leader_epoch=current_epoch,
         )
-    if theirs > ours:
+    if follower_epoch > current_epoch:
         raise UnknownLeaderEpochError(
-            f"{partition.name}: epoch {theirs} is not known here yet, {ours} is",
+            f"unknown leader epoch {follower_epoch} for {partition.name}: this broker is still in epoch {current_epoch}",
             topic=partition.topic,
             partition=partition.number,
-            leader_epoch=ours,
+            leader_epoch=current_epoch,
         )
 
 
 def _stale(position: FetchPosition) -> NotLeaderOrFollowerError:
     return NotLeaderOrFollowerError(
-        f"broker {position.follower_id} has begun another life since it asked for {position.topic}-{position.number}",
+        f"broker {position.follower_id} has restarted since it sent this fetch for "
+        f"{position.topic}-{position.number}",
         topic=position.topic,
         partition=position.number,
         broker_id=position.follower_id,
@@ -153,8 +158,8 @@ def _stale(position: FetchPosition) -> NotLeaderOrFollowerError:
 
 def not_leader(partition: Partition, broker_id: int) -> NotLeaderOrFollowerError:
     return NotLeaderOrFollowerError(
-        f"broker {broker_id} does not lead {partition.name}; it knows of leader {partition.leader_id} in epoch "
-        f"{partition.role_epoch}",
+        f"broker {broker_id} is not the leader of {partition.name}; the last known leader is broker "
+        f"{partition.leader_id} in epoch {partition.role_epoch}",
         topic=partition.topic,
         partition=partition.number,
         broker_id=broker_id,

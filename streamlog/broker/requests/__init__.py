@@ -1,1 +1,1 @@
-"""Kafka's requests and responses as plain values, and those between brokers."""
+"""Kafka's requests and responses as plain values, and the requests that brokers send to each other."""

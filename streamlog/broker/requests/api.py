@@ -1,12 +1,14 @@
 """The broker's API: Kafka's requests and responses as plain typed values.
 
-In-process clients pass these to a broker by method call; the wire listener is a codec in front of the same values. So an
-in-process consumer and a real Kafka client can sit in one group and never notice each other.
+In-process clients pass these values to a broker by method call, and the wire listener translates Kafka's
+protocol into the same values. An in-process consumer and a real Kafka client can therefore be members of the
+same group.
 
-Group requests (JoinGroup, SyncGroup, Heartbeat, LeaveGroup, OffsetCommit, ...) are the events of `core.group` itself,
-named in `coordinator_api`.
-What brokers ask of the controller and of each other is in `controller.controller` and `replica_requests`. Reading (Fetch,
-ListOffsets, OffsetForLeaderEpoch) is no request: it takes no turn, see `reading` and `serving_clients`.
+Group requests (JoinGroup, SyncGroup, Heartbeat, LeaveGroup, OffsetCommit, ...) are the events of
+`core.group`, which `coordinator_api` re-exports. Requests from brokers to the controller and to each other
+are in `controller.controller` and `replica_requests`. Reads (Fetch, ListOffsets, OffsetForLeaderEpoch) have
+no request type because they run in the caller's thread and are never queued; see `reading` and
+`serving_clients`.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ MAX_TIMESTAMP: Final = -3
 
 
 class Retrying(msgspec.Struct, frozen=True, gc=False):
-    """How a producer's batches are tried again; no part of Kafka's request. Options of the producer, in ms."""
+    """The producer options that control retries. They are not part of Kafka's request."""
 
     delivery_timeout_ms: int = 120_000
     request_timeout_ms: int = 30_000
@@ -43,28 +45,34 @@ class Retrying(msgspec.Struct, frozen=True, gc=False):
 
 
 class Produce(msgspec.Struct, frozen=True):
-    """Append one batch per entry. Each entry succeeds or fails on its own; all are one commit.
+    """A request to append one batch per entry.
 
-    entries: (topic, partition, sealed batch).
-    acks:    0, 1 or -1 (all).
+    All entries share one commit, but each succeeds or fails independently.
+
+    Attributes:
+        entries: Tuples of (topic, partition, sealed batch).
+        acks: 0, 1 or -1 (all).
     """
 
     entries: list[tuple[str, int, Batch]]
     acks: int = -1
     timeout_ms: int = 30_000
-    """How long acks=all may take: then REQUEST_TIMED_OUT, and the records may still become readable."""
+    """The timeout for acks=all. After REQUEST_TIMED_OUT the records may still become readable."""
     retrying: Retrying | None = None
     transactional_id: str | None = None
     identity: ProducerIdentity | None = None
-    """Of an idempotent producer of this process; no part of Kafka's request, whose batches are stamped already."""
+    """The identity of an idempotent in-process producer. Kafka clients set their own sequence numbers."""
     keeps_epoch: bool = False
-    """Of a client of before KIP-890: all its transactions have the same epoch."""
+    """Whether the client predates KIP-890, and so uses the same epoch for all its transactions."""
     verified: dict[tuple[str, int], ProducerState | None] | None = None
-    """What the partitions knew of such a client before its coordinator was asked for them: Kafka's verification guard."""
+    """For a pre-KIP-890 client, its state in each partition before the coordinator verified the transaction.
+
+    This serves as Kafka's VerificationGuard (see `producer_states.check_verified`).
+    """
 
 
 class Produced(msgspec.Struct, frozen=True):
-    """What became of one entry of a Produce."""
+    """The result of one entry of a `Produce`."""
 
     base_offset: int
     log_append_time: int
@@ -73,64 +81,71 @@ class Produced(msgspec.Struct, frozen=True):
 
 
 class WriteMarkers(msgspec.Struct, frozen=True):
-    """End one producer's transaction in some partitions. Answered with a `Produced` each, once replicated."""
+    """A request to end a producer's transaction in some partitions.
+
+    The reply has one `Produced` per partition and is sent once the markers are replicated.
+    """
 
     producer_id: int
     producer_epoch: int
-    """The one after the transaction's records (KIP-890)."""
+    """The epoch of the transaction's records plus one (KIP-890)."""
     coordinator_epoch: int
     is_commit: bool
     partitions: list[tuple[str, int]]
     timeout_ms: int = 30_000
     keeps_epoch: bool = False
-    """`producer_epoch` is that of the records (see `EndTxn`)."""
+    """Whether `producer_epoch` was not bumped, and so equals the records' epoch (see `EndTxn`)."""
 
 
 class CreateTopic(msgspec.Struct, frozen=True):
-    """partitions, replication_factor: -1 = the cluster's defaults; of an internal topic three replicas, or as many as
-    there are brokers."""
+    """A request to create a topic.
+
+    For `partitions` and `replication_factor`, -1 selects the cluster's default. An internal topic defaults to
+    three replicas, or to one per broker if there are fewer brokers.
+    """
 
     name: str
     partitions: int = -1
     replication_factor: int = -1
     config: dict[str, str] = {}
     assignments: dict[int, list[int]] | None = None
-    """Partition -> its replicas, instead of both counts."""
+    """The replicas of each partition, as an alternative to `partitions` and `replication_factor`."""
 
 
 class DeleteTopic(msgspec.Struct, frozen=True):
-    """Unknown topics and internal ones are refused."""
+    """A request to delete a topic. It is rejected for unknown and internal topics."""
 
     name: str
 
 
 class CreatePartitions(msgspec.Struct, frozen=True):
-    """`total` is the new count, not the increase."""
+    """A request to add partitions to a topic. `total` is the new count, not the increase."""
 
     name: str
     total: int
     assignments: list[list[int]] | None = None
-    """The replicas of each new partition; None: dealt over the brokers."""
+    """The replicas of each new partition. If None, they are spread over the brokers."""
 
 
 class AlterTopicConfig(msgspec.Struct, frozen=True):
-    """IncrementalAlterConfigs of one topic: a value sets, None resets."""
+    """IncrementalAlterConfigs for one topic. A value of None resets the option."""
 
     name: str
     changes: dict[str, str | None]
 
 
 class AlterBrokerConfig(msgspec.Struct, frozen=True):
-    """IncrementalAlterConfigs of a broker (its id as text), or with "" of all: a value sets, None resets."""
+    """IncrementalAlterConfigs for one broker, or for all if `broker_id` is "". None resets an option."""
 
     broker_id: str
     changes: dict[str, str | None]
 
 
 class DeleteRecords(msgspec.Struct, frozen=True):
-    """Move the log start offset up to `before_offset` (-1: the high watermark); answers the new start.
+    """A request to advance the log start offset to `before_offset` (-1 for the high watermark).
 
-    With several replicas the answer comes when all that live begin there, or after `timeout_ms` as an error.
+    The reply is the new log start offset. With several replicas, it is sent once all live replicas have
+    reached that offset, and the request fails if that takes longer than `timeout_ms`.
     """
 
     topic: str
@@ -140,7 +155,7 @@ class DeleteRecords(msgspec.Struct, frozen=True):
 
 
 class TruncateTail(msgspec.Struct, frozen=True):
-    """Drop everything from `from_offset` on: what a follower does; here also for tests and repair."""
+    """A request to remove all records from `from_offset` on, as a follower does. For tests and repair."""
 
     topic: str
     partition: int
@@ -148,15 +163,15 @@ class TruncateTail(msgspec.Struct, frozen=True):
 
 
 class CoordinatorRequest(msgspec.Struct, frozen=True):
-    """An event for one machine of a coordinator, by its name."""
+    """An event for the coordinator's state machine with the given name."""
 
     name: str
     event: Any
 
 
 class GroupRequest(CoordinatorRequest, frozen=True):
-    """An event of `core.group.group_events` for one group."""
+    """An event from `core.group.group_events` for one group."""
 
 
 class TransactionRequest(CoordinatorRequest, frozen=True):
-    """An event of `core.transaction.transaction_events` for one transactional id."""
+    """An event from `core.transaction.transaction_events` for one transactional id."""

@@ -1,6 +1,6 @@
-"""The broker's API for groups and transactions: names of `core`, for who sees brokers only.
+"""The broker's API for groups and transactions, re-exported from `core` for layers that only see `broker`.
 
-`api` has all else. It comes with `import streamlog`; this is imported by who serves groups.
+It is separate from `api`, which `import streamlog` loads, so that only code that serves groups imports it.
 """
 
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC as CONSUMER_OFFSETS_TOPIC

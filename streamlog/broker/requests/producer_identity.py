@@ -1,20 +1,22 @@
-"""What makes a producer's batches known again: its id, its epoch, and the sequence each partition expects next.
+"""The id, epoch and sequence numbers by which a leader recognizes an idempotent producer's batches.
 
-    sealing: a guess is encoded into the batch --> sending: right, as nearly always, or the batch is stamped anew
-    answer:  written                            --> the next sequence is behind it
-             failed, surely not written         --> its sequences go to those behind it
-             failed, perhaps written            --> a new epoch begins at 0, so that no gap and no doubt is left
+    sealing    the batch is stamped with a predicted sequence number
+    sending    the batch is restamped if the prediction was wrong, which is rare
+    response   written                        --> the next sequence number follows the batch
+               failed, definitely not written --> later batches reuse its sequence numbers
+               failed, possibly written       --> a new epoch starts at 0, leaving no gap or ambiguity
 
-A sequence cannot be given for good when a batch is sealed: what is before it may fail, and would leave a gap that the
-leader refuses for ever. It is given when the batch goes to the leader for the first time, and a retry keeps it.
+A batch's stamp is the producer id, epoch and sequence number in its header. The sequence number cannot be
+final when the batch is sealed (encoded): an earlier batch may still fail, and the leader would reject
+everything after the resulting gap. The number is assigned when the batch is first sent, and retries keep it.
 
 Invariants:
- 1. A batch that was sent keeps its stamp until a leader has said that it is not in the log.
- 2. Sequences of one partition and epoch are given without gaps, in the order the batches are sent.
- 3. The guess decides about nothing but whether a batch has to be stamped anew.
+ 1. A batch that was sent keeps its stamp until a leader has confirmed that the batch is not in the log.
+ 2. Within a partition and epoch, sequence numbers are assigned without gaps, in the order of sending.
+ 3. The prediction only determines whether a batch has to be restamped.
 
-Sources: KIP-98, KIP-360; Kafka TransactionManager (adjustSequencesDueToFailedBatch, bumpIdempotentProducerEpoch,
-canRetry).
+Sources: KIP-98, KIP-360; Kafka TransactionManager (adjustSequencesDueToFailedBatch,
+bumpIdempotentProducerEpoch, canRetry).
 """
 
 from __future__ import annotations
@@ -31,43 +33,46 @@ if TYPE_CHECKING:
 Key = tuple[str, int]
 
 PRODUCER_EPOCH_MAX: Final = 32_766
-"""The last one a producer writes in (Kafka keeps 32,767 for fencing); then it takes another id."""
+"""The last epoch that a producer uses before it takes a new id. Kafka reserves 32,767 for fencing."""
 
 
 class ProducerIdentity:
-    """One producer's id and sequences. Guesses belong to the producer's lock, all else to the dispatcher's."""
+    """A producer's id, epoch and sequence numbers.
+
+    The producer's lock guards the predictions (`_guesses`). The dispatcher's lock guards everything else.
+    """
 
     __slots__ = ("_guesses", "_new_id", "_next", "producer_epoch", "producer_id")
 
     is_transactional = False
 
     def __init__(self, new_id: Callable[[], int]) -> None:
-        """new_id: a producer id nobody has; called again when all epochs of the first are used up."""
+        """Create an identity. `new_id` returns an unused id, and is called again when epochs run out."""
         self._new_id = new_id
         self.producer_id = new_id()
         self.producer_epoch = 0
         self._guesses: dict[Key, int] = {}
-        self._next: dict[
-            Key, tuple[int, int, int]
-        ] = {}  # producer id, epoch, sequence: behind what is decided
+        # The producer id, epoch and sequence number that follow the last written batch.
+        self._next: dict[Key, tuple[int, int, int]] = {}
 
     def __repr__(self) -> str:
         return f"ProducerIdentity({self.producer_id}, epoch {self.producer_epoch})"
 
-    # -- sealing -------------------------------------------------------------------------------------------------------
+    # -- sealing ---------------------------------------------------------------------------------------------
 
     def guess(self, key: Key, records: int) -> int:
-        """The first sequence of a batch that is being sealed, if nothing before it fails."""
+        """Predict the first sequence number of a batch being sealed, assuming no earlier batch fails."""
         first = self._guesses.get(key, 0)
         self._guesses[key] = (first + records) & SEQUENCE_MASK
         return first
 
-    # -- sending -------------------------------------------------------------------------------------------------------
+    # -- sending ---------------------------------------------------------------------------------------------
 
     def stamped(self, key: Key, batch: Batch, before: Batch | None) -> Batch:
-        """A batch that goes to its leader for the first time, with the sequence that comes next.
+        """Return `batch` with the next sequence number, for its first transmission to the leader.
 
-        before:  the batch of this producer that goes before it in the same request; None = there is none.
+        Args:
+            before: This producer's preceding batch in the same request, if any.
         """
         stamp = self._next_stamp(key, before)
         if _stamp_of(batch) == stamp:
@@ -76,36 +81,36 @@ class ProducerIdentity:
         if batch.base_sequence >= 0:
             guess = self._guesses.get(key, 0)
             sealed_since = (guess - next_sequence(batch.last_sequence)) & SEQUENCE_MASK
-            if sealed_since < SEQUENCE_MASK // 2:  # else somebody before it has put this right already
+            if sealed_since < SEQUENCE_MASK // 2:  # otherwise an earlier batch has already corrected it
                 self._guesses[key] = (guess + sequence - batch.base_sequence) & SEQUENCE_MASK
         return batch.with_producer(self.producer_id, self.producer_epoch, sequence)
 
     def _next_stamp(self, key: Key, before: Batch | None) -> tuple[int, int, int]:
-        """What comes next, in the present epoch."""
-        begun = self._next.get(key) if before is None else _behind(before)
+        """Return the stamp for the next batch in the current epoch."""
+        begun = self._next.get(key) if before is None else _stamp_after(before)
         if begun is None or begun[0] != self.producer_id or begun[1] != self.producer_epoch:
             return self.producer_id, self.producer_epoch, 0
         return begun
 
-    # -- answers -------------------------------------------------------------------------------------------------------
+    # -- responses -------------------------------------------------------------------------------------------
 
     def written(self, key: Key, batch: Batch) -> None:
-        """A batch is in its log."""
-        self._next[key] = _behind(batch)
+        """Record that a batch was written to its log."""
+        self._next[key] = _stamp_after(batch)
 
     def in_doubt(self) -> None:
-        """A batch has failed that may be in its log, or a leader does not know what it should: begin a new epoch."""
+        """Start a new epoch, because a failed batch may be in the log or a leader has lost our state."""
         if self.producer_epoch < PRODUCER_EPOCH_MAX:
             self.producer_epoch += 1
         else:
             self.producer_id, self.producer_epoch = self._new_id(), 0
 
     def expects(self, key: Key, batch: Batch) -> bool:
-        """Whether a batch, with nothing undecided before it, is the one that comes next as far as we know."""
+        """Return whether a batch has the next expected stamp, assuming no earlier batch is pending."""
         return _stamp_of(batch) == self._next_stamp(key, None)
 
     def is_of_former_epoch(self, batch: Batch) -> bool:
-        """Whether a batch that was sent carries a stamp of before the last doubt."""
+        """Return whether a sent batch was stamped before the current epoch began."""
         return _stamp_of(batch)[:2] != (self.producer_id, self.producer_epoch)
 
 
@@ -113,7 +118,7 @@ def _stamp_of(batch: Batch) -> tuple[int, int, int]:
     return batch.producer_id, batch.producer_epoch, batch.base_sequence
 
 
-def _behind(batch: Batch) -> tuple[int, int, int]:
-    """What follows a batch that has its stamp."""
+def _stamp_after(batch: Batch) -> tuple[int, int, int]:
+    """Return the stamp that follows a stamped batch."""
     sequence = (batch.base_sequence + batch.last_offset_delta + 1) & SEQUENCE_MASK
     return batch.producer_id, batch.producer_epoch, sequence

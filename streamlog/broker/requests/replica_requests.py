@@ -1,9 +1,9 @@
-"""What brokers ask of each other, and of themselves, to keep replicas alike: requests of `broker.replication`.
+"""The requests that brokers send to each other and to themselves for `broker.replication`.
 
-    follower --FollowerFetch--> leader          "I hold everything below these offsets; what comes next?"
-    follower --AppendAsFollower--> itself       what came next, byte for byte, or where to cut first
-    leader   --AlterPartition--> controller     "let this be the ISR", by compare-and-swap (KIP-497)
-    image    --Reconcile--> each broker         "the cluster image has news: take your roles"
+    follower --FollowerFetch--> leader         acknowledge everything below these offsets, and request more
+    follower --AppendAsFollower--> itself      append the fetched batches unchanged, or truncate first
+    leader   --AlterPartition--> controller    change the ISR by compare-and-swap (KIP-497)
+    image    --Reconcile--> each broker        become leader or follower, as the cluster image specifies
 
 Source: Kafka Fetch, AlterPartition, LeaderAndIsr.
 """
@@ -22,87 +22,93 @@ from streamlog.format.batch import Batch
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.requests.api import Produced
 
 
 class Reconcile(msgspec.Struct, frozen=True):
-    """Compare the roles of the partitions marked dirty with the cluster image, and take those it gives."""
+    """A request to take the role (leader or follower) assigned for each partition whose metadata changed."""
 
 
 class ForgetReplica(msgspec.Struct, frozen=True):
-    """This broker does not serve the partition any more: whoever waits for its followers is told."""
+    """A request to fail the parked requests of a partition that this broker no longer serves."""
 
     partition: Partition
 
 
 class FetchPosition(msgspec.Struct, frozen=True, gc=False):
-    """Where a follower stands in one partition."""
+    """A follower's position in one partition."""
 
     follower_id: int
     broker_epoch: int
-    """Of the follower's present life; -1 is not checked."""
+    """The follower's current broker epoch, or -1 to skip the check."""
     topic: str
     number: int
     topic_id: str
     fetch_offset: int
     last_fetched_epoch: int
-    """Of the record before `fetch_offset`; -1 for an empty log."""
+    """The leader epoch of the record before `fetch_offset`, or -1 for an empty log."""
     leader_epoch: int
-    """Of the leader the follower believes in."""
+    """The current leader epoch, as far as the follower knows."""
     log_start_offset: int
 
 
 class FollowerFetch(msgspec.Struct, frozen=True):
-    """Followers' positions at one leader; acknowledges everything below them. Answered with FetchAnswers, in order.
+    """A fetch from one leader, which acknowledges all records below the given positions.
 
-    Followers that ask at the same time, as they do where a caller copies for them, ask together.
+    The reply has one `FetchAnswer` per position, in order. When a waiting client thread runs the fetchers of
+    several followers, their positions share one request.
     """
 
     positions: list[FetchPosition]
 
 
 class FetchAnswer(msgspec.Struct, frozen=True):
-    """The leader's answer for one partition. The bytes are read from the leader's store, up to `log_end_offset`."""
+    """The leader's reply for one partition.
+
+    It carries no records: the follower reads them from the leader's store, up to `log_end_offset`.
+    """
 
     partition: Partition | None
     log_start_offset: int = -1
     high_watermark: int = -1
     log_end_offset: int = -1
     diverging: EpochEnd | None = None
-    """The follower's log is no prefix: cut it where this epoch ends, then ask again."""
+    """Set if the logs have diverged. The follower truncates to the end of this epoch and fetches again."""
     error: StreamlogError | None = None
 
 
 class CopiedPart(msgspec.Struct, frozen=True):
-    """What a follower takes over for one partition."""
+    """The fetched data that a follower applies to one partition."""
 
     partition: Partition
     position: FetchPosition
-    """Where it stood when it asked: what came is for that log only."""
+    """The follower's position at the time of the fetch. The data is valid only at that position."""
     batches: list[Batch]
     high_watermark: int
-    """The leader's."""
+    """The leader's high watermark."""
     log_start_offset: int
-    """The leader's."""
+    """The leader's log start offset."""
     diverging: EpochEnd | None = None
     restart_at: int | None = None
-    """Drop everything and begin here: the leader's log starts behind our end."""
+    """The offset to reset the follower's log to, if its log end offset is outside the leader's log."""
 
 
 class AppendAsFollower(msgspec.Struct, frozen=True):
-    """Take over what was fetched, many partitions in one transaction. Parts for a log that has changed since are not."""
+    """A request to apply fetched data to many partitions in one transaction.
+
+    Parts are skipped if their log has changed since the fetch.
+    """
 
     parts: list[CopiedPart]
 
 
 class AlterPartition(Proposal, frozen=True):
-    """A leader proposes an ISR. Refused unless epochs and broker are those the controller knows."""
+    """A leader's ISR proposal. The controller rejects it unless the broker and the epochs are current."""
 
 
 def alter_partition(
     broker_id: int, broker_epoch: int, partition: Partition, proposal: Leadership
 ) -> AlterPartition:
-    """What a leader sends for an ISR it has proposed."""
+    """Build the `AlterPartition` request for a proposed ISR."""
     assert proposal.proposed_isr is not None
     return AlterPartition(
         broker_id,
@@ -120,19 +126,12 @@ def alter_partition(
     )
 
 
-class AwaitFollowers(msgspec.Struct):
-    """Answer with `produced` once all in sync have what the leader has of a partition, see `cluster.replica_writers`."""
-
-    partition: Partition | None = None
-    produced: tuple[Produced, ...] = ()
-
-
 class SaveHighWatermarks(msgspec.Struct, frozen=True):
-    """Write what moved without an append, now: the broker is about to close."""
+    """A request to save the high watermarks that advanced without an append, before the broker closes."""
 
 
 class IsrRefused(msgspec.Struct, frozen=True):
-    """The controller refused a proposal made at this partition epoch, as it was sent at `sent_ms`."""
+    """A notice that the controller rejected the proposal sent at `sent_ms` in this partition epoch."""
 
     partition: Partition
     partition_epoch: int

@@ -1,1 +1,4 @@
-"""How many threads share a broker: requests on their way, the turn that answers them, waiting for news."""
+"""The concurrency model of a broker: pending requests, the turns that process them, and notifications.
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction.
+"""

@@ -1,7 +1,9 @@
-"""A request on its way, and the turn that answers it: the two values everything in `broker.turns.turn` passes around.
+"""`Pending` and `Turn`, the two values that `broker.turns.turn` passes around.
 
-Pending   waiting in the inbox --taken by a turn--> parked or done --> its waiter wakes
-Turn      what was decided, in absolute values: applying it again changes nothing
+Pending   queued in the inbox --taken by a turn--> parked or done --> its waiter is woken
+Turn      the changes of one turn, as new values rather than deltas, so that applying them is idempotent
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction.
 """
 
 from __future__ import annotations
@@ -19,24 +21,24 @@ if TYPE_CHECKING:
     from streamlog.storage.env import WriteTransaction
 
 DEFER: Final = object()
-"""What `_decide` returns to leave a request to a later turn: it must see what this turn has staged."""
+"""Returned by `_decide` to postpone a request that must see the result of the current turn."""
 
 
-TOLD_WAIT_MS: Final = 30_000
-"""Longer than this nobody waits for a broker that fell silent meanwhile."""
+INTERNAL_WAIT_MS: Final = 30_000
+"""The longest wait for an internal request, in case the broker is paused after it was posted."""
 
 
 class Tick:
-    """An internal request: run what is due."""
+    """An internal request to run the work that is due."""
 
 
 class Pending(msgspec.Struct, eq=False, weakref=True):
-    """A request on its way: its place in the inbox and, later, its answer."""
+    """A submitted request and, once it is done, its reply or error."""
 
     request: object
     cost_bytes: int = 0
     on_done: Callable[[Pending], None] | None = None
-    # When it was put into the inbox, and how long it was on its way once it is answered; 0 = not measured.
+    # When the request entered the inbox, and how long it took until the reply. 0 means not measured.
     posted_us: int = 0
     took_us: int = 0
     reply: Any = None
@@ -45,46 +47,46 @@ class Pending(msgspec.Struct, eq=False, weakref=True):
     taken: bool = False
     token: int = 0
     waiter: Waiter | None = None
-    following: Waiter | None = None  # whom its waiter wakes in turn
-    is_chained: bool = False  # and that it is woken so itself
+    following: Waiter | None = None  # the next waiter in the wake-up chain (see `chain`)
+    is_chained: bool = False  # whether the previous waiter in the chain wakes this one
     sent_items: Any = None
-    """Of a request the dispatcher sent: what it is made of."""
+    """The items that make up the request, if the dispatcher sent it."""
     on_retry: Callable[[str, int], None] | None = None
-    """Told (topic, records) of what the dispatcher sends again."""
+    """Called with the topic and the record count whenever the dispatcher retries a batch."""
 
     def __repr__(self) -> str:
         state = "done" if self.done else "parked" if self.taken else "waiting"
         return f"Pending({type(self.request).__name__}, {state})"
 
     def result(self) -> Any:
-        """The reply of a request that is done; raises its error."""
+        """Return the reply of a completed request, or raise its error."""
         if self.error is not None:
             raise self.error
         return self.reply
 
 
 class Turn(msgspec.Struct, eq=False):
-    """One turn under way: what it decided, in absolute values, so that applying it again changes nothing."""
+    """The changes of a turn in progress, as new values rather than deltas, so applying them is idempotent."""
 
     now_ms: int
     wall_ms: int
     requests: list[Pending] = []
     partition_drafts: dict[Any, Any] = {}
-    """What was decided about each partition, a `PartitionDraft`; by the metadata log about itself."""
+    """A `PartitionDraft` for each partition. The metadata log keeps its own staged changes here."""
     replies: list[tuple[Pending, Any, BaseException | None]] = []
     effects: list[Callable[[], object]] = []
-    """Called when the turn is applied; again changes nothing."""
+    """Idempotent callbacks that run when the turn is applied."""
     counts: list[Callable[[], object]] = []
-    """Called once the turn is applied, at most once: metrics."""
+    """Metric updates that run at most once, after the turn has been applied."""
     shard_drafts: dict[Any, Any] = {}
-    """What was decided about the machines of each shard of a coordinator, a `ShardDraft`."""
+    """A `ShardDraft` for each coordinator shard, with the decisions about its state machines."""
     transaction: WriteTransaction | None = None
     reclaiming: bool = False
     committed: bool = False
-    suspect: Pending | None = None  # was being decided when something struck
+    suspect: Pending | None = None  # the request that was being decided when an exception was raised
 
     def reply(self, pending: Pending, value: object) -> None:
-        """Answer once the turn is committed and applied."""
+        """Reply to a request once the turn has been committed and applied."""
         self.replies.append((pending, value, None))
 
     def fail(self, pending: Pending, error: BaseException) -> None:
@@ -92,8 +94,9 @@ class Turn(msgspec.Struct, eq=False):
 
 
 def chain(replies: list[tuple[Pending, Any, BaseException | None]]) -> None:
-    """Have only the first who waits woken, and each wake the next: woken at once they would all fight for the
-    interpreter's lock, and be put to sleep again by losing.
+    """Link the waiters so that the turn wakes only the first, and each wakes the next.
+
+    If they were all woken together, they would contend for the GIL and the losers would go back to sleep.
     """
     before = None
     for pending, _, _ in replies:
@@ -103,11 +106,11 @@ def chain(replies: list[tuple[Pending, Any, BaseException | None]]) -> None:
             before = pending
 
 
-def wait_until_told(handler: RequestHandler, told: list[Pending]) -> None:
-    """Wait for what a handler was told to do. One that is silent does it when it goes on: nobody waits for that."""
-    for pending in told:
+def wait_until_processed(handler: RequestHandler, posted: list[Pending]) -> None:
+    """Wait for posted requests. Do not wait for a paused handler, which processes them when it resumes."""
+    for pending in posted:
         try:
             if not handler.paused:
-                handler.wait(pending, TOLD_WAIT_MS)
+                handler.wait(pending, INTERNAL_WAIT_MS)
         except StreamlogTimeoutError:
             continue

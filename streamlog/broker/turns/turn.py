@@ -1,26 +1,36 @@
-"""Turns: how many threads have one handler answer their requests, without handing work to each other.
+"""Turns, which let many threads share one request handler that has no thread of its own.
 
-    caller --post--> inbox        whoever gets the turn lock runs the turn, for everybody:
-                                  drain -> decide -> commit -> apply -> publish -> reply
+    caller --post--> inbox     the thread that gets the turn lock (the runner) runs a turn for all callers:
+                               drain -> decide -> commit -> apply -> publish -> reply
 
-An uncontended caller runs its own turn: no thread hand-off. Contended callers ride along in somebody else's, which is
-group commit. The same turn serves timers (a `Tick` in the inbox) and simulations.
+A request handler is a broker or the metadata log. A turn is one round in which it processes the requests in
+its inbox, in one LMDB transaction.
+
+An uncontended caller runs its own turn, so there is no thread hand-off. Under contention, one caller's turn
+also processes the requests of the others, which gives group commit. Timers (a `Tick` in the inbox) and
+simulations use the same turns. To decide a request is to validate it and stage its changes and its reply. To
+park a request is to keep it outside the inbox and reply later, for example after replication.
 
 Invariants:
- 1. A thread is the runner of at most one turn. What the runner posts from inside (a logging handler, `__del__`, a signal
-    handler) is only enqueued; waiting for it there raises ReentrantCallError.
- 2. State changes only in `_apply`, after the commit, from absolute values the turn holds: again changes nothing.
- 3. A request stays in the inbox until its turn is finished; `taken` says that a turn has answered or parked it.
- 4. A turn cut short anywhere is finished by the next runner: if its transaction reached the disk it is applied,
-    else it is decided again. The engine's own transaction id tells which.
- 5. After letting go of the lock the runner looks at the inbox again, so no request is stranded.
- 6. Whoever waits is answered: by its turn, by `_stop` (closed, or broken), or by its own timeout.
- 7. An error that comes from deciding a request is that request's; one that comes from the store is everybody's who
-    wanted to write; one that comes from applying what is committed stops the handler, since its state is in doubt.
- 8. What a signal's handler raises inside a turn comes out of the call it struck, be it a KeyboardInterrupt or the
-    ordinary exception of a time limit. It is told from a fault by running the turn again at once: a fault comes again.
+ 1. A thread runs at most one turn at a time. A request posted from inside a turn (by a logging handler,
+    `__del__` or a signal handler) is only enqueued, and waiting for it there raises ReentrantCallError.
+ 2. State changes only in `_apply`, after the commit. The turn holds new values rather than deltas, so
+    applying it is idempotent.
+ 3. A request stays in the inbox until its turn has finished. `taken` means that a turn has replied to it or
+    parked it.
+ 4. If a turn is interrupted at any point, the next runner finishes it. The turn is applied if its transaction
+    was committed, and decided again otherwise. LMDB's transaction id shows which is the case.
+ 5. The runner checks the inbox again after releasing the lock, so no request is stranded.
+ 6. Every wait ends: with a reply from a turn, with an error from `_stop` (the handler is closed or broken),
+    or with a timeout.
+ 7. An error in deciding a request fails only that request. A storage error fails all requests that wanted to
+    write. An error in applying a committed turn stops the handler, because its state is then uncertain.
+ 8. An exception that a signal handler raises inside a turn, whether KeyboardInterrupt or an ordinary
+    exception such as a timeout, propagates from the interrupted call. To distinguish it from a bug, the turn
+    is rerun immediately: only a bug raises again.
 
-Nothing of the user's runs inside a turn; replies wake waiters, callbacks go to the outbox.
+User code never runs inside a turn. Replies only wake waiters. Callbacks are queued in `outbox` and run after
+the turn.
 """
 
 from __future__ import annotations
@@ -41,13 +51,13 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.runtime import Runtime
+from streamlog.runtime import Runtime, call_in_thread, holds_lock, interrupts_lock_holder
 from streamlog.storage.env import Environment, WriteTransaction
 
 if TYPE_CHECKING:
     from types import FrameType
 
-    from streamlog.broker.metrics.measuring import RequestTimes
+    from streamlog.broker.metrics.counters import RequestTimes
     from streamlog.metrics import Timer
 
 __all__ = ("DEFER", "Pending", "RequestHandler", "Tick", "Turn")
@@ -56,13 +66,13 @@ TURN_BYTES_MAX: Final = 8 * 1024 * 1024
 TURN_REQUESTS_MAX: Final = 512
 TURN_MS_MAX: Final = 5
 TURNS_FOR_OTHERS_MAX: Final = 4
-STRANDED_WAIT_MS: Final = 50  # a waiter looks up so often: its runner may have been struck by an interrupt
-ATTEMPTS_MAX: Final = 3  # what fails so often in a row is a fault; what goes away came from outside
-FULL_INBOX_LOOK_MS: Final = 1  # who finds the inbox full runs a turn, or looks again after this
+STRANDED_WAIT_MS: Final = 50  # how often a waiter polls, in case the runner was interrupted
+ATTEMPTS_MAX: Final = 3  # this many failures in a row indicate a bug rather than an interrupt
+FULL_INBOX_POLL_MS: Final = 1  # polling interval for a caller that finds the inbox full
 
 
 class RequestHandler:
-    """An inbox for requests, and the state that only turns change. Subclasses say how to decide and to apply."""
+    """An inbox, and state that only turns change. Subclasses define how to decide and apply requests."""
 
     def __init__(self, name: str, environment: Environment, runtime: Runtime, requests_max: int) -> None:
         self.name = name
@@ -71,7 +81,7 @@ class RequestHandler:
         self.requests_max = requests_max
         self.turns_total = 0
         self.request_times: RequestTimes | None = None
-        self.commit_times: Timer | None = None  # set where a commit is a flush
+        self.commit_times: Timer | None = None  # set if commits sync to disk
         self.clock = runtime.clock
         self.monotonic_ns = runtime.clock.monotonic_ns
         self.wall_ns = runtime.clock.wall_ns
@@ -79,50 +89,53 @@ class RequestHandler:
         self.outbox: deque[Callable[[], None]] = deque()
         self._lock = self.turn_lock = runtime.turn_lock()
         self.unfinished: Turn | None = None
-        self.closed = False  # takes no more requests
-        self.stopped = False  # and answers those still in the inbox with `_refusal`
+        self.closed = False  # accepts no more requests
+        self.stopped = False  # closed, and the requests still in the inbox fail with `_refusal`
         self._broken: BaseException | None = None
-        self.on_checkpoint_due: Callable[[], object] = bool  # wakes who saves a fold that has grown enough
-        self.paused = False  # runs no turn and tells nobody: who waits runs into a timeout
-        self.disk_is_full, self.commit_delay_ms = False, 0  # faults of tests: writes fail, or take longer
+        self.on_checkpoint_due: Callable[[], object] = bool  # wakes the thread that saves checkpoints
+        self.paused = False  # runs no turns and sends no replies, so callers time out
+        self.disk_is_full, self.commit_delay_ms = False, 0  # injected faults: failing or slow commits
         self.busy: dict[RequestHandler, bool] = {}
-        """Who runs a turn, of all whose turns one thread does not run inside of each other. Shared by them.
-        True: a compiled one, which leaves no frame."""
+        """The handlers that are running a turn. Handlers whose turns must not nest share this dict.
+
+        The value is True for a turn in the C extension, which has no Python frame.
+        """
 
         self.deciders: dict[type, Decide] = defaultdict(lambda: self._decide)
-        """What decides a request, by its type; for all others `_decide`."""
+        """The function that decides each type of request. The default is `_decide`."""
 
-    # -- what a subclass says ----------------------------------------------------------------------------------------
+    # -- hooks for subclasses --------------------------------------------------------------------------------
 
     def _decide(self, turn: Turn, pending: Pending, request: Any) -> object:
-        """Decide one request: stage, write into `self.transaction(turn)`, reply or park. Raise only before writing.
+        """Decide a request: stage changes, write to `self.transaction(turn)`, then reply or park it.
 
-        Returns DEFER to have the request decided in a later turn; anything else is ignored.
+        Raise only before writing. Return DEFER to postpone the request to a later turn. Other return values
+        are ignored.
         """
         raise NotImplementedError
 
     def _frees(self, request: object) -> bool:
-        """Whether the request is there to free room: it is not told that somebody else's write found none."""
+        """Return whether a request may free space. Such a request is retried if another one's write fails."""
         return False
 
     def _on_dropped(self, turn: Turn) -> None:
-        """A turn that was not committed is forgotten."""
+        """Clean up after a turn that is discarded without being committed."""
 
     def _on_stop(self, refusal: StreamlogError) -> None:
-        """No turn will run any more: answer what is parked."""
+        """Fail the parked requests, because no more turns will run."""
 
     def _before_commit(self, turn: Turn) -> None:
-        """Write what is staged, and not written yet."""
+        """Write the staged changes that have not been written yet."""
 
     def _apply(self, turn: Turn) -> None:
-        """Take over what is staged and publish. Re-runnable."""
+        """Apply and publish the staged changes. Must be idempotent."""
 
-    # -- callers -----------------------------------------------------------------------------------------------------
+    # -- callers ---------------------------------------------------------------------------------------------
 
     def post(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Put a request into the inbox and run turns if nobody else does. Does not wait for the answer."""
+        """Enqueue a request and run turns unless another thread does. Do not wait for the reply."""
         pending = self.enqueue(request, cost_bytes, on_done)
         self.advance()
         return pending
@@ -130,7 +143,7 @@ class RequestHandler:
     def enqueue(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Only put a request into the inbox; runs turns while it is full. Raises ClosedError."""
+        """Enqueue a request, running turns only while the inbox is full. Raises ClosedError."""
         if self.closed or len(self.inbox) >= self.requests_max:
             self.admit()
         pending = Pending(request, cost_bytes, on_done)
@@ -138,22 +151,25 @@ class RequestHandler:
         return pending
 
     def admit(self) -> None:
-        """Before `put`: raises ClosedError, and runs turns while the inbox is full."""
+        """Prepare for `put` by running turns while the inbox is full. Raises ClosedError."""
         if self.closed:
             raise self._refusal()
         if len(self.inbox) >= self.requests_max:
-            self._make_room()
+            self._wait_for_inbox_space()
 
     def put(self, pending: Pending) -> None:
-        """Into the inbox, in one step. Again, as after an interrupt, changes nothing."""
-        now_us = self.monotonic_ns() // 1_000 or 1  # 0: it has not been put anywhere
+        """Add a request to the inbox atomically. Idempotent, so it is safe to repeat after an interrupt."""
+        now_us = self.monotonic_ns() // 1_000 or 1  # 0 is reserved for "not enqueued"
         if not pending.posted_us:
-            # These lines call nothing before the last, so neither a signal nor another thread comes between them.
+            # CPython handles no signal or thread switch between these lines: the first makes no call.
             pending.posted_us = now_us
             self.inbox.append(pending)
 
     def offer(self, request: object, cost_bytes: int = 0) -> Pending | None:
-        """Post as another broker does: None if the inbox is full, as a network would drop it. Never waits."""
+        """Post a request from another broker without blocking.
+
+        Return None if the handler is closed or its inbox is full: the request is dropped, as on a network.
+        """
         if self.closed or len(self.inbox) >= self.requests_max:
             return None
         pending = Pending(request, cost_bytes)
@@ -161,21 +177,27 @@ class RequestHandler:
         self.advance()
         return pending
 
-    def slip_in(self, request: object) -> Pending:
-        """Into the inbox, full or not, for a turn to come: for its own requests, and who holds a lock that turns need."""
+    def force_enqueue(self, request: object) -> Pending:
+        """Enqueue a request for a later turn, even if the inbox is full.
+
+        This is for the handler's own requests, and for callers that hold a lock that turns need.
+        """
         pending = Pending(request)
         self.inbox.append(pending)
         return pending
 
     def call(self, request: object, timeout_ms: int | None = None, cost_bytes: int = 0) -> Any:
-        """Post and wait: the reply, or the error raised. Raises StreamlogTimeoutError after `timeout_ms`."""
+        """Post a request and return its reply or raise its error.
+
+        Raises StreamlogTimeoutError after `timeout_ms`.
+        """
         pending = self.post(request, cost_bytes)
         if not pending.done:
             self.wait(pending, timeout_ms)
         return pending.result()
 
     def wait(self, pending: Pending, timeout_ms: int | None = None) -> None:
-        """Run turns or ride along until `pending` is done."""
+        """Block until `pending` is done, running turns whenever no other thread does."""
         deadline_ms = None if timeout_ms is None else self.clock.monotonic_ms() + timeout_ms
         try:
             if not pending.done:
@@ -184,7 +206,7 @@ class RequestHandler:
             while True:
                 if not pending.done:
                     self.advance()
-                # Looked at after the waiter is there to be found: it may have been answered while nobody was listening.
+                # Check after registering the waiter, since the reply may have arrived before that.
                 if pending.done:
                     break
                 is_forgotten = self.stopped and self.unfinished is None and pending not in tuple(self.inbox)
@@ -195,48 +217,54 @@ class RequestHandler:
                     left_ms = min(left_ms, deadline_ms - self.clock.monotonic_ms())
                     if left_ms <= 0:
                         raise StreamlogTimeoutError(
-                            f"{type(pending.request).__name__} was not answered by {self.name} within {timeout_ms} ms",
+                            f"{self.name} did not respond to {type(pending.request).__name__} within "
+                            f"{timeout_ms} ms",
                             timeout_ms=timeout_ms,
                         )
                 waiter.wait(left_ms)
             if pending.following is not None:
                 pending.following.set()
-            waiter.set()  # somebody else may wait for the same request
+            waiter.set()  # another thread may be waiting for the same request
         except BaseException:
-            # The runner may have handed over to us, who leave: first nobody finds our waiter, then we look.
+            # The runner may have just woken this thread to run the next turn. Unregister the waiter first,
+            # then check the inbox, so that the turn is still run.
             pending.waiter = None
             if pending.following is not None:
                 pending.following.set()
             self.advance()
             raise
 
-    # -- running turns -----------------------------------------------------------------------------------------------
+    # -- running turns ---------------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Run turns while there is something to do and nobody else does it."""
-        if self.paused or (self.busy and self._own_turn(sys._getframe(1)) is not None):
-            return  # we are inside a turn, and a thread runs one at most: the request waits for the next
+        """Run turns while there is work to do and no other thread is running them."""
+        if self.paused:
+            return
+        if self.busy and (runner := self._own_turn(sys._getframe(1))) is not None:
+            if runner is not self and self.inbox:
+                runner.outbox.append(self.advance)  # after its turn, that handler checks only its own inbox
+            return  # turns do not nest, so the request waits for the next one
         lock, busy, turns = self._lock, self.busy, 0
         while self.inbox or self.unfinished is not None:
-            try:  # no loop inside: CPython takes some jumps back for outside of the `try` around them
+            try:  # no loop inside: CPython treats some backward jumps as outside the enclosing `try`
                 if not lock.acquire(False):
                     break
                 busy[self] = False
                 self._run_turn()
                 del busy[self]
                 lock.release()
-            except BaseException as struck:
+            except BaseException as exc:
                 environment = self.environment
                 try:
-                    if not lock._is_owned() or self._run_again(struck):
+                    if not lock._is_owned() or self._run_again(exc):
                         raise
                 finally:
-                    # The engine lets a transaction be ended by its own thread only, so it ends here. Nothing calls Python
-                    # code before the lock is free: no further interrupt can come between.
+                    # LMDB lets only the thread that began a transaction end it, so abort it here. No Python
+                    # code is called until the lock is released, so a second interrupt cannot intervene.
                     if lock._is_owned():
                         if environment.newest_write is not None:
                             environment.newest_write.abort()
-                        # As above, before the lock is free: then the place may be another thread's.
+                        # Remove the entry before releasing the lock, or it might be another thread's.
                         if self in busy:
                             del busy[self]
                         lock.release()
@@ -250,27 +278,28 @@ class RequestHandler:
         if self.outbox:
             self._empty_outbox()
 
-    def _run_again(self, struck: BaseException) -> bool:
-        """Settle the turn that was cut short, and run it again. Whether `struck` came from outside, and is to be raised.
+    def _run_again(self, exc: BaseException) -> bool:
+        """Recover from an exception in a turn by running the turn again.
 
-        What comes again each time is a fault: of the request that was being decided, or of applying.
+        A failure that recurs on every attempt is a bug, either in deciding a request or in applying the turn.
+        Return whether `exc` came from outside (a signal handler) and must be raised.
         """
-        self.busy[self] = False  # it may have been struck before it could say so
-        failure = struck
+        self.busy[self] = False  # the interrupt may have come before this was set
+        failure = exc
         for _ in range(ATTEMPTS_MAX - 1):
             try:
                 if self.inbox or self.unfinished is not None:
                     self._run_turn()
-                return not _passes(struck)
+                return not _is_transient_internal(exc)
             except Exception as error:
                 failure = error
         if self.unfinished is None:
             return True
         self._blame(self.unfinished, cast(Exception, failure))
-        return type(failure) is not type(struck)
+        return type(failure) is not type(exc)
 
     def _blame(self, turn: Turn, failure: Exception) -> None:
-        """A turn fails each time it is run: tell whose fault it is, and go on without."""
+        """Handle a turn that fails on every attempt: fail the responsible requests, or stop the handler."""
         if self._is_committed(turn):
             self._break(turn, failure)
         else:
@@ -278,14 +307,22 @@ class RequestHandler:
             self.finish(self._refuse(turn, at_fault, failure))
 
     def stop(self, action: Callable[[], None], *, abruptly: bool = False) -> None:
-        """Take no more requests, finish those taken, run `action` as the last runner, answer who still waits.
+        """Stop accepting requests, finish the accepted ones, run `action`, and fail those still waiting.
 
-        abruptly: those taken are refused, too, as by a connection that breaks; a turn under way ends first.
+        `action` runs under the turn lock, after the last turn. This method may be called again after an
+        interrupt.
 
-        Raises   ReentrantCallError inside a turn. May be called again after an interrupt.
+        Args:
+            abruptly: Also reject the accepted requests, as a broken connection would. A turn in progress
+                finishes first.
+
+        Raises:
+            ReentrantCallError: The calling thread is inside a turn.
         """
         if self._own_turn(sys._getframe(1)) is not None:
-            raise ReentrantCallError(f"{self.name} cannot be closed from inside a turn")
+            raise ReentrantCallError(
+                f"{self.name} cannot be closed while this thread is processing broker requests"
+            )
         self.closed = True
         with self._lock:
             try:
@@ -307,16 +344,19 @@ class RequestHandler:
         while self.inbox or self.unfinished is not None:
             try:
                 self._run_turn()
-            except BaseException as struck:
-                if self._run_again(struck):
+            except BaseException as exc:
+                if self._run_again(exc):
                     raise
 
     def transaction(self, turn: Turn, reclaiming: bool = False) -> WriteTransaction:
-        """The turn's write transaction, begun at its first use. reclaiming: to free room, also where there is none."""
+        """Return the turn's write transaction, beginning it on first use.
+
+        Pass `reclaiming=True` for a transaction that frees space, which may begin even if the store is full.
+        """
         transaction = turn.transaction
         if transaction is None:
             if self.disk_is_full:
-                raise DiskFullError(f"{self.name}: the disk is full (a fault that a test asked for)")
+                raise DiskFullError(f"{self.name}: the disk is full (injected fault)")
             transaction = turn.transaction = self.environment.write(reclaiming=reclaiming)
             if reclaiming:
                 turn.reclaiming = True
@@ -324,36 +364,54 @@ class RequestHandler:
 
     @property
     def is_runner(self) -> bool:
-        """Whether this thread is inside a turn, here or at a sibling."""
+        """Whether the current thread is inside a turn of this handler or of one that shares `busy`."""
         return self._own_turn(sys._getframe(1)) is not None
 
     def check_may_wait(self, pending: Pending) -> None:
-        """Raises ReentrantCallError inside a turn, here or at a sibling: the answer comes after it."""
+        """Raise ReentrantCallError if this thread is inside a turn, where waiting would deadlock."""
         if self._own_turn(sys._getframe(1)) is not None:
             raise ReentrantCallError(
-                f"{type(pending.request).__name__} would wait for its answer, but this very thread is inside a turn (a "
-                "logging handler, __del__ or a signal handler?); send without waiting instead"
+                f"cannot wait for the response to {type(pending.request).__name__} while this thread is "
+                "processing broker requests, for example in a logging handler, __del__ or a signal "
+                "handler; send without waiting instead"
             )
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Where this very thread is inside a turn (a signal handler, `__del__`): have something called once that is over.
+        """Postpone a blocking call from a finalizer or signal handler if this thread must not block.
 
-        False: it is not, and nothing will be called.
+        Inside a turn, the call runs after the turn. While the thread holds any other lock, it runs in a new
+        thread.
+
+        Returns:
+            True if the call was postponed. False if it is safe to block, so the caller must make the call.
         """
         runner = self._own_turn(sys._getframe(1))
         if runner is not None:
-            runner.outbox.append(call)
-        return runner is not None
+            runner.outbox.append(partial(self._call_without_locks, call))
+        elif interrupts_lock_holder():
+            call_in_thread(self.runtime, call)
+        else:
+            return False
+        return True
+
+    def _call_without_locks(self, call: Callable[[], None]) -> None:
+        if holds_lock():  # for example, the turn was run by a replica fetcher
+            call_in_thread(self.runtime, call)
+        else:
+            call()
 
     def _own_turn(self, frame: FrameType) -> RequestHandler | None:
-        """Whose turn this very thread is inside of; frame: of the caller."""
+        """Return the handler whose turn this thread is inside, if any. `frame` is the caller's frame."""
         for handler in tuple(self.busy):
             if handler._lock._is_owned() and (self.busy.get(handler) or handler._is_inside(frame)):
                 return handler
         return None
 
     def _is_inside(self, frame: FrameType | None) -> bool:
-        """Whether a turn of ours is on the stack from `frame` on. If not, interrupts kept the lock from being freed."""
+        """Return whether a turn of this handler is on the call stack, starting at `frame`.
+
+        This thread must own the lock. If no turn is on the stack, interrupts leaked the lock, so release it.
+        """
         inside = (RequestHandler.advance.__code__, RequestHandler.stop.__code__)
         while frame is not None:
             if frame.f_code in inside and frame.f_locals.get("self") is self:
@@ -363,12 +421,15 @@ class RequestHandler:
             self._lock.release()
         return False
 
-    def _make_room(self) -> None:
-        """Run turns, or wait for who runs them, until there is room. A runner cannot wait, a paused one makes none."""
+    def _wait_for_inbox_space(self) -> None:
+        """Run turns, or wait for the runner, until the inbox has space.
+
+        Do not wait inside a turn or while the handler is paused, since the inbox would never drain.
+        """
         while len(self.inbox) >= self.requests_max and not self.paused and not self.is_runner:
             self.advance()
             if len(self.inbox) >= self.requests_max:
-                self.runtime.waiter().wait(FULL_INBOX_LOOK_MS)
+                self.runtime.waiter().wait(FULL_INBOX_POLL_MS)
         if self.closed:
             raise self._refusal()
 
@@ -376,23 +437,23 @@ class RequestHandler:
         if self._broken is None:
             return ClosedError(f"{self.name} is closed")
         refusal = IllegalStateError(
-            f"{self.name} stopped: what a turn committed could not be applied ({self._broken!r}). Nothing "
-            "acknowledged is lost; close the cluster and open it again"
+            f"{self.name} stopped because a committed change could not be applied ({self._broken!r}); no "
+            "acknowledged data is lost; close and reopen the cluster"
         )
         refusal.__cause__ = self._broken
         return refusal
 
     def _stop(self) -> None:
-        """The end: called as the runner, nothing unfinished. Again changes nothing."""
+        """Fail all remaining requests. Called by the runner when no turn is unfinished. Idempotent."""
         self.closed = self.stopped = True
         refusal = self._refusal()
         self._on_stop(refusal)
         while self.inbox:
             self.answer(self.inbox[0], None, refusal)
-            self.inbox.popleft()  # last: an interrupt before it answers again, never not at all
+            self.inbox.popleft()  # last, so that an interrupt repeats the reply instead of losing it
 
     def _hand_over(self) -> bool:
-        """Wake the first caller that waits in the inbox; it runs the next turn."""
+        """Wake the first waiting caller in the inbox to run the next turn. Return whether there was one."""
         for pending in tuple(self.inbox):
             if pending.waiter is not None and not pending.taken:
                 pending.waiter.set()
@@ -414,23 +475,23 @@ class RequestHandler:
                         self._commit(transaction)
                 turn.committed = True
             except StorageError as error:
-                turn = self.after_refusal(turn, error)
+                turn = self.after_storage_error(turn, error)
         self.finish(turn)
 
     def _is_committed(self, turn: Turn) -> bool:
-        """Find out what became of a turn that was cut short; release what it held if it is lost."""
+        """Return whether an interrupted turn was committed. If it was not, release its resources."""
         if turn.committed:
             return True
         transaction = turn.transaction
         if transaction is not None:
-            transaction.abort()  # of one that was committed: a no-op in the engine's binding
+            transaction.abort()  # a no-op in the LMDB binding if the transaction was committed
             turn.committed = self.environment.last_transaction_id() >= transaction.id
         if not turn.committed:
             self._on_dropped(turn)
         return turn.committed
 
     def _decide_all(self, turn: Turn) -> None:
-        """Decide what waits: all of it, if it is not too much for one turn."""
+        """Decide the requests in the inbox, up to the limits of one turn."""
         requests, bytes_taken = turn.requests, 0
         for pending in tuple(self.inbox):
             if pending.taken:
@@ -455,7 +516,7 @@ class RequestHandler:
             except StorageError as error:
                 if turn.transaction is not None:
                     raise
-                turn.fail(pending, error)  # it could not even begin: nothing is written, others may go on
+                turn.fail(pending, error)  # nothing has been written, so the other requests can proceed
             except StreamlogError as error:
                 turn.fail(pending, error)
             except Exception:
@@ -463,7 +524,7 @@ class RequestHandler:
                 raise
 
     def _commit(self, transaction: WriteTransaction) -> None:
-        """Commit where that is timed, or takes longer."""
+        """Commit a transaction, and record its duration or add the injected delay."""
         begun_us = self.clock.monotonic_us()
         transaction.commit()
         if self.commit_delay_ms:
@@ -471,33 +532,34 @@ class RequestHandler:
         elif self.commit_times is not None:
             self.commit_times.update((self.clock.monotonic_us() - begun_us) / 1_000)
 
-    def after_refusal(self, turn: Turn, error: StorageError) -> Turn:
-        """Disk full, map full, an I/O error: whoever wanted to write is told, who frees room may try alone."""
+    def after_storage_error(self, turn: Turn, error: StorageError) -> Turn:
+        """Handle a storage error (disk full, map full, I/O) by failing the requests of the turn.
+
+        Requests that free space stay in the inbox for a retry. If the turn had only such requests, they fail.
+        """
         if self._is_committed(turn):
             return turn
         at_fault = [pending for pending in turn.requests if not self._frees(pending.request)]
         return self._refuse(turn, at_fault or turn.requests, error)
 
     def _refuse(self, turn: Turn, requests: list[Pending], error: Exception) -> Turn:
-        """In place of a turn of which nothing is kept: one that tells these requests why. Others stay in the inbox."""
-        told = Turn(turn.now_ms, turn.wall_ms, requests)
+        """Replace a discarded turn with one that fails `requests`. Other requests stay in the inbox."""
+        failed_turn = Turn(turn.now_ms, turn.wall_ms, requests)
         for pending in requests:
-            told.fail(pending, error)
-        told.committed = True
-        self.unfinished = told
-        return told
+            failed_turn.fail(pending, error)
+        failed_turn.committed = True
+        self.unfinished = failed_turn
+        return failed_turn
 
     def finish(self, turn: Turn) -> None:
-        """Apply a turn that is committed, and answer. Again changes nothing."""
+        """Apply a committed turn and deliver its replies. Idempotent."""
         for effect in turn.effects:
             effect()
         self._apply(turn)
-        self.turns_total += 1  # now: who sees that it has risen finds everything published
+        self.turns_total += 1  # after publishing: a thread that sees the new count sees the new views
         if turn.counts:
-            counts, turn.counts = (
-                turn.counts,
-                [],
-            )  # an interrupt between the two, and they are counted never, not twice
+            # Cleared first, so that an interrupt loses counts instead of doubling them.
+            counts, turn.counts = turn.counts, []
             for count in counts:
                 count()
         for pending in turn.requests:
@@ -514,32 +576,32 @@ class RequestHandler:
                 if times is not None and pending.posted_us:
                     times.count(pending)
             if pending.waiter is not None or pending.on_done is not None:
-                self._tell(pending)
+                self._notify(pending)
         inbox = self.inbox
         while inbox and inbox[0].taken:
             inbox.popleft()
         self.unfinished = None
 
     def answer(self, pending: Pending, value: object, error: BaseException | None = None) -> None:
-        """Answer a request that no turn has under way. Again changes nothing."""
+        """Reply to a request that is not part of a running turn. Idempotent."""
         if not pending.done:
             pending.reply, pending.error = value, error
             pending.taken = pending.done = True
             if self.request_times is not None and pending.posted_us:
                 self.request_times.count(pending)
-        self._tell(pending)
+        self._notify(pending)
 
-    def _tell(self, pending: Pending) -> None:
-        """Wake who waits for an answer. Again changes nothing."""
+    def _notify(self, pending: Pending) -> None:
+        """Wake the request's waiter and queue its callback. Idempotent."""
         if pending.waiter is not None and not pending.is_chained:
             pending.waiter.set()
         on_done = pending.on_done
         if on_done is not None:
             self.outbox.append(partial(on_done, pending))
-            pending.on_done = None  # last: an interrupt before it tells twice, never not at all
+            pending.on_done = None  # last, so that an interrupt repeats the callback instead of losing it
 
     def _break(self, turn: Turn, error: Exception) -> None:
-        """What is committed cannot be applied: the state is in doubt, so nothing more is decided on it."""
+        """Stop the handler, whose state is uncertain because a committed turn cannot be applied."""
         self._broken = error
         for pending in turn.requests:
             self.answer(pending, None, self._refusal())
@@ -551,19 +613,23 @@ class RequestHandler:
         while outbox:
             try:
                 callback = outbox[0]
-                del outbox[0]  # calls nothing: neither a signal nor another thread comes between the two
+                del outbox[0]  # not a call, so no signal or thread switch separates these two lines
             except IndexError:
-                return  # another thread was faster
+                return  # another thread emptied the outbox
             try:
                 callback()
-            except BaseException as struck:
-                if not self._comes_again(callback, struck):
+            except BaseException as exc:
+                if not self._fails_on_retry(callback, exc):
                     self._empty_outbox()
                     raise
-                # A wake-up fails (no memory for a thread). It was a courtesy, and this caller is not concerned.
+                # The callback keeps failing (for example, there is no memory to start a thread). It is only a
+                # best-effort wake-up and is unrelated to this caller, so ignore the error.
 
-    def _comes_again(self, callback: Callable[[], None], struck: BaseException) -> bool:
-        """Whether what came out of a callback is its own fault. Calling it again changes nothing."""
+    def _fails_on_retry(self, callback: Callable[[], None], exc: BaseException) -> bool:
+        """Retry an idempotent callback that raised `exc`.
+
+        Return True if the callback itself keeps failing, or False if `exc` was an interrupt to re-raise.
+        """
         for _ in range(ATTEMPTS_MAX - 1):
             try:
                 callback()
@@ -571,14 +637,15 @@ class RequestHandler:
             except Exception:
                 continue
             except BaseException:
-                self.outbox.appendleft(callback)  # a second interrupt: it is for who comes next
+                self.outbox.appendleft(callback)  # a second interrupt: leave it for the next caller
                 raise
-        return isinstance(struck, Exception)
+        return isinstance(exc, Exception)
 
 
-def _passes(error: BaseException) -> bool:
-    """Whether an error of our own is over when its turn is run again: no memory was left, or another thread had changed
-    what was being read.
+def _is_transient_internal(error: BaseException) -> bool:
+    """Return whether an error is a transient internal one that rerunning the turn resolves.
+
+    That is a MemoryError, or a collection that another thread changed during iteration.
     """
     return isinstance(error, MemoryError) or (
         type(error) is RuntimeError and str(error).endswith("during iteration")

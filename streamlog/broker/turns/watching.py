@@ -1,16 +1,16 @@
-"""Waiting for news of partitions and groups without missing any.
+"""Wait for changes to partitions and groups without missing any.
 
     reader --watch--> Watched (a partition, a group) --notify--> Watch --> Watcher.ready --> wait() returns
 
-A `Watcher` belongs to one reader (a consumer, a parked fetch). It watches each partition it reads, once, and then
-only ever looks at those that had news: waiting on ten thousand quiet partitions costs nothing.
+A `Watcher` belongs to one reader, such as a consumer or a parked fetch. The reader registers each partition
+once and then checks only those that have changed, so waiting on ten thousand idle partitions costs nothing.
 
 Invariants:
- 1. No lost wake-up: `notify` marks the watch ready, then sets the waiter; the reader takes the mark off *before*
-    it looks at the partition. News after the look set the mark again.
- 2. A watch is in `ready` at most once, so a reader that never looks does not make the queue grow. Being in it
-    *is* the mark: a flag beside it could be left set by an interrupt between the two.
- 3. Notifying costs nothing while nobody watches, and never blocks.
+ 1. No wake-up is lost. `notify` marks the watch as ready and then sets the waiter. The reader clears the mark
+    *before* it checks the partition, so any later change sets the mark again.
+ 2. A watch is in `ready` at most once, so the queue does not grow if the reader stops polling. Membership in
+    `ready` *is* the mark: an interrupt could leave a separate flag out of step with the queue.
+ 3. Notifying never blocks, and costs nothing if there are no watchers.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from streamlog.runtime import Lock, Runtime
 
 
 class Watched:
-    """Something that publishes views and tells its watchers. Mixed into partitions and groups."""
+    """A mixin for partitions and groups, which notify their watchers when their state changes."""
 
     __slots__ = ("watches",)
 
@@ -30,7 +30,7 @@ class Watched:
         self.watches: tuple[Watch, ...] = ()
 
     def notify(self) -> None:
-        """Tell all watchers that there is a new view. Called after publishing it."""
+        """Notify all watchers of a change. Called after the new state is visible to readers."""
         for watch in self.watches:
             watcher = watch.watcher
             watcher.ready[watch] = None
@@ -38,7 +38,7 @@ class Watched:
 
 
 class Watch:
-    """One watcher's interest in one source."""
+    """One watcher's subscription to one source."""
 
     __slots__ = ("watcher", "source", "subject")
 
@@ -48,27 +48,27 @@ class Watch:
         self.subject = subject
 
     def cancel(self, lock: Lock) -> None:
-        """Hear no more of the source."""
+        """Unsubscribe from the source."""
         with lock:
             self.source.watches = tuple(s for s in self.source.watches if s is not self)
 
 
 class Watcher:
-    """What one reader waits on: any of its watches having news, or somebody calling `wake`."""
+    """The object on which one reader waits until a watched source changes or `wake` is called."""
 
     __slots__ = ("ready", "waiter", "waiting", "_lock", "_taken")
 
     def __init__(self, runtime: Runtime, lock: Lock, waiting: deque[None] | None = None) -> None:
-        """waiting: its length counts those who wait, of all watchers that share it."""
+        """Create a watcher. `waiting` is a shared deque that has one entry per blocked watcher."""
         self.waiting: deque[None] = deque() if waiting is None else waiting
-        # Each operation is one step to other threads.
+        # Each operation on this dict is atomic with respect to other threads.
         self.ready: OrderedDict[Watch, None] = OrderedDict()
         self.waiter = runtime.waiter()
         self._taken: Watch | None = None
         self._lock = lock
 
     def watch(self, source: Watched, subject: Any) -> Watch:
-        """Listen to `source`; what it has already counts as news."""
+        """Subscribe to `source`. The watch starts out ready, so the reader sees the existing state."""
         watch = Watch(self, source, subject)
         with self._lock:
             source.watches = (*source.watches, watch)
@@ -79,23 +79,26 @@ class Watcher:
         watch.cancel(self._lock)
 
     def mark(self, watch: Watch) -> None:
-        """Look at this source again at the next `take`, though it may have no news."""
+        """Make `take` return this watch again, even if its source has not changed."""
         self.ready[watch] = None
 
     def take(self) -> Watch | None:
-        """The next source with news, or None. The caller must look at it after this call."""
+        """Return the next ready watch, or None. The caller must check its source after this call."""
         ready = self.ready
         while ready:
             try:
                 self._taken = watch = next(iter(ready))
             except RuntimeError:
-                continue  # news came between the two steps
+                continue  # another thread changed `ready` between `iter` and `next`
             del ready[watch]
             return watch
         return None
 
     def put_back(self, first: bool = False) -> None:
-        """Mark what was taken last: an interrupt came between taking it and looking at it. first: it is taken next."""
+        """Mark the last watch taken as ready again, after an interrupt kept it from being checked.
+
+        If `first` is true, the next `take` returns it.
+        """
         if self._taken is not None:
             self.ready[self._taken] = None
             if first:
@@ -105,7 +108,7 @@ class Watcher:
         self.waiter.set()
 
     def wait(self, timeout_ms: int | None) -> bool:
-        """Wait for news or `wake`. Returns at once when there are some already."""
+        """Wait for a change or for `wake`. Return immediately if a watch is already ready."""
         if self.ready:
             return True
         self.waiting.append(None)

@@ -1,11 +1,12 @@
-"""The cluster as users hold it.
+"""The `Cluster` class and the objects that users reach through it.
 
-opening, connecting, registry    `streamlog.open` and `connect`, and what is open in this process
-cluster, topic, brokers          what they give, over any `client.backend.Backend`
-reader_cluster                   the same for `mode="r"`
-options                          options of topics, checked
-arrow                            a topic as a table
-listening, sql, remote           what is found by name on floors above: Kafka's protocol, SQL, Kafka clusters
-control_socket                   asked by other processes what this one runs
-internals                        what the rest of the package asks of a cluster
+registry                         the clusters that are open in this process
+cluster, topic, brokers          the public classes, which work on any `client.backend.Backend`
+clients, deferred_commits        tracking of open producers and consumers
+options                          validation of topic options
+derived_topics                   creation of topics for streams, SQL and connectors
+arrow                            export of a topic to an Arrow table
+listening, sql                   the methods of `Cluster` for the Kafka listener and for SQL
+control_socket                   a Unix socket through which other processes query and control this one
+internals                        access to a cluster's private state for the rest of the package
 """

@@ -1,13 +1,13 @@
-"""A topic as a table: Arrow's columns, which DuckDB, Polars and pandas take as they are.
+"""Export a topic to Apache Arrow, which DuckDB, Polars and pandas can read directly.
 
-    poll_columns --a block of records--> parsed, its types inferred --unified with those before--> Table
-                                                                     --a first pass for the types--> RecordBatchReader
+    poll_columns --block of records--> parse, infer types --unify with earlier blocks--> Table
+                                                          --first pass for the schema--> RecordBatchReader
 
 Invariants:
- 1. One record, one row: each value is checked by itself before many are parsed together, so a broken one shifts none
-    of those behind it.
- 2. Text stays text: Arrow alone would read "2024-01-01" as a time.
- 3. What does not fit is told with the first offset that does not.
+ 1. Each record becomes exactly one row. Values are validated individually before they are parsed in bulk, so
+    a malformed value cannot shift the rows after it.
+ 2. Strings remain strings. By default, Arrow would parse "2024-01-01" as a timestamp.
+ 3. A conversion error reports the offset of the first record that cannot be converted.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from streamlog.record import TopicPartition
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
 
-OF_RECORDS: Final = ("offset", "partition", "timestamp", "key", "headers")
+RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
 _ADVICE: Final = {
-    "json": 'value="str" leaves the text to the reader',
-    "str": 'value="bytes" takes any bytes',
-    "bytes": 'key="bytes" takes any bytes',
+    "json": 'pass value="str" to read values as unparsed text',
+    "str": 'pass value="bytes" to read values as raw bytes',
+    "bytes": 'pass key="bytes" to read keys as raw bytes',
 }
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 Newest = dict["bytes | None", tuple[int, int, int, bool]]
-"""By key: its newest record's partition, offset and time, and whether that has a value."""
+"""For each key: the partition, offset and timestamp of its latest record, and whether it has a value."""
 
 
 class TopicView:
-    """What `topic.to_arrow` and `topic.arrow_batches` are asked for."""
+    """The implementation of `Topic.to_arrow` and `Topic.arrow_batches` for one set of arguments."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class TopicView:
         end: int | datetime | None,
         latest: bool,
     ) -> None:
-        """count:  of partitions."""
+        """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()
         for option, given, allowed in (
             ("value", value, ("json", "str", "bytes")),
@@ -62,7 +62,7 @@ class TopicView:
         ):
             if given not in allowed:
                 raise ConfigError(
-                    f"{option}={given!r:.80}: allowed: {', '.join(map(repr, allowed))}",
+                    f"invalid {option}={given!r:.80}: expected one of {', '.join(map(repr, allowed))}",
                     option=option,
                     value=given,
                     allowed=allowed,
@@ -77,27 +77,30 @@ class TopicView:
             )
 
     def table(self) -> Any:
-        """All of it."""
+        """Return all selected records as one table."""
         parts = list(self._parts())
         if self._latest:
             newest = _newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
-        blocks = [self._fitting(part) for part in parts]
+        blocks = [self._convert(part) for part in parts]
         return self._flat(self._joined(blocks))
 
     def batches(self) -> Any:
-        """The same, a block at a time. The topic is read twice: a reader tells its columns before the first row."""
+        """Return a reader that yields the selected records in blocks.
+
+        The topic is read more than once, because a reader must declare its schema before the first row.
+        """
         newest = _newest(self._parts()) if self._latest else None
         if self._value == "json":
             for part in self._parts():
-                self._fitting(part if newest is None else _only(part, newest))
+                self._convert(part if newest is None else _only(part, newest))
         schema = self._flat(self._joined([])).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
         for part in self._parts():
             wanted = part if newest is None else _only(part, newest)
-            yield from self._flat(self._joined([self._fitting(wanted)])).to_batches()
+            yield from self._flat(self._joined([self._convert(wanted)])).to_batches()
 
     def _parts(self) -> Iterator[Columns]:
         if not self._ranges:
@@ -120,47 +123,50 @@ class TopicView:
                 if part:
                     yield part
 
-    # -- a block of records to a table -----------------------------------------------------------------------
+    # -- converting a block of records to a table ------------------------------------------------------------
 
-    def _fitting(self, part: Columns) -> Any:
-        """A table of these records. Its types are those of all before it, too. Raises DeserializationError."""
+    def _convert(self, part: Columns) -> Any:
+        """Convert records to a table and merge its schema with those of the earlier blocks.
+
+        Raise DeserializationError if a record cannot be converted.
+        """
         try:
             return self._unified(part)
-        except self._refusals:
-            # Twice as long is no more wrong: so the first that does not fit is found by halving.
-            fitting, count = 0, len(part)
-            while count - fitting > 1:
-                middle = (fitting + count) // 2
-                if self._fits(part.between(0, middle)):
-                    fitting = middle
+        except self._conversion_errors:
+            # If a prefix fails, every longer prefix fails too, so bisection finds the first bad record.
+            valid, count = 0, len(part)
+            while count - valid > 1:
+                middle = (valid + count) // 2
+                if self._can_convert(part.between(0, middle)):
+                    valid = middle
                 else:
                     count = middle
-            self._refuse(part.between(0, count))
+            self._raise_unconvertible(part.between(0, count))
             raise
 
     @property
-    def _refusals(self) -> tuple[type[Exception], ...]:
+    def _conversion_errors(self) -> tuple[type[Exception], ...]:
         return (self._arrow.ArrowException, msgspec.MsgspecError, UnicodeDecodeError)
 
-    def _fits(self, part: Columns) -> bool:
+    def _can_convert(self, part: Columns) -> bool:
         before = self._schema
         try:
             self._unified(part)
             return True
-        except self._refusals:
+        except self._conversion_errors:
             return False
         finally:
             self._schema = before
 
-    def _refuse(self, part: Columns) -> None:
-        """The last of these records does not fit."""
+    def _raise_unconvertible(self, part: Columns) -> None:
+        """Raise DeserializationError for the last record of `part`, which cannot be converted."""
         try:
             self._unified(part)
-        except self._refusals as error:
-            why = str(error).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
+        except self._conversion_errors as error:
+            reason = str(error).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
             offset = part.offsets[-1]
             raise DeserializationError(
-                f"record {offset} of {part.topic}-{part.partition} does not fit into the table: {why}; "
+                f"record {offset} of {part.topic}-{part.partition} cannot be converted to Arrow: {reason}; "
                 f"{_ADVICE[self._value]}",
                 topic=part.topic,
                 partition=part.partition,
@@ -174,7 +180,7 @@ class TopicView:
         return block
 
     def _joined(self, blocks: list[Any]) -> Any:
-        """With the types of all: a number that was whole in some blocks is none where it is not in others."""
+        """Concatenate blocks under the unified schema, promoting integers to floats where necessary."""
         return self._arrow.concat_tables([self._schema.empty_table(), *blocks], promote_options="permissive")
 
     def _block(self, part: Columns) -> Any:
@@ -186,25 +192,25 @@ class TopicView:
                 "offset": arrow.array(part.offsets, arrow.int64()),
                 "partition": arrow.repeat(arrow.scalar(part.partition, arrow.int32()), count),
                 "timestamp": arrow.array(part.timestamps, arrow.timestamp("ms", "UTC")),
-                "key": self._texts(part.keys, self._key),
+                "key": self._string_or_binary(part.keys, self._key),
                 "headers": arrow.array(headers, arrow.list_(header)),
                 "value": self._parsed(part.values or [])
                 if self._value == "json"
-                else self._texts(part.values, self._value),
+                else self._string_or_binary(part.values, self._value),
             }
         )
 
-    def _texts(self, column: list[bytes | None] | None, kind: str) -> Any:
+    def _string_or_binary(self, column: list[bytes | None] | None, kind: str) -> Any:
         found = self._arrow.array(column, self._arrow.binary())
         return found.cast(self._arrow.string()) if kind == "str" else found
 
     def _parsed(self, values: list[bytes | None], types: Any = None) -> Any:
         if not values:
             return self._arrow.nulls(0)
-        texts = [b"null" if value is None else value for value in values]
+        documents = [b"null" if value is None else value for value in values]
         if types is None:
-            deque(map(_check_json, texts), maxlen=0)
-        data = b'{"value":' + b'}\n{"value":'.join(texts) + b"}\n"
+            deque(map(_check_json, documents), maxlen=0)
+        data = b'{"value":' + b'}\n{"value":'.join(documents) + b"}\n"
         found = self._json.read_json(
             self._arrow.BufferReader(data),
             read_options=self._json.ReadOptions(use_threads=False, block_size=len(data) + 1),
@@ -227,18 +233,18 @@ class TopicView:
         return kind
 
     def _flat(self, table: Any) -> Any:
-        """The fields of objects become columns; one named like a column of all records is `value_...`."""
+        """Turn JSON fields into columns. A name that clashes with RECORD_COLUMNS gets the prefix `value_`."""
         kind = table.schema.field("value").type
         if self._value != "json" or not (
             self._arrow.types.is_struct(kind) or self._arrow.types.is_null(kind)
         ):
             return table
-        columns = {name: table.column(name) for name in OF_RECORDS}
+        columns = {name: table.column(name) for name in RECORD_COLUMNS}
         if self._arrow.types.is_struct(kind):
             names = {field.name for field in kind}
             for field, column in zip(kind, table.column("value").flatten(), strict=True):
                 name = field.name
-                while name in OF_RECORDS or (name != field.name and name in names):
+                while name in RECORD_COLUMNS or (name != field.name and name in names):
                     name = f"value_{name}"
                 columns[name] = column
         return self._arrow.table(columns)
@@ -251,38 +257,40 @@ def _pyarrow() -> tuple[Any, Any]:
         return import_module("pyarrow"), import_module("pyarrow.json")
     except ModuleNotFoundError as error:
         raise UnsupportedOperationError(
-            "Arrow tables need the extra `arrow`: pip install 'streamlog-embedded[arrow]'"
+            "exporting to Arrow requires the 'arrow' extra: pip install 'streamlog-embedded[arrow]'"
         ) from error
 
 
 def _ranges(
     consumer: Consumer, partitions: list[TopicPartition], start: object, end: object
 ) -> dict[TopicPartition, tuple[int, int]]:
-    """Where to read from and to; without partitions that have nothing there."""
+    """Return the start and end offset of each partition, omitting empty ranges."""
     first, last = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
 
-    def places(option: str, given: object, otherwise: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
+    def offsets_for(
+        option: str, given: object, otherwise: dict[TopicPartition, int]
+    ) -> dict[TopicPartition, int]:
         if given is None:
             return otherwise
         if isinstance(given, datetime):
             found = consumer.offsets_for_times(dict.fromkeys(partitions, int(given.timestamp() * 1000)))
-            return {tp: last[tp] if place is None else place.offset for tp, place in found.items()}
+            return {tp: last[tp] if record is None else record.offset for tp, record in found.items()}
         if isinstance(given, bool) or not isinstance(given, int) or given < 0:
             raise ConfigError(
-                f"{option}={given!r:.80}: allowed: an offset, a datetime, or None for all there is",
+                f"invalid {option}={given!r:.80}: expected an offset, a datetime, or None for no limit",
                 option=option,
                 value=given,
                 allowed="an int >= 0, a datetime or None",
             )
         return dict.fromkeys(partitions, given)
 
-    starts, ends = places("start", start, first), places("end", end, last)
+    starts, ends = offsets_for("start", start, first), offsets_for("end", end, last)
     ranges = {tp: (max(starts[tp], first[tp]), min(ends[tp], last[tp])) for tp in partitions}
     return {tp: (begin, stop) for tp, (begin, stop) in ranges.items() if begin < stop}
 
 
 def _newest(parts: Iterable[Columns]) -> Newest:
-    """Within a partition the last record of a key is the newest; among partitions, the one with the latest time."""
+    """Find the latest record of each key: by offset within a partition, by timestamp across partitions."""
     newest: Newest = {}
     for part in parts:
         assert part.keys is not None and part.values is not None and part.timestamps is not None
@@ -298,7 +306,7 @@ def _newest(parts: Iterable[Columns]) -> Newest:
 
 
 def _only(part: Columns, newest: Newest) -> Columns:
-    """Those that are the newest of their keys and no tombstones."""
+    """Keep only the records that are the latest for their key and are not tombstones."""
     assert part.keys is not None and part.values is not None and part.timestamps is not None
     wanted = [
         (found := newest.get(key)) is not None and found[3] and found[:2] == (part.partition, offset)

@@ -1,8 +1,8 @@
-"""The brokers as users hold them: who runs, and the faults a test wants of them.
+"""Broker handles, which report a broker's state and inject faults for tests.
 
-    running --stop, crash--> down --start--> running        running --pause--> silent --resume--> running
+    running --stop, crash--> down --start--> running        running --pause--> paused --resume--> running
 
-What each fault means is `broker.cluster.lifecycle`'s; the faults of the network are `cluster.network`.
+The faults are implemented in `cluster.lifecycle`. Network faults are injected with `cluster.network`.
 """
 
 from __future__ import annotations
@@ -12,25 +12,26 @@ from typing import TYPE_CHECKING, Any
 from streamlog.errors import BrokerIdNotRegisteredError, ConfigError, UnsupportedOperationError
 
 if TYPE_CHECKING:
-    from streamlog.broker.cluster.cluster import BrokerCluster
+    from streamlog.client.admin import BrokerControl
     from streamlog.client.cluster.cluster import Cluster
 
 
 class Brokers(list["BrokerHandle"]):
-    """The brokers by id: a list that says which there are."""
+    """A list of brokers, indexed by id, that reports the valid ids when an index is out of range."""
 
     def __getitem__(self, key: Any) -> Any:
         try:
             return super().__getitem__(key)
         except IndexError:
             raise BrokerIdNotRegisteredError(
-                f"there is no broker {key}; allowed: 0 to {len(self) - 1} (`cluster.add_broker()` adds one)",
+                f"broker {key} does not exist; valid ids are 0 to {len(self) - 1}, and "
+                "`cluster.add_broker()` adds a broker",
                 broker_id=key,
             ) from None
 
 
 def end_faults(cluster: Cluster) -> None:
-    """Heal the network, and have every broker run again."""
+    """Heal the network, resume paused brokers and start stopped ones."""
     cluster.network.heal()
     for broker in cluster.brokers:
         if broker.state == "paused":
@@ -40,126 +41,163 @@ def end_faults(cluster: Cluster) -> None:
 
 
 class BrokerHandle:
-    """One broker of a cluster, by its id: `cluster.brokers[1]`."""
+    """One broker of a cluster, with methods for fault injection.
 
-    __slots__ = ("_backend", "id")
+    Get a handle from `Cluster.brokers`. Faults can only be injected by the process that runs the broker. In
+    any other process, these methods raise `UnsupportedOperationError`.
 
-    def __init__(self, broker_id: int, backend: BrokerCluster | None = None) -> None:
-        """backend: None where the cluster is another process's."""
-        self._backend = backend
+    Attributes:
+        id (int): The broker id.
+
+    Example:
+        ```python
+        with streamlog.open(":memory:", brokers=3) as cluster:
+            topic = cluster.create_topic("orders", replication_factor=3)
+            leader = cluster.brokers[topic[0].leader]
+            leader.crash()  # another replica takes over
+            leader.start()
+        ```
+    """
+
+    __slots__ = ("_control", "id")
+
+    def __init__(self, broker_id: int, control: BrokerControl | None = None) -> None:
+        """Create a handle. Use `Cluster.brokers` instead of calling this directly.
+
+        Args:
+            broker_id: The broker id.
+            control: The object that controls the brokers, or `None` if another process runs the cluster.
+        """
+        self._control = control
         self.id = broker_id
 
     def __repr__(self) -> str:
-        if self._backend is None:
+        if self._control is None:
             return f"<Broker {self.id}>"
         return f"<Broker {self.id} {self.state}{' controller' if self.is_controller else ''}>"
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, BrokerHandle) or other.id != self.id:
             return False
-        return other._backend is self._backend or other._backend is None or self._backend is None
+        return other._control is self._control or other._control is None or self._control is None
 
     def __hash__(self) -> int:
         return self.id
 
     @property
     def state(self) -> str:
-        """ "running", "paused" or "down"; "elsewhere" where another process owns the directory."""
-        if self._backend is None:
-            return "elsewhere"
-        broker = next((broker for broker in self._backend.brokers if broker.id == self.id), None)
-        return "down" if broker is None else "paused" if broker.paused else "running"
+        """The state: `"running"`, `"paused"`, `"down"`, or `"elsewhere"` if this process does not run it."""
+        return "elsewhere" if self._control is None else self._control.state(self.id)
 
     @property
     def is_controller(self) -> bool:
-        """Whether it is the active controller."""
-        return self._backend is not None and self._backend.metadata.image.controller_id == self.id
+        """Whether this broker is the active controller."""
+        return self._control is not None and self._control.controller_id() == self.id
 
     @property
     def rack(self) -> str | None:
-        """Where it stands (None: not said). Consumers with this `client_rack` read from its replicas (KIP-392).
+        """The broker's rack, or `None` if it is not set.
 
-        Setting it is kept for later openings.
+        With `replica_selector_class="rack-aware"`, consumers with the same `client_rack` fetch from this
+        broker's replicas (KIP-392). A value assigned to this property is stored and still applies after the
+        cluster is reopened.
         """
-        return None if self._backend is None else self._backend.config_of(self.id).broker_rack
+        return None if self._control is None else self._control.rack(self.id)
 
     @rack.setter
     def rack(self, rack: str | None) -> None:
-        from streamlog.broker.controller.dynamic_config import alter_config
-
-        alter_config(self._owner(), {"broker.rack": rack}, self.id)
+        self._owner().set_rack(self.id, rack)
 
     def stop(self) -> None:
-        """Controlled shutdown: its leaderships move to others in sync, what it has taken is finished, then it stops.
+        """Perform a controlled shutdown.
 
-        Where it alone is in sync it waits up to 5 s for those who are catching up. Partitions that it still is alone in
-        sync for then are without a leader until it is back.
-        Raises   IllegalStateError if it does not run.
+        The broker hands leadership over to other in-sync replicas, completes the requests that it has
+        accepted, and stops. If it is the only in-sync replica of a partition, it first waits up to 5 seconds
+        for followers to catch up. If none does, that partition has no leader until the broker is started
+        again.
+
+        Raises:
+            IllegalStateError: The broker is not running.
         """
-        from streamlog.broker.cluster import lifecycle
-
-        lifecycle.stop(self._owner(), self.id)
+        self._owner().stop(self.id)
 
     def start(self) -> None:
-        """Begin anew over its directory: it catches up as a follower and joins the in-sync sets again.
+        """Restart the broker from its directory.
 
-        Raises   IllegalStateError if it runs.
+        It catches up as a follower and then rejoins the in-sync replicas.
+
+        Raises:
+            IllegalStateError: The broker is already running.
+            CorruptStoreError: The broker's store is corrupt or belongs to another broker or cluster. Also
+                raised if the store is missing or outdated and held a partition's only in-sync replica.
         """
-        from streamlog.broker.cluster import lifecycle
-
-        lifecycle.start(self._owner(), self.id)
+        self._owner().start(self.id)
 
     def crash(self, lose_unsynced: bool = False) -> None:
-        """Break it off, as `kill -9` does: requests it had taken get no good answer, and the controller knows at once.
+        """Terminate the broker abruptly, like `kill -9`.
 
-        lose_unsynced: and lose what was not synced to its disk, as a loss of power does (with sync="off").
-        Raises   IllegalStateError if it does not run.
+        Requests in progress fail, and the controller detects the crash immediately.
+
+        Args:
+            lose_unsynced: Also discard data that was not synced to disk, to simulate a power failure with
+                `sync="off"`.
+
+        Raises:
+            IllegalStateError: The broker is not running.
         """
-        from streamlog.broker.cluster import lifecycle
-
-        lifecycle.crash(self._owner(), self.id, lose_unsynced)
+        self._owner().crash(self.id, lose_unsynced)
 
     def pause(self) -> None:
-        """Let it fall silent, as SIGSTOP does: after `broker_session_timeout_ms` the controller fences it.
+        """Suspend the broker, like `SIGSTOP`. The controller fences it after `broker_session_timeout_ms`.
 
-        Raises   IllegalStateError if it does not run, or is paused.
+        Raises:
+            IllegalStateError: The broker is not running or is already paused.
         """
-        from streamlog.broker.cluster import lifecycle
-
-        lifecycle.pause(self._owner(), self.id)
+        self._owner().pause(self.id)
 
     def resume(self) -> None:
-        """Let it go on where it stood. Raises IllegalStateError if it is not paused."""
-        from streamlog.broker.cluster import lifecycle
+        """Resume a paused broker.
 
-        lifecycle.resume(self._owner(), self.id)
+        Raises:
+            IllegalStateError: The broker is not paused.
+        """
+        self._owner().resume(self.id)
 
     def fill_disk(self, full: bool = True) -> None:
-        """Have each write of this broker fail as on a full disk (`fill_disk(False)`: no longer); reads go on.
+        """Simulate a full disk. Every write on this broker fails, while reads continue to work.
 
-        Raises   IllegalStateError if it does not run.
+        Args:
+            full: Pass `False` to end the fault.
+
+        Raises:
+            IllegalStateError: The broker is not running.
         """
-        from streamlog.broker.cluster import lifecycle
-
-        lifecycle.running(self._owner(), self.id).disk_is_full = full
+        self._owner().fill_disk(self.id, full)
 
     def slow_disk(self, ms: int) -> None:
-        """Let each commit of this broker take `ms` milliseconds more; 0: no longer.
+        """Simulate a slow disk by delaying every storage commit of this broker.
 
-        Raises   ConfigError, IllegalStateError if it does not run.
+        Args:
+            ms: The delay in milliseconds, up to 60,000. Pass 0 to end the fault.
+
+        Raises:
+            ConfigError: `ms` is not an integer in that range.
+            IllegalStateError: The broker is not running.
         """
-        from streamlog.broker.cluster import lifecycle
-
         if isinstance(ms, bool) or not isinstance(ms, int) or not 0 <= ms <= 60_000:
             raise ConfigError(
-                f"slow_disk({ms!r}): allowed: 0 to 60000 ms", option="ms", value=ms, allowed="0 to 60000"
+                f"invalid ms={ms!r} for slow_disk(): expected an integer from 0 to 60000",
+                option="ms",
+                value=ms,
+                allowed="0 to 60000",
             )
-        lifecycle.running(self._owner(), self.id).commit_delay_ms = ms
+        self._owner().slow_disk(self.id, ms)
 
-    def _owner(self) -> BrokerCluster:
-        if self._backend is None:
+    def _owner(self) -> BrokerControl:
+        if self._control is None:
             raise UnsupportedOperationError(
-                f"broker {self.id} is run by the process that owns the directory; faults are its to make"
+                f"broker {self.id} runs in the process that owns the directory, and only that process can "
+                "inject faults"
             )
-        self._backend.check_usable()
-        return self._backend
+        self._control.check_usable()
+        return self._control

@@ -1,4 +1,4 @@
-"""The cluster as users hold it: topics, producers, consumers, groups, metrics."""
+"""The `Cluster` class, the entry point to topics, producers, consumers, groups and metrics."""
 
 from __future__ import annotations
 
@@ -6,17 +6,20 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from re import Pattern
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
-from streamlog.broker.controller.dynamic_config import alter_config
-from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+import msgspec
+
+from streamlog.client.cluster.brokers import BrokerHandle
+from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.internals import processing_producer
-from streamlog.client.cluster.listening import Listens
-from streamlog.client.cluster.options import different_options, topic_overrides
-from streamlog.client.cluster.registry import registry
+from streamlog.client.cluster.listening import ListenerMixin
+from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.consuming.assignment import checked_topics
-from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of
+from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
 from streamlog.config import ConsumerConfig, ProducerConfig
@@ -31,49 +34,57 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from streamlog.broker.cluster.housekeeping import CleanerReport
-    from streamlog.broker.cluster.network import Network
+    from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.registry import OpenCluster
     from streamlog.client.cluster.topic import Topic
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
     from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
-    from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.record import Record
+    from streamlog.storage.cleaner_report import CleanerReport
 
 
-class Cluster(SuggestsNames, Listens, HasSql):
-    """A cluster in a directory. Made by `streamlog.open`; leaving `with` closes it."""
+class Cluster(SuggestsNames, ListenerMixin, HasSql):
+    """An open cluster, which manages topics and creates producers and consumers.
 
-    _producer_config: ClassVar[type[ProducerConfig]] = ProducerConfig
-    _consumer_config: ClassVar[type[ConsumerConfig]] = ConsumerConfig
-    _different_options = staticmethod(different_options)
+    Get one from `streamlog.open` or `streamlog.connect`. A cluster is a context manager that closes itself on
+    exit. It belongs to the process that opened it and cannot be pickled.
+
+    Example:
+        ```python
+        with streamlog.open("data/") as cluster:
+            cluster.create_topic("orders", partitions=4, exist_ok=True)
+            with cluster.producer() as producer:
+                producer.send("orders", b"value", key=b"alice")
+        ```
+    """
 
     def __init__(self, opened: OpenCluster) -> None:
         self._opened = opened
         self._backend = opened.backend
-        self._producers: dict[Producer, None] = {}
-        self._consumers: dict[Consumer, None] = {}
+        self._admin = opened.admin
+        self._clients = opened.clients
+        self._producers = OpenProducers(opened.backend)
+        self._consumers = OpenConsumers(opened.backend)
         self._stores: dict[StateStore, None] = {}
         self._called_before_closing: dict[object, Callable[[], None]] = {}
-        """Called before it closes: who batches records by itself sends them then."""
+        """Callbacks run before closing, so that components with their own buffers can flush them."""
         self._closed = False
         opened.handles[self] = None
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            "a cluster belongs to its process: give others the path, and let them open it, with mode='r' while we have it"
+            "a cluster cannot be pickled because it belongs to the process that opened it; pass its path "
+            "to other processes, which can open it with mode='r' while this process has it open"
         )
 
     def __repr__(self) -> str:
         if self._closed:
             return f"<Cluster {str(self.path)!r} closed>"
-        topics = sum(not topic.internal for topic in list(self._backend.topics.values()))
-        backend = self._owned
-        return f"<Cluster {str(self.path)!r} brokers={len(backend.brokers)} topics={topics} sync={backend.sync!r}>"
+        return f"<Cluster {str(self.path)!r} {self._admin.summary()}>"
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -81,7 +92,7 @@ class Cluster(SuggestsNames, Listens, HasSql):
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         try:
-            self._close(left_by=exception)
+            self._close(exit_exception=exception)
         except Exception as error:
             if exception is None:
                 raise
@@ -91,95 +102,123 @@ class Cluster(SuggestsNames, Listens, HasSql):
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, here or for all who share it."""
+        """Whether this object, or the underlying cluster that it shares with others, has been closed."""
         return self._closed or self._backend.closed
 
     @property
     def path(self) -> Path:
-        """The directory (of a cluster in memory: where it lives while it is open)."""
-        return self._owned.directory.path
+        """The cluster's directory. For a `":memory:"` cluster, it exists only while the cluster is open."""
+        return self._admin.path()
 
     @property
     def brokers(self) -> list[BrokerHandle]:
-        """The brokers, by id. One that is not there is a BrokerIdNotRegisteredError."""
-        backend = self._owned
-        return Brokers(
-            BrokerHandle(broker_id, backend) for broker_id in sorted(backend.metadata.image.brokers)
-        )
+        """The brokers, indexed by id. Indexing with an unknown id raises `BrokerIdNotRegisteredError`."""
+        return self._admin.brokers()
 
     @property
     def network(self) -> Network:
-        """The network between the brokers, and its faults: `partition`, `delay`, `drop`, `heal`."""
+        """The network between the brokers. Inject faults with its `partition`, `delay`, `drop` and `heal`."""
         self._check_open()
-        return self._owned.peers.network
+        return self._admin.network()
 
     def add_broker(self) -> BrokerHandle:
-        """One broker more, under the next free id. It takes part at once; topics move there with `reassign`."""
-        from streamlog.broker.cluster import lifecycle
+        """Add a broker with the next free id and start it.
 
+        Existing partitions stay where they are. Use `reassign` to move them to the new broker.
+
+        Returns:
+            The new broker.
+        """
         self._check_open()
-        return BrokerHandle(lifecycle.add(self._owned), self._owned)
+        return self._admin.add_broker()
 
     def reassign(self, topic: str, assignment: Mapping[int, Iterable[int] | None]) -> None:
-        """Move partitions to other brokers: partition -> broker ids, the preferred leader first; None cancels.
+        """Start moving partitions to other brokers (KIP-455).
 
-        Returns once it has begun; the old replicas go when the new ones are in sync (see `topic[0].replicas`, `.isr`).
-        Raises   UnknownTopicOrPartitionError, InvalidReplicaAssignmentError, NoReassignmentInProgressError: of the first
-                 partition that was refused; the others have begun. ConfigError for what is no assignment.
-        Source   KIP-455.
+        This method returns as soon as the reassignment has started. The old replicas are removed once the new
+        ones are in sync. Use `Partition.replicas` and `Partition.isr` to follow the progress.
+
+        If some partitions are rejected, the error for the first one is raised, and the reassignment of the
+        valid partitions still starts.
+
+        Args:
+            topic: The topic name.
+            assignment: The broker ids for each partition number, with the preferred leader first, such as
+                `{0: [3, 1]}`. A value of `None` cancels the partition's reassignment.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic or a partition does not exist.
+            InvalidReplicaAssignmentError: A list of broker ids is invalid.
+            NoReassignmentInProgressError: There is no reassignment to cancel.
+            ConfigError: `assignment` is not a mapping of that form.
         """
-        from streamlog.broker.controller.controller import Reassign
-        from streamlog.client.cluster.options import checked_assignment
-
         self._check_open()
-        self._owned.control(Reassign(topic, checked_assignment(assignment)))
+        self._admin.reassign(topic, assignment)
 
     def elect_leaders(
         self, topic: str | None = None, partitions: Iterable[int] | None = None, election: str = "preferred"
     ) -> None:
-        """Elect leaders by hand: "preferred" gives leadership back to the first replica, "unclean" takes any that runs.
+        """Trigger a leader election (KIP-460).
 
-        topic:   None = all topics.      partitions: None = all of the topic.
-        Raises   ElectionNotNeededError, PreferredLeaderNotAvailableError, EligibleLeadersNotAvailableError: of the first
-                 partition named that was refused.
-        Source   KIP-460.
+        If the election fails for some of the specified partitions, the error for the first one is raised.
+
+        Args:
+            topic: The topic name. Defaults to all topics.
+            partitions: The partition numbers within `topic`. Defaults to all of them.
+            election: `"preferred"` returns leadership to the first replica. `"unclean"` may elect any running
+                replica, even one that is not in sync.
+
+        Raises:
+            ElectionNotNeededError: The partition already has the requested leader.
+            PreferredLeaderNotAvailableError: The preferred replica is down or not in sync.
+            EligibleLeadersNotAvailableError: No replica can become the leader.
         """
-        from streamlog.broker.controller.controller import ElectLeaders
-
         self._check_open()
-        wanted = None
-        if topic is not None:
-            count = len(self._backend.topic(topic).partitions)
-            wanted = [(topic, number) for number in (range(count) if partitions is None else partitions)]
-        self._owned.control(ElectLeaders(wanted, election))
+        self._admin.elect_leaders(topic, partitions, election)
 
     @property
     def config(self) -> dict[str, str]:
-        """All options in force for all brokers, by Kafka's dotted names."""
+        """The effective cluster-wide options, keyed by Kafka's dotted names."""
         self._check_open()
-        return self._backend.config.dotted()
+        return self._admin.config()
 
     def alter_config(self, config: Mapping[str, Any], broker: int | None = None) -> None:
-        """Change options while the cluster is open (None resets one); they are kept for later openings.
+        """Change broker options while the cluster is open, like Kafka's IncrementalAlterConfigs (KIP-226).
 
-        broker:  only for this one; None = for all brokers.
-        Raises   ConfigError for an option that is unknown, out of range, or needs reopening;
-                 BrokerIdNotRegisteredError. Nothing was changed.
-        Source   KIP-226, IncrementalAlterConfigs.
+        The changes are stored and still apply after the cluster is reopened. If an error is raised, nothing
+        is changed.
+
+        Args:
+            config: The new values by option name. A value of `None` resets the option.
+            broker: The id of the broker to change. Defaults to all brokers.
+
+        Raises:
+            ConfigError: An option is unknown, is out of range, or can only be set when opening the cluster.
+            BrokerIdNotRegisteredError: The broker does not exist.
         """
         self._check_open()
-        alter_config(self._owned, config, broker)
+        self._admin.alter_config(config, broker)
 
-    # -- topics ------------------------------------------------------------------------------------------------------
+    # -- topics ----------------------------------------------------------------------------------------------
 
     @property
     def topics(self) -> list[str]:
-        """The names of all topics but the internal ones, sorted."""
+        """The sorted names of all topics, excluding internal topics."""
         self._check_open()
         return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.internal)
 
     def topic(self, name: str) -> Topic:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return an existing topic.
+
+        Args:
+            name: The topic name.
+
+        Returns:
+            The topic.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         self._check_open()
         self._backend.topic(name)
         return self._topic(name)
@@ -188,11 +227,6 @@ class Cluster(SuggestsNames, Listens, HasSql):
         from streamlog.client.cluster.topic import Topic
 
         return Topic(self._backend, name, self.consumer)
-
-    def _images(self, names: Iterable[str]) -> dict[str, TopicImage]:
-        """Many topics at one look, without those that are not there."""
-        there = self._backend.topics
-        return {name: there[name] for name in names if name in there}
 
     def create_topic(
         self,
@@ -205,12 +239,26 @@ class Cluster(SuggestsNames, Listens, HasSql):
     ) -> Topic:
         """Create a topic.
 
-        partitions, replication_factor: None = the cluster's `num_partitions`, `default_replication_factor`.
-        config:    topic options by Kafka's names, such as {"retention.ms": 3_600_000}.
-        options:   the same as keywords, such as retention_ms=3_600_000; they win over `config`.
-        exist_ok:  use a topic that is there already, if it has the same partitions, factor and (those given) options.
-        Raises     InvalidTopicError, InvalidPartitionsError, InvalidReplicationFactorError, ConfigError,
-                   TopicAlreadyExistsError.
+        Args:
+            name: The topic name.
+            partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
+            replication_factor: The number of replicas of each partition. Defaults to the cluster's
+                `default_replication_factor`.
+            config: Topic options under Kafka's names, such as `{"retention.ms": 3_600_000}`.
+            exist_ok: If the topic exists, return it instead of raising an error, provided that it matches the
+                partition count, replication factor and options that were passed.
+            **options: Topic options as keywords, such as `retention_ms=3_600_000`. They take precedence over
+                `config`. See `TopicConfig`.
+
+        Returns:
+            The topic.
+
+        Raises:
+            InvalidTopicError: The name is invalid or is reserved for an internal topic.
+            InvalidPartitionsError: The number of partitions is invalid.
+            InvalidReplicationFactorError: The factor is below 1 or exceeds the number of usable brokers.
+            ConfigError: An option is unknown or has an invalid value.
+            TopicAlreadyExistsError: The topic exists, and `exist_ok` is false or the topic does not match.
         """
         from streamlog.client.cluster.options import checked_factor, not_default
 
@@ -218,7 +266,9 @@ class Cluster(SuggestsNames, Listens, HasSql):
         self._check_open()
         validate_topic_name(name)
         if name in INTERNAL_TOPICS:
-            raise InvalidTopicError(f"topic {name!r} is internal: it is made at its first use", topic=name)
+            raise InvalidTopicError(
+                f"topic {name!r} is internal and is created automatically on first use", topic=name
+            )
         overrides = {**topic_overrides(config), **topic_overrides(options)}
         if exist_ok and name in self._backend.topics:
             return self._existing(name, partitions, replication_factor, overrides)
@@ -238,71 +288,100 @@ class Cluster(SuggestsNames, Listens, HasSql):
     def _existing(
         self, name: str, partitions: int | None, replication_factor: int | None, overrides: dict[str, str]
     ) -> Topic:
+        self._admin.wait_for_topic(name)
         topic = self._topic(name)
-        for option, wanted, there in (
+        for option, wanted, existing in (
             ("partitions", partitions, len(topic)),
             ("replication_factor", replication_factor, topic.replication_factor),
-            *self._different_options(self._backend, name, overrides),
+            *self._admin.different_options(name, overrides),
         ):
-            if wanted is not None and wanted != there:
+            if wanted is not None and wanted != existing:
                 raise TopicAlreadyExistsError(
-                    f"topic {name!r} exists with {option}={there}, not {wanted}; leave the argument "
-                    "out to use it as it is",
+                    f"topic {name!r} already exists with {option}={existing}, not {wanted}; omit the argument "
+                    "to use the existing topic",
                     topic=name,
                     option=option,
                     value=wanted,
-                    existing=there,
+                    existing=existing,
                 )
         return topic
 
     def delete_topic(self, name: str) -> None:
-        """Delete a topic and its records. Raises UnknownTopicOrPartitionError."""
+        """Delete a topic and all its records.
+
+        Args:
+            name: The topic name.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         self._check_open()
         self._backend.delete_topic(name)
 
-    # -- clients -----------------------------------------------------------------------------------------------------
+    # -- clients ---------------------------------------------------------------------------------------------
 
     def producer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Producer:
-        """A producer. Options are `ProducerConfig`'s, as keywords or in `config` by Kafka's names. Raises ConfigError."""
-        return self._make_producer(self._producer_config.from_options(options, config))
+        """Create a producer.
+
+        Args:
+            config: Producer options under Kafka's names, such as `{"linger.ms": 20}`.
+            **options: Producer options as keywords, such as `linger_ms=20`. They take precedence over
+                `config`. See `ProducerConfig`.
+
+        Returns:
+            The producer. Close it, or use it as a context manager.
+
+        Raises:
+            ConfigError: An option is unknown or has an invalid value.
+
+        Example:
+            ```python
+            with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+                producer.send("orders", {"total": 42}, key="alice")
+            ```
+        """
+        return self._make_producer(self._clients.producer_config.from_options(options, config))
 
     def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
-        """A producer for parsed options. loop: it is made in, and must not hold up."""
-        from streamlog.client.producing.producer import Producer  # who only reads starts faster without
+        """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
+        from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
 
         self._check_open()
-        producer = Producer(self._producer_backend(config, loop), self._forget_producer)
-        self._producers[producer] = None
-        return producer
-
-    def _producer_backend(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
-        if config.transactional_id is not None:
-            from streamlog.client.transactions.transaction_manager import transactional_accumulator
-
-            return transactional_accumulator(self._owned, config, loop)
-        from streamlog.client.producing.accumulator import RecordAccumulator
-
-        return RecordAccumulator(self._owned, config, loop)
+        backend, lifeline = self._clients.producer(config, loop), Lifeline()
+        producer = Producer(backend, self._producers.remove)
+        handle = Producer(backend, lambda _: self._producers.remove(producer), lifeline)
+        self._producers.add(producer, handle, lifeline)
+        return handle
 
     def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
-        """A consumer that reads what `assign` tells it to (or `subscribe`, with a `group_id`). Raises ConfigError."""
+        """Create a consumer.
+
+        Call `assign` on it to choose partitions, or pass a `group_id` and call `subscribe`. `consumer_group`
+        is a more convenient way to consume as a group.
+
+        Args:
+            config: Consumer options under Kafka's names, such as `{"max.poll.records": 100}`.
+            **options: Consumer options as keywords, such as `max_poll_records=100`. They take precedence over
+                `config`. See `ConsumerConfig`.
+
+        Returns:
+            The consumer. Close it, or use it as a context manager.
+
+        Raises:
+            ConfigError: An option is unknown or has an invalid value.
+        """
         self._check_open()
-        return self._make_consumer(self._consumer_config.from_options(options, config))
+        return self._make_consumer(self._clients.consumer_config.from_options(options, config))
 
     def _make_consumer(self, config: ConsumerConfig) -> Consumer:
         self._check_open()
-        consumer = self._new_consumer(config, self._forget_consumer)
-        self._consumers[consumer] = None
-        return consumer
-
-    def _new_consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
-        return Consumer(self._owned, config, on_close)
-
-    def _forget_producer(self, closed: Producer) -> None:
-        self._producers.pop(closed, None)
-
-    def _forget_consumer(self, closed: Consumer) -> None:
-        self._consumers.pop(closed, None)
+        lifeline = Lifeline()
+        given = {name: getattr(config, name) for name in ("key_deserializer", "value_deserializer")}
+        detached = {name: lifeline.function(name, function) for name, function in given.items()}
+        consumer = self._clients.consumer(msgspec.structs.replace(config, **detached), self._consumers.remove)
+        handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline)
+        self._consumers.add(consumer, handle, lifeline)
+        return handle
 
     def consumer_group(
         self,
@@ -312,19 +391,35 @@ class Cluster(SuggestsNames, Listens, HasSql):
         config: Mapping[str, Any] | None = None,
         **options: Any,
     ) -> ConsumerGroup:
-        """A group of consumers that share topics. `topics`: names or a compiled pattern; options are
-        `ConsumerConfig`'s.
+        """Return a handle for a consumer group, whose members share the partitions of its topics.
+
+        This call does not join the group. Use `ConsumerGroup.consumer` or `ConsumerGroup.run` to consume.
+
+        Args:
+            group_id: The name of the group.
+            topics: A topic name, several names, or a compiled regular expression. It can be omitted if you
+                only inspect or manage the group.
+            config: Consumer options for the members, under Kafka's names.
+            **options: Consumer options as keywords. They take precedence over `config`. See `ConsumerConfig`.
+
+        Returns:
+            The group.
+
+        Raises:
+            InvalidGroupIdError: `group_id` is empty or is not a string.
+            ConfigError: An option is unknown or has an invalid value.
         """
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
         if not isinstance(group_id, str) or not group_id:
             raise InvalidGroupIdError(
-                f"a group's name is a str that is not empty, not {group_id!r}", group_id=group_id
+                f"invalid group_id={group_id!r}: expected a non-empty string", group_id=group_id
             )
-        parsed = self._consumer_config.from_options({**options, "group_id": group_id}, config)
+        parsed = self._clients.consumer_config.from_options({**options, "group_id": group_id}, config)
         wanted = None if topics is None else checked_topics(topics)
-        return ConsumerGroup(self._backend, group_id, wanted, parsed, self._make_consumer)
+        on_reset = self._consumers.deferred_commits.discard
+        return ConsumerGroup(self._backend, group_id, wanted, parsed, self._make_consumer, on_reset)
 
     def process(
         self,
@@ -338,23 +433,46 @@ class Cluster(SuggestsNames, Listens, HasSql):
         stop_at_end: bool = False,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
-    ) -> None:
-        """Read, process, write: `handler(record)` for every record of a group, its output to topic `to`.
+    ) -> Report:
+        """Run a consume-transform-produce loop, with exactly-once semantics by default.
 
-        handler:      returns None, a value (it goes with the record's key), a (key, value), a Record, or a list or
-                      generator of those. `Record("alerts", value=...)` goes to the topic it names instead.
-        exactly_once: output and progress are one transaction a poll; only committed records are read. False: at least
-                      once, the progress is committed after the output is written.
-        on_error:     as in `ConsumerGroup.run`; also of output that cannot be sent. What is finished is committed.
-        producer:     options of the producers, such as {"value_serializer": "json"}. options: of the members.
-        Blocks until `group.stop()`, Ctrl-C, an error, or - with `stop_at_end` - until everything there was at the start
-        is processed.
+        Call `handler(record)` for every record that the group consumes, and write the output to the topic
+        `to`. Block until `group.stop()` is called, Ctrl-C is pressed or an error occurs, or, with
+        `stop_at_end`, until all records that existed at the start have been processed.
+
+        Args:
+            group: The consumer group to read with.
+            handler: A function that takes a `Record` and returns `None` (no output), a value (sent with the
+                input record's key), a `(key, value)` tuple, a `Record`, or a list or generator of these. A
+                record that names a topic, such as `Record("alerts", value=...)`, is sent to that topic.
+            to: The output topic. It can be omitted if every output is a `Record` that names its topic.
+            exactly_once: Commit the output and the offsets of each poll in one transaction, and read only
+                committed records. If false, delivery is at least once: offsets are committed after the output
+                has been written.
+            workers: The number of group members to run, each in its own thread.
+            on_error: The error policy, as in `ConsumerGroup.run`. It also applies to output that cannot be
+                sent. Records that were processed before the error are committed.
+            stop_at_end: Return after processing the records that existed at the start.
+            producer: Options for the producers, such as `{"value_serializer": "json"}`.
+            **options: Consumer options for the members. See `ConsumerConfig`.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            ConfigError: An argument is invalid, or an output has no topic.
+
+        Example:
+            ```python
+            group = cluster.consumer_group("shouting", ["words"])
+            cluster.process(group, lambda record: record.value.upper(), to="loud", stop_at_end=True)
+            ```
         """
-        from streamlog.client.groups.consumer_group import carry_out
+        from streamlog.client.groups.consumer_group import execute_run
 
         options["stop_at_end"] = stop_at_end
         run = self._process_run(group, handler, to, exactly_once, workers, on_error, producer, options)
-        carry_out(group, run)
+        return execute_run(group, run)
 
     def _process_run(
         self,
@@ -385,93 +503,133 @@ class Cluster(SuggestsNames, Listens, HasSql):
         )
 
     def state_store(self, name: str, directory: str | os.PathLike[str] | None = None) -> StateStore:
-        """A small key-value store of bytes for state that can be computed again. It belongs to one process at a time.
+        """Open or create a small key-value store for state that can be recomputed.
 
+        Keys and values are bytes. A store can be open in only one process at a time.
+
+        Args:
+            name: The name of the store.
+            directory: The directory in which to keep the store. By default, it is kept with the cluster, so
+                the store of a `":memory:"` cluster is deleted along with the cluster.
+
+        Returns:
+            The open store.
+
+        Raises:
+            ClusterLockedError: The store is already open, in this process or another.
+            ConfigError: `name` is empty or is not a string.
+
+        Example:
+            ```python
             with cluster.state_store("shop") as store:
                 store.write([(b"a", b"1"), (b"b", b"2")])
-
-        directory: where it lies; None = with the cluster (one in memory takes it along when it goes).
-        Raises     ClusterLockedError while it is open elsewhere, ConfigError.
+            ```
         """
         from streamlog.client.state_store import StateStore, file_name
 
         self._check_open()
-        place = os.path.join(self._streams_path() if directory is None else directory, file_name(name))
+        location = os.path.join(
+            self._admin.streams_path() if directory is None else directory, file_name(name)
+        )
         store = StateStore(
-            name, os.path.abspath(place), self._backend.runtime, self._forget_store, directory is None
+            name, os.path.abspath(location), self._backend.runtime, self._unregister_store, directory is None
         )
         self._stores[store] = None
         return store
 
-    def _streams_path(self) -> str:
-        return self._owned.directory.streams_path
-
-    def _forget_store(self, closed: StateStore) -> None:
+    def _unregister_store(self, closed: StateStore) -> None:
         self._stores.pop(closed, None)
 
     @property
     @retried
     def groups(self) -> list[str]:
-        """The names of all groups that have members or committed offsets, sorted."""
+        """The sorted names of all consumer groups that have members or committed offsets."""
         self._check_open()
-        return [
-            hosted.group_id for hosted in self._owned.coordinator.groups() if not hosted.machine.is_vacant
-        ]
+        return self._admin.groups()
 
-    # -- the rest ----------------------------------------------------------------------------------------------------
+    # -- metrics, maintenance and closing --------------------------------------------------------------------
 
     def metrics(self) -> Metrics:
-        """Every metric now, by Kafka's MBean name; `.prometheus()` has them as text."""
+        """Take a snapshot of all metrics.
+
+        Returns:
+            The metrics, keyed by Kafka's MBean names. `Metrics.prometheus` formats them for Prometheus.
+        """
         self._check_open()
-        return self._backend.metrics.snapshot()
+        with self._backend.together():  # batches the requests for consumer lag
+            return self._backend.metrics.snapshot()
 
     def clean(self) -> CleanerReport:
-        """Enforce retention and compact, now, instead of when the cleaner would."""
+        """Apply retention and compaction now, without waiting for the background cleaner.
+
+        Returns:
+            A report with the number of partitions trimmed by retention (`retained`), the number of partitions
+            compacted (`compacted`) and the bytes freed by compaction (`compacted_bytes`).
+        """
         self._check_open()
-        return self._owned.housekeeping.run_now()
+        return self._admin.clean()
 
     def backup(self, path: str | os.PathLike[str]) -> None:
-        """Copy the cluster into a new directory while it is in use. Raises StorageError if that exists."""
+        """Copy the cluster to a new directory. The cluster remains usable during the backup.
+
+        Args:
+            path: The directory to create.
+
+        Raises:
+            StorageError: The directory already exists, or the copy failed.
+        """
         self._check_open()
         from pathlib import Path
 
-        self._owned.backup(Path(path))
+        self._admin.backup(Path(path))
 
     def close(self) -> None:
-        """Flush the producers, close the consumers, and close the cluster when nobody else has it open. Idempotent."""
+        """Close this object and its producers, consumers and state stores. Producers are flushed first.
+
+        If the same cluster was opened several times in this process, it shuts down when the last of these
+        objects is closed. This method is idempotent.
+        """
         self._close()
 
-    def _close(self, *, left_by: BaseException | None = None, commit: bool = True) -> None:
-        """left_by: the exception that leaves `with`; it has a say in whether consumers commit, see `may_follow`."""
+    def _close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
+        """Close the cluster.
+
+        `exit_exception` is the exception that ended the `with` block. It affects whether consumers commit;
+        see `ConsumerEngine._may_commit_after`.
+        """
         if self._closed:
             return
         if self._backend.is_foreign:
             self._closed = True
-            return  # the parent's cluster: nothing here is ours to flush or to release
+            return  # inherited through fork: only the parent may flush or release it
+        if closes_in_thread(self):
+            return
         if self._producers:
             from streamlog.client.producing.producer import closes_later
 
             if closes_later(list(self._producers), self.close):
                 return
         if self._sql is not None and not self._backend.closed:
-            self._sql.close()  # its queries still need all of us
+            self._sql.close()  # first, because running queries still use the cluster
         for call in list(self._called_before_closing.values()):
             call()
         self._closed = True
         try:
-            ends: list[Callable[[], None]] = []
+            ends: list[Callable[[], None]] = [self._consumers.stop, self._producers.stop]
             if not self._backend.closed:
                 ends += [
-                    partial(engine_of(consumer).close, left_by=left_by, commit=commit)
+                    partial(engine_of(consumer).close, exit_exception=exit_exception, commit=commit)
                     for consumer in list(self._consumers)
                 ]
+                if commit and exit_exception is None:
+                    ends.append(self._consumers.deferred_commits.commit)
                 ends += [producer.close for producer in list(self._producers)]
                 ends += [store.close for store in list(self._stores)]
-            call_all([*ends, self._let_go])
+            call_all([*ends, self._producers.raise_failure, self._release_handle])
         finally:
-            self._closed = self not in self._opened.handles  # else it is closed by closing it again
+            self._closed = self not in self._opened.handles  # if not released, `close` can be retried
 
-    def _let_go(self) -> None:
+    def _release_handle(self) -> None:
         with registry.lock:
             self._opened.handles.pop(self, None)
             if not self._opened.handles:
@@ -480,4 +638,4 @@ class Cluster(SuggestsNames, Listens, HasSql):
     def _check_open(self) -> None:
         self._backend.check_usable()
         if self._closed:
-            self._backend.refuse_closed()
+            self._backend.raise_closed()

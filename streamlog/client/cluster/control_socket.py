@@ -1,17 +1,19 @@
-"""A socket in a cluster's directory, by which other processes ask what the owner runs, and have it changed.
+"""A Unix socket through which other processes query and control the process that owns a cluster directory.
 
-    ask(DIR, {"verb": "pause", "name": "logs"}) --> DIR/CONTROL --> each function that `answering` has added there
-                          [answers that are not None] <------------'
+    ask(DIR, {"verb": "pause", "name": "logs"}) --> DIR/CONTROL --> each handler registered with `answering`
+                          [results that are not None] <------------'
 
-A request and its reply are one line of JSON each, and a connection is for one request.
+Each connection carries one request and one response, each a single line of JSON.
 
 Invariants:
- 1. The socket is made under the directory's lock. One that is there already is that of a dead owner, and goes.
- 2. Nobody else may connect: its mode is 0600 before it listens.
- 3. Who is silent, endless or many holds up nobody: each request has a thread, a time and a size.
- 4. A forked child closes its copy. Else a dead parent's socket would take requests that nobody reads.
+ 1. The socket is created while the directory lock is held, so an existing socket is stale and is removed.
+ 2. Other users cannot connect: the mode is set to 0600 before the socket starts listening.
+ 3. A misbehaving client cannot block the others: each request has its own thread, a timeout and a size limit,
+    and the number of clients is limited.
+ 4. A forked child closes its copy. Otherwise the socket would keep accepting requests after the parent died.
 
-Source: unix(7).   Not implemented: systems without /proc, if the directory's path is longer than a socket's address.
+Source: unix(7).
+Not implemented: directory paths that are too long for a socket address, on systems without /proc.
 """
 
 from __future__ import annotations
@@ -24,40 +26,42 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.clock import SystemClock
 from streamlog.runtime import WARNING, Logger, Runtime, new_lock
+from streamlog.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
+    from selectors import BaseSelector
     from socket import socket as Socket
 
     from streamlog.client.cluster.cluster import Cluster
 
 SOCKET: Final = "CONTROL"
 ADDRESS_BYTES_MAX: Final = 100
-"""Linux takes 108, macOS 104."""
+"""The longest socket path used directly. The limit is 108 bytes on Linux and 104 on macOS."""
 REQUEST_BYTES_MAX: Final = 64 * 1024
 REQUEST_MS_MAX: Final = 5_000
-"""So long a client may take to say what it wants, and to take the reply."""
+"""The time allowed for a client to send its request, and again to receive the response."""
 REPLY_MS_MAX: Final = 60_000
-"""So long a client waits: a connector that is restarted finishes its batch first."""
+"""The time a client waits for the response. Restarting a connector first completes its current batch."""
 CLIENTS_MAX: Final = 32
 
-Answer = Callable[[dict[str, Any]], Any]
+Handler = Callable[[dict[str, Any]], Any]
 
 
-class NobodyAnswersError(Exception):
-    """No process runs anything in that directory that could be asked."""
+class NoListenerError(Exception):
+    """No process is listening on the directory's control socket."""
 
 
-def answering(cluster: Cluster, answer: Answer) -> Callable[[], None]:
-    """Have `answer` called with each request to this cluster's directory. Returns what ends that.
+def answering(cluster: Cluster, handler: Handler) -> Callable[[], None]:
+    """Register a handler for requests to the cluster's directory, and return a function that unregisters it.
 
-    answer: returns None if the request is not for it. It runs in a thread of its own.
+    The handler runs in a separate thread. It returns None for requests that are not addressed to it.
     """
     backend = cluster._backend
     directory = backend.directory
     if directory.in_memory or directory.read_only:
-        return _nothing  # nobody else can know it, or it has another owner
+        # Other processes cannot find an in-memory cluster, and this process cannot control a read-only one.
+        return _nothing
     with _lock:
         control = _controls.get(backend)
         if control is None:
@@ -66,19 +70,20 @@ def answering(cluster: Cluster, answer: Answer) -> Callable[[], None]:
             except OSError as error:
                 Logger().log(
                     WARNING,
-                    "other processes cannot ask what runs in %s: no socket can be made there (%s)",
+                    "cannot create a control socket in %s (%s), so other processes cannot query or control "
+                    "the workers of this process",
                     directory.location,
                     error.strerror or error,
                 )
                 return _nothing
             _controls[backend] = control
-        control.answers.append(answer)
+        control.handlers.append(handler)
 
     def end() -> None:
         with _lock:
-            if answer in control.answers:
-                control.answers.remove(answer)
-                if not control.answers:
+            if handler in control.handlers:
+                control.handlers.remove(handler)
+                if not control.handlers:
                     _controls.pop(backend, None)
                     control.close()
 
@@ -86,10 +91,10 @@ def answering(cluster: Cluster, answer: Answer) -> Callable[[], None]:
 
 
 def ask(location: str | os.PathLike[str], request: dict[str, Any], ms_max: int = REPLY_MS_MAX) -> list[Any]:
-    """What the directory's owner answers: one for each worker that the request is for.
+    """Send a request to the directory's owner, and return one response per worker that handled it.
 
-    ms_max: how long it may take.
-    Raises NobodyAnswersError; RuntimeError with what went wrong there; OSError.
+    `ms_max` is the timeout. Raise NoListenerError if no process is listening, RuntimeError if a handler
+    failed, or OSError.
     """
     import socket
 
@@ -99,22 +104,25 @@ def ask(location: str | os.PathLike[str], request: dict[str, Any], ms_max: int =
             with _address(os.fspath(location)) as address:
                 client.connect(address)
         except (FileNotFoundError, ConnectionRefusedError) as error:
-            raise NobodyAnswersError from error
+            raise NoListenerError from error
         client.sendall(msgspec.json.encode(request) + b"\n")
-        reply = msgspec.json.decode(_line(client, ms_max, None) or b'{"error": "it has ended"}')
+        reply = msgspec.json.decode(
+            _line(client, ms_max, None)
+            or b'{"error": "the process closed the connection without responding"}'
+        )
     if "error" in reply:
         raise RuntimeError(reply["error"])
-    answers: list[Any] = reply["answers"]
-    return answers
+    responses: list[Any] = reply["answers"]
+    return responses
 
 
 class _Control:
-    """The socket, and the thread that listens to it."""
+    """The control socket and its listener thread."""
 
     def __init__(self, location: str, runtime: Runtime) -> None:
         import socket
 
-        self.answers: list[Answer] = []
+        self.handlers: list[Handler] = []
         self._runtime = runtime
         self._path = os.path.join(location, SOCKET)
         self._clients: set[Socket] = set()
@@ -129,45 +137,48 @@ class _Control:
             self._inode = os.stat(self._path).st_ino
             self._listener.listen(CLIENTS_MAX)
             self._listener.setblocking(False)
-            self._told, self._tell = socket.socketpair()
+            self._stop_receiver, self._stop_sender = socket.socketpair()
         except BaseException:
             self._listener.close()
             raise
         self._task = runtime.spawn("streamlog-control", self._listen)
 
     def close(self) -> None:
-        """Whoever has been asked still replies."""
-        self._tell.close()
+        """Stop listening and remove the socket. Requests in progress still get their response."""
+        self._stop_sender.close()
         self._task.join()
         with suppress(OSError):
-            if os.stat(self._path).st_ino == self._inode:  # else a newer owner's
+            if os.stat(self._path).st_ino == self._inode:  # otherwise it belongs to a newer owner
                 os.unlink(self._path)
 
-    def forget(self) -> None:
-        """In a forked child: the parent goes on."""
-        self.answers.clear()
-        for one in (self._listener, self._told, self._tell):
+    def close_in_child(self) -> None:
+        """Close a forked child's copies of the sockets without affecting the parent."""
+        self.handlers.clear()
+        for one in (self._listener, self._stop_receiver, self._stop_sender):
             one.close()
 
     def _listen(self) -> None:
         from selectors import EVENT_READ, DefaultSelector
 
-        with self._listener, self._told, DefaultSelector() as selector:
+        with self._listener, self._stop_receiver, DefaultSelector() as selector:
             selector.register(self._listener, EVENT_READ)
-            selector.register(self._told, EVENT_READ)
-            while all(key.fileobj is not self._told for key, _ in selector.select()):
-                try:
-                    client, _ = self._listener.accept()
-                except BlockingIOError:
-                    continue  # it has left again
-                except OSError:  # too many open files
-                    self._waiter.wait(100)
-                    continue
-                if len(self._clients) >= CLIENTS_MAX:
-                    client.close()
-                    continue
-                self._clients.add(client)
-                self._runtime.spawn("streamlog-control-client", partial(self._serve, client))
+            selector.register(self._stop_receiver, EVENT_READ)
+            self._accept_until_closed(selector)
+
+    def _accept_until_closed(self, selector: BaseSelector) -> None:
+        while all(key.fileobj is not self._stop_receiver for key, _ in selector.select()):
+            try:
+                client, _ = self._listener.accept()
+            except BlockingIOError:
+                continue  # the client has already disconnected
+            except OSError:  # too many open files
+                self._waiter.wait(100)
+                continue
+            if len(self._clients) >= CLIENTS_MAX:
+                client.close()
+                continue
+            self._clients.add(client)
+            self._runtime.spawn("streamlog-control-client", partial(self._serve, client))
 
     def _serve(self, client: Socket) -> None:
         try:
@@ -177,20 +188,20 @@ class _Control:
                 client.settimeout(REQUEST_MS_MAX / 1000)
                 client.sendall(msgspec.json.encode(reply) + b"\n")
         except (OSError, msgspec.MsgspecError):
-            pass  # it has left, or speaks another language
+            pass  # the client disconnected or sent an invalid request
         finally:
             self._clients.discard(client)
 
     def _reply(self, request: dict[str, Any]) -> dict[str, Any]:
         try:
-            answers = [answer(request) for answer in [*self.answers]]
+            responses = [handler(request) for handler in [*self.handlers]]
         except Exception as error:
             return {"error": str(error) or type(error).__name__}
-        return {"answers": [answer for answer in answers if answer is not None]}
+        return {"answers": [response for response in responses if response is not None]}
 
 
 def _line(client: Socket, ms_max: int, bytes_max: int | None) -> bytes:
-    """What comes up to a newline; what there is if the other side ends. Raises TimeoutError."""
+    """Read until a newline, end of file or `bytes_max`. Raise TimeoutError after `ms_max`."""
     clock = SystemClock()
     until_ms = clock.monotonic_ms() + ms_max
     line = bytearray()
@@ -207,7 +218,7 @@ def _line(client: Socket, ms_max: int, bytes_max: int | None) -> bytes:
 
 @contextmanager
 def _address(location: str) -> Iterator[str]:
-    """The socket's path, or a shorter one to the same place."""
+    """Yield the socket's path, or a shorter equivalent through /proc if it is too long."""
     path = os.path.join(location, SOCKET)
     if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
         yield path
@@ -227,13 +238,13 @@ _lock = new_lock()
 _controls: dict[Any, _Control] = {}
 
 
-def _forget_all() -> None:
+def _reset_after_fork() -> None:
     global _lock
     _lock = new_lock()
     for control in _controls.values():
-        control.forget()
+        control.close_in_child()
     _controls.clear()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_all)
+    os.register_at_fork(after_in_child=_reset_after_fork)

@@ -1,4 +1,4 @@
-"""What the rest of this package asks of a cluster. Programs have no use for it, so it is not among their names."""
+"""Accessors that give the rest of the package a cluster's private state without adding to its public API."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.cluster.options import topic_overrides
 
 if TYPE_CHECKING:
-    from streamlog.broker.cluster.cluster import BrokerCluster
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
@@ -20,47 +19,47 @@ if TYPE_CHECKING:
 
 
 def backend_of(cluster: Cluster) -> Backend:
-    """What a cluster stands on."""
+    """Return the cluster's backend."""
     return cluster._backend
 
 
-def brokers_of(cluster: Cluster) -> BrokerCluster:
-    """The same of a cluster whose brokers run in this process."""
-    return cluster._owned
-
-
 def runtime_of(cluster: Cluster) -> Runtime:
-    """The time, chance and threads that a cluster lives with."""
+    """Return the runtime that provides the cluster's clock, random numbers and threads."""
     return cluster._backend.runtime
 
 
 def producers_of(cluster: Cluster) -> list[Producer]:
-    """The open producers, also of others who share the cluster in this process."""
+    """Return the open producers of all `Cluster` objects that share this cluster."""
     return [producer for one in list(cluster._opened.handles) for producer in list(one._producers)]
 
 
 def consumers_of(cluster: Cluster) -> list[Consumer]:
-    """The same of consumers."""
+    """Return the open consumers of all `Cluster` objects that share this cluster."""
     return [consumer for one in list(cluster._opened.handles) for consumer in list(one._consumers)]
 
 
 def abandon(cluster: Cluster, producer: Producer) -> None:
-    """Leave a producer as it is when the cluster is closed, as one whose process has died."""
-    cluster._forget_producer(producer)
+    """Stop tracking a producer, so that closing the cluster does not flush it, as if its process had died."""
+    for kept in cluster._producers:
+        if cluster._producers.handle_of(kept) is producer:
+            cluster._producers.remove(kept)
 
 
 def images_of(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicImage]:
-    """Many topics at one look, without those that are not there."""
-    return cluster._images(names)
+    """Return the metadata of several topics from one lookup, omitting those that do not exist."""
+    return cluster._admin.images(names)
 
 
 def topic_options(options: Mapping[str, str | None]) -> Mapping[str, Any]:
-    """Options of a topic as a cluster takes them; None = its default. Raises ConfigError."""
+    """Validate and normalize topic options, where None resets an option. Raise ConfigError if invalid."""
     return topic_overrides(options, resets=True)
 
 
 def before_closing(cluster: Cluster, call: Callable[[], None]) -> Callable[[], None]:
-    """Have something called while a cluster that is being closed still takes records. Returns what forgets it."""
+    """Register a callback that runs at the start of `close`, while the cluster still accepts records.
+
+    Return a function that unregisters it.
+    """
     key = object()
     cluster._called_before_closing[key] = call
     return lambda: cluster._called_before_closing.pop(key, None) and None
@@ -69,15 +68,17 @@ def before_closing(cluster: Cluster, call: Callable[[], None]) -> Callable[[], N
 def make_producer(
     cluster: Cluster, config: Mapping[str, Any] | None, options: dict[str, Any], loop: CallersLoop
 ) -> Producer:
-    """As `cluster.producer`, for an event loop that it must not hold up."""
-    return cluster._make_producer(cluster._producer_config.from_options(options, config), loop)
+    """Create a producer like `cluster.producer`, for use in an event loop that must not block."""
+    return cluster._make_producer(cluster._clients.producer_config.from_options(options, config), loop)
 
 
 def processing_producer(
     cluster: Cluster, config: Mapping[str, Any] | None = None, **options: Any
 ) -> Producer:
-    """A producer for who runs handlers. Where another process may run the same, the transactional id is made its own:
-    else one would fence the other.
+    """Create a producer for a worker that runs handlers.
+
+    If other processes may run the same program, add a per-process suffix to the transactional id so that they
+    do not fence each other.
     """
     name, own_name = options.get("transactional_id"), cluster._backend.own_name
     if name is not None and own_name:
@@ -86,5 +87,5 @@ def processing_producer(
 
 
 def process_run(cluster: Cluster, *arguments: Any) -> ProcessRun:
-    """What `cluster.process` carries out."""
+    """Create the `ProcessRun` that `cluster.process` would execute."""
     return cluster._process_run(*arguments)

@@ -1,94 +1,104 @@
-"""`cluster.listen`: an address for real Kafka clients, and how much they may use.
-
-What listens stands on a higher floor (`wire`); it is found by its name, as a plug-in would be.
-"""
+"""`Cluster.listen`, which serves the Kafka protocol, and the quotas of the clients that connect."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from streamlog.broker.cluster.cluster import BrokerCluster
-    from streamlog.client.backend import Backend
+    from streamlog.client.admin import Admin
 
 
 class Listener(Protocol):
-    """Serves Kafka clients until it is closed; leaving `with` closes it."""
+    """A running Kafka-protocol server, returned by `Cluster.listen`. It closes when a `with` block exits."""
 
     @property
     def bootstrap_servers(self) -> str:
-        """What Kafka clients take as `bootstrap.servers`."""
+        """The value for the `bootstrap.servers` option of Kafka clients."""
 
     @property
     def port(self) -> int:
-        """The first broker's."""
+        """The port of the first broker."""
 
     def close(self) -> None:
-        """Break off all connections and free the addresses. Idempotent."""
+        """Close all connections and release the ports. This method is idempotent."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *_: object) -> None: ...
 
 
-LISTENER: Final = "streamlog.wire.listener"
+class ListenerMixin:
+    """The methods of `Cluster` that serve Kafka clients."""
 
-
-class Listens:
-    """The part of a cluster that lets Kafka clients in."""
-
-    _backend: Backend
-
-    @property
-    def _owned(self) -> BrokerCluster:
-        """The brokers of this process. Other clusters answer by themselves what is asked of these, or refuse it."""
-        return cast("BrokerCluster", self._backend)
+    _admin: Admin
+    _check_open: Callable[[], None]
 
     @property
     def cluster_id(self) -> str:
-        """Kafka's id of this cluster, as its clients see it: the same as long as the directory lives, also in copies."""
-        from streamlog.broker.remote_clients.serving_clients import cluster_id
-
-        self._backend.check_usable()
-        return cluster_id(self._owned.metadata.environment)
+        """The cluster id that Kafka clients see. It never changes, and copies of the directory share it."""
+        self._check_open()
+        return self._admin.cluster_id()
 
     def listen(self, host: str = "127.0.0.1", port: int = 0, **options: Any) -> Listener:
-        """Let real Kafka clients in: `listener.bootstrap_servers` is what they connect to. Closing the cluster closes it.
+        """Start a Kafka-protocol server, so that standard Kafka clients can connect to this cluster.
 
-        host:    where to listen. Addresses that other machines reach need `users`, or `client_ca`, or `insecure=True`.
-        port:    of the first broker, the others get the next ones; 0 = any that are free.
-        options: `auto_create_topics` (True, as Kafka's default), `users={"alice": "secret"}`, `certificate` and `key` for
-                 TLS, and those that `docs/listener.md` lists.
-        Raises   ListenerError if the address cannot be had or would let everybody in, ConfigError for an option.
+        Closing the cluster also closes the listener.
+
+        Args:
+            host: The address to listen on. An address that other machines can reach requires `users`,
+                `client_ca` or `insecure=True`.
+            port: The port of the first broker. The other brokers use the following ports. With 0, free ports
+                are chosen.
+            **options: Listener options, such as `auto_create_topics` (true by default, as in Kafka),
+                `users={"alice": "secret"}` for authentication, and `certificate` and `key` for TLS. The
+                manual's page on the listener lists them all.
+
+        Returns:
+            The listener. Clients connect to its `bootstrap_servers`.
+
+        Raises:
+            ListenerError: The address is unavailable, or other machines could connect without authentication.
+            ConfigError: An option is unknown or has an invalid value.
+
+        Example:
+            ```python
+            with cluster.listen() as listener:
+                producer = confluent_kafka.Producer({"bootstrap.servers": listener.bootstrap_servers})
+            ```
         """
-        from importlib import import_module
-
-        self._backend.check_usable()
-        listener: Listener = import_module(LISTENER).listen(self._backend, host, port, options)
-        return listener
+        self._check_open()
+        return self._admin.listen(host, port, options)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:
-        """The quotas of real clients, by user and client id; None: whoever it is, "": each without its own."""
-        self._backend.check_usable()
-        return {of_whom: dict(limits) for of_whom, limits in self._owned.metadata.image.client_quotas.items()}
+        """The quotas of Kafka clients, keyed by `(user, client_id)`.
+
+        In a key, `None` means that the quota does not depend on that part. `""` is the default for every user
+        or client id that has no quota of its own.
+        """
+        self._check_open()
+        return self._admin.client_quotas()
 
     def alter_client_quotas(
         self, quotas: Mapping[str, float | None], user: str | None = None, client_id: str | None = None
     ) -> None:
-        """Say how much of each broker real clients may use, in this and later openings. Who uses more has to wait.
+        """Set per-broker quotas for Kafka clients (KIP-546). Clients that exceed a quota are throttled.
 
-        quotas:  `producer_byte_rate` and `consumer_byte_rate` in bytes a second, `request_percentage` of one thread; None
-                 lifts one, and those that are not named stay.
-        user, client_id: whose they are; "" = each that has none of its own; both = of that user with that id.
-        Raises   InvalidRequestError: nothing was changed.
-        Source   KIP-546; which of several holds: `core.access.client_quotas`.
+        Quotas are stored and still apply after the cluster is reopened. If several match a client, the most
+        specific one applies, and a user's quota takes precedence over a client id's.
+
+        Args:
+            quotas: Values for `producer_byte_rate` and `consumer_byte_rate` (bytes per second) or
+                `request_percentage` (percent of one thread). `None` removes a quota. Omitted quotas are
+                unchanged.
+            user: The user that the quotas apply to. `""` sets the default for users without their own quota.
+            client_id: The client id that the quotas apply to, or `""` for the default. If `user` is also
+                given, the quotas apply to that combination.
+
+        Raises:
+            InvalidRequestError: The arguments are invalid. Nothing was changed.
         """
-        from streamlog.broker.remote_clients.client_quotas import Alteration, alter_client_quotas
-
-        self._backend.check_usable()
-        (error,) = alter_client_quotas(self._owned, [Alteration(user, client_id, dict(quotas))])
-        if error is not None:
-            raise error
+        self._check_open()
+        self._admin.alter_client_quotas(quotas, user, client_id)

@@ -1,4 +1,4 @@
-"""Topic options on their way from the user into the metadata log: checked, as text, by Kafka's dotted names."""
+"""Validate topic options and convert them to their stored form: string values keyed by Kafka's names."""
 
 from __future__ import annotations
 
@@ -21,37 +21,37 @@ def topic_overrides(config: Mapping[str, Any] | None, *, resets: Literal[True]) 
 def topic_overrides(
     config: Mapping[str, Any] | None, *, resets: bool = False
 ) -> dict[str, str] | dict[str, str | None]:
-    """Overrides as the metadata log keeps them. Raises ConfigError for an unknown option or an impossible value.
+    """Return topic options in their stored form. Raise ConfigError for an unknown option or invalid value.
 
-    resets: None as a value is allowed and means "back to the default".
+    If `resets` is true, a value of None is allowed and resets the option to its default.
     """
     if not isinstance(config, Mapping):
         if config is None:
             return {}
-        raise TopicConfig.no_mapping(config)
+        raise TopicConfig.not_a_mapping_error(config)
     return TopicConfig.stored_changes(config) if resets else TopicConfig.stored(config)
 
 
 def different_options(
     backend: Backend, topic: str, overrides: Mapping[str, str]
 ) -> list[tuple[str, object, object]]:
-    """(option, wanted, in force) of those options of a topic that are not in force as `overrides` has them.
+    """Return (option, requested, effective) for each override that differs from the topic's effective value.
 
-    What has no effect makes no difference.
+    Options that have no effect in streamlog are ignored.
     """
-    there = backend.topic_config(topic)
+    effective = backend.topic_config(topic)
     wanted = TopicConfig.with_overrides({**backend.topic(topic).config, **overrides}, backend.config)
-    idle = TopicConfig.without_effect(overrides)
-    fields = [(option, option.replace(".", "_")) for option in overrides if option not in idle]
-    pairs = [(option, getattr(wanted, field), getattr(there, field)) for option, field in fields]
+    ineffective = TopicConfig.without_effect(overrides)
+    fields = [(option, option.replace(".", "_")) for option in overrides if option not in ineffective]
+    pairs = [(option, getattr(wanted, field), getattr(effective, field)) for option, field in fields]
     return [(option, new, old) for option, new, old in pairs if new != old]
 
 
 def checked_factor(topic: str, factor: object) -> int:
-    """Raises InvalidReplicationFactorError."""
+    """Return `factor`, or raise InvalidReplicationFactorError if it is not an integer."""
     if isinstance(factor, bool) or not isinstance(factor, int):
         raise InvalidReplicationFactorError(
-            f"replication_factor={factor!r} of topic {topic!r}: allowed: an int >= 1",
+            f"invalid replication_factor={factor!r} for topic {topic!r}: expected an integer >= 1",
             topic=topic,
             value=factor,
         )
@@ -59,21 +59,21 @@ def checked_factor(topic: str, factor: object) -> int:
 
 
 def checked_assignment(assignment: Any) -> dict[int, list[int] | None]:
-    """What `reassign` was given. Raises ConfigError."""
-    allowed = "partition -> broker ids, such as {0: [3, 1]}; None cancels"
+    """Validate and normalize the argument of `reassign`. Raise ConfigError if it is malformed."""
     if isinstance(assignment, Mapping) and all(
         ids is None or (isinstance(ids, Iterable) and not isinstance(ids, (str, bytes)))
         for ids in assignment.values()
     ):
         return {number: None if ids is None else list(ids) for number, ids in assignment.items()}
     raise ConfigError(
-        f"reassign({assignment!r}): allowed: {allowed}",
+        f"invalid assignment={assignment!r} for reassign(): expected a mapping of partition numbers to "
+        f"broker ids, such as {{0: [3, 1]}}, in which None cancels a reassignment",
         option="assignment",
         value=assignment,
-        allowed=allowed,
+        allowed="partition -> broker ids, such as {0: [3, 1]}; None cancels",
     )
 
 
 def not_default(count: int) -> int:
-    """-1 asks the controller for its default; a user who passes it gets the range error like for any other number."""
+    """Replace a user's -1 with -2, which the controller rejects. It would take -1 to mean the default."""
     return -2 if count == -1 else count

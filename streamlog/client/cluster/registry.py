@@ -1,10 +1,10 @@
-"""Which clusters this process has open, and who holds them.
+"""The registry of clusters that are open in this process.
 
-A path that is opened twice is one cluster, counted: the last `close` closes it. `":memory:"` is private, `":memory:name"`
-is shared by name.
+Opening a path twice shares one reference-counted cluster, and the last `close` shuts it down. `":memory:"` is
+never shared, and `":memory:name"` is shared by name.
 
-Invariant: whatever opens or closes the environments of a directory holds `registry.lock`, so that the engine never sees
-one file opened twice in a process.
+Invariant: code that opens or closes a directory's LMDB environments holds `registry.lock`, so that LMDB never
+opens the same file twice in one process.
 """
 
 from __future__ import annotations
@@ -12,77 +12,102 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.runtime import call_all, new_lock
+from streamlog.runtime import call_all, call_in_thread, new_reentrant_lock
 
 if TYPE_CHECKING:
-    from streamlog.broker.readonly.reader import ClusterReader
-    from streamlog.client.backend import Backend
+    from streamlog.client.admin import Admin, ClientFactory
+    from streamlog.client.backend import Backend, ReadOnlyBackend
     from streamlog.client.cluster.cluster import Cluster
 
 MEMORY: Final = ":memory:"
 
 
 class OpenCluster:
-    """A backend and the clusters users hold of it: the last of them to close closes it."""
+    """A backend and the `Cluster` objects that share it. The backend closes when the last of them does."""
 
-    __slots__ = ("backend", "key", "options", "handles")
+    __slots__ = ("backend", "admin", "clients", "key", "options", "handles")
 
-    def __init__(self, backend: Backend, key: object, options: dict[str, Any]) -> None:
+    def __init__(
+        self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
+    ) -> None:
         self.backend = backend
+        self.admin = admin
+        self.clients = clients
         self.key = key
         self.options = options
         self.handles: dict[Cluster, None] = {}
 
     def close(self) -> None:
-        """Interrupted twice, it stays known: whoever opens the directory next finishes it."""
-        call_all((self.backend.close, self._forget))
+        """Close and unregister the backend.
 
-    def _forget(self) -> None:
+        An interrupted close is retried once. If the retry is also interrupted, the backend stays registered,
+        and the next `open` finishes closing it.
+        """
+        call_all((self.backend.close, self._unregister))
+
+    def _unregister(self) -> None:
         if registry.clusters.get(self.key) is self:
             del registry.clusters[self.key]
 
 
 class OpenReader:
-    """A directory that is open for reading, and how often."""
+    """A directory that is open for reading, with its reference count."""
 
     __slots__ = ("backend", "count")
 
-    def __init__(self, backend: ClusterReader) -> None:
+    def __init__(self, backend: ReadOnlyBackend) -> None:
         self.backend = backend
         self.count = 1
 
 
 class Registry:
-    """What is open, by `identity`."""
+    """The open clusters and readers, keyed by `identity`."""
 
     def __init__(self) -> None:
         self.clusters: dict[object, OpenCluster] = {}
         self.readers: dict[object, OpenReader] = {}
-        self.lock = new_lock()
+        self.lock = new_reentrant_lock()
 
-    def add(self, backend: Backend, key: object, options: dict[str, Any]) -> OpenCluster:
-        """Know a cluster that was just opened."""
-        opened = self.clusters[key] = OpenCluster(backend, key, options)
+    def add(
+        self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
+    ) -> OpenCluster:
+        """Register a newly opened cluster."""
+        opened = self.clusters[key] = OpenCluster(backend, admin, clients, key, options)
         return opened
 
-    def forget(self) -> None:
-        """In a forked child: what the parent has open is not open here."""
+    def clear_after_fork(self) -> None:
+        """Clear the registry in a forked child, which must not use the parent's clusters."""
         self.readers.clear()
         for opened in list(self.clusters.values()):
-            opened.backend.closed = True  # whoever looks is told why by `check_usable`
-            for producer in [one for cluster in list(opened.handles) for one in list(cluster._producers)]:
-                from streamlog.client.producing.producer import leave_to_parent
+            opened.backend.closed = True  # `check_usable` reports the fork as the reason
+            for producers in [cluster._producers for cluster in list(opened.handles) if cluster._producers]:
+                from streamlog.client.producing.producer import detach_after_fork
 
-                leave_to_parent(producer)
+                for handle in filter(None, map(producers.handle_of, producers)):
+                    detach_after_fork(handle)
         self.clusters.clear()
-        self.lock = new_lock()  # another thread of the parent may have held it
+        self.lock = new_reentrant_lock()  # another thread of the parent may have held it
 
 
 registry: Final = Registry()
 
 
+def closes_in_thread(cluster: Cluster) -> bool:
+    """Close `cluster` in a new thread if this thread holds the registry lock, and return whether it does.
+
+    This happens when a finalizer calls `close` while the thread is opening or closing a cluster.
+    """
+    is_nested = registry.lock._is_owned()
+    if is_nested:
+        call_in_thread(cluster._backend.runtime, cluster.close)
+    return is_nested
+
+
 def identity(text: str) -> object | None:
-    """What tells two openings of one cluster: the name of one in memory, device and inode of a directory; None: new."""
+    """Return the registry key: the name of an in-memory cluster, or the device and inode of a directory.
+
+    Return None for a private in-memory cluster or a path that cannot be examined, such as a new directory.
+    """
     if text.startswith(MEMORY):
         name = text[len(MEMORY) :]
         return f"{MEMORY}{name}" if name else None
@@ -94,4 +119,4 @@ def identity(text: str) -> object | None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=registry.forget)
+    os.register_at_fork(after_in_child=registry.clear_after_fork)

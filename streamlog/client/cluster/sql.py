@@ -1,6 +1,6 @@
-"""`cluster.sql`: questions to topics.
+"""The interface of `Cluster.sql`.
 
-What answers stands on a higher floor (`sql`); it is found by its name, as a plug-in would be.
+The implementation is in a higher layer (`sql`), so it is imported by name on first use, like a plug-in.
 """
 
 from __future__ import annotations
@@ -13,51 +13,76 @@ if TYPE_CHECKING:
 
 
 class Sql(Protocol):
-    """SQL over the topics of a cluster."""
+    """The SQL interface of a cluster, available as `cluster.sql`. Call it to execute a statement."""
 
     def __call__(self, text: str, *parameters: Any) -> Rows:
-        """The rows of a statement; of several, separated by `;`, those of the last one.
+        """Execute one SQL statement, or several separated by semicolons.
 
-        parameters: a value for each `?` in the text.
-        Raises SqlError, which shows the place.
+        Args:
+            text: The SQL text.
+            *parameters: One value for each `?` placeholder.
+
+        Returns:
+            The rows of the last statement.
+
+        Raises:
+            SqlError: A statement is invalid. The message shows the position of the error.
         """
 
     def function(
         self, given: Callable[..., Any] | None = None, *, name: str | None = None, returns: str = "ANY"
     ) -> Any:
-        """A decorator: a function of yours under its own name or another one, in all statements of this process.
+        """Register a Python function as a user-defined function for this process. Use it as a decorator.
 
-        returns: its type, such as "DOUBLE". It is not called where an argument is NULL: the result is NULL then.
+        If any argument is NULL, the function is not called and the result is NULL.
+
+        Args:
+            given: The function. Omit it to get a decorator that applies the other arguments.
+            name: The name in SQL. Defaults to the function's name.
+            returns: The SQL type of the result, such as `"DOUBLE"`.
+
+        Returns:
+            The function, or a decorator if `given` is omitted.
         """
 
     def run(self, stop_at_end: bool = False) -> None:
-        """Run the queries that CREATE ... AS SELECT and INSERT ... SELECT have made, until Ctrl-C, SIGTERM or `stop()`.
+        """Run the persistent queries defined by `CREATE ... AS SELECT` and `INSERT ... SELECT`.
 
-        stop_at_end: until all that is there now is computed.
+        Block until Ctrl-C, SIGTERM or `stop()`.
+
+        Args:
+            stop_at_end: Return after processing the records that exist now.
         """
 
     def stop(self) -> None:
-        """End `run`, from any thread: what is under way is committed first."""
+        """Make `run` commit its work in progress and return. Any thread may call this."""
 
     def close(self) -> None:
-        """The cluster is being closed: end the queries that run here."""
+        """Stop the queries that run in this process. `Cluster.close` calls this."""
 
     @property
     def has_queries(self) -> bool:
-        """Whether some go on: their tables are as new as their last run."""
+        """Whether any persistent queries are defined. Their results are updated only while they run."""
 
 
 SESSION: Final = "streamlog.sql.session"
 
 
 class HasSql:
-    """The part of a cluster that speaks SQL."""
+    """The `sql` property of `Cluster`."""
 
     _sql: Sql | None = None
 
     @property
     def sql(self) -> Sql:
-        """SQL over the topics: `cluster.sql("SELECT level, COUNT(*) FROM logs GROUP BY level")`; see `docs/sql.md`."""
+        """The SQL interface, for querying topics.
+
+        Example:
+            ```python
+            for row in cluster.sql("SELECT level, COUNT(*) FROM logs GROUP BY level"):
+                print(row)
+            ```
+        """
         if self._sql is None:
             from importlib import import_module
 

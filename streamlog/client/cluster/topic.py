@@ -1,4 +1,4 @@
-"""Topics and partitions as users hold them: names for things in the cluster, nothing cached."""
+"""The `Topic` and `Partition` classes, which cache nothing and query the cluster each time."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from streamlog.broker.partitions.reading import corrupt_at, reach_of, view_of
+from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
@@ -24,8 +24,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
+from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -36,11 +36,16 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
 
 READ_BYTES_MAX = 8 * 1024 * 1024
-_OF_VIEWS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
+_VIEW_CONSUMER_OPTIONS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
 
 
 class PartitionInfo:
-    """Where a partition is and how far it goes: what an event loop may ask for, too."""
+    """The metadata and offsets of a partition, shared by the blocking and asyncio APIs.
+
+    Attributes:
+        topic (str): The topic name.
+        number (int): The partition number.
+    """
 
     __slots__ = ("topic", "number", "_backend")
 
@@ -53,10 +58,10 @@ class PartitionInfo:
         try:
             image = self._image()
             try:
-                view = reach_of(self._hosted())
+                view = settled_view_of(self._hosted())
                 state = f"[{view.log_start_offset}, {view.high_watermark})"
             except (*FAILING_OVER, LeaderNotAvailableError):
-                state = "not served at the moment"
+                state = "unavailable"
             if len(image.replicas) > 1 or image.leader < 0:
                 state += f" leader={self.leader} isr={list(image.isr)} of {list(image.replicas)}"
         except UnknownTopicOrPartitionError:
@@ -77,78 +82,86 @@ class PartitionInfo:
 
     @property
     def topic_partition(self) -> TopicPartition:
+        """The topic name and partition number as a `TopicPartition`."""
         return TopicPartition(self.topic, self.number)
 
     @property
     def leader(self) -> int | None:
-        """The id of the broker that leads this partition; None if nobody does."""
+        """The id of the leader broker, or `None` if the partition has no leader."""
         leader = self._image().leader
         return None if leader < 0 else leader
 
     @property
     def replicas(self) -> tuple[int, ...]:
-        """The broker ids that hold it; the first is the preferred leader."""
+        """The ids of the brokers that have a replica. The first is the preferred leader."""
         return self._image().replicas
 
     @property
     def isr(self) -> tuple[int, ...]:
-        """The in-sync replicas."""
+        """The broker ids of the in-sync replicas (ISR)."""
         return self._image().isr
 
     @property
     def leader_epoch(self) -> int:
-        """Counts the leaders of this partition."""
+        """The leader epoch, which increases with each change of leader."""
         epoch = self._image().leader_epoch
         return epoch if epoch >= 0 else view_of(self._hosted()).leader_epoch
 
     @property
     @through_failover
     def log_start_offset(self) -> int:
+        """The lowest offset that can be read."""
         return view_of(self._hosted()).log_start_offset
 
     @property
     def high_watermark(self) -> int:
-        """Below this everything is replicated and readable.
+        """The offset below which all records are replicated and readable.
 
-        While another leader takes over, this and the other offsets wait for it, up to 1 s; if it has not learnt by then
-        what is replicated, this is what it knows.
-        Raises   LeaderNotAvailableError where nobody may lead.
+        During a leader change, this and the other offset properties wait up to 1 second for the new leader.
+        If the new leader has not confirmed the high watermark by then, its current value is returned.
+
+        Raises:
+            LeaderNotAvailableError: No replica can become the leader.
         """
-        return self._reach().high_watermark
+        return self._readable_view().high_watermark
 
     @property
     @through_failover
     def log_end_offset(self) -> int:
-        """The offset the next record will get."""
+        """The offset that the next record will get."""
         return view_of(self._hosted()).log_end_offset
 
     @property
     @through_failover
     def size_bytes(self) -> int:
-        """Bytes of the stored batches. Raises UnsupportedOperationError on a Kafka cluster."""
+        """The total size of the stored batches, in bytes.
+
+        Raises:
+            UnsupportedOperationError: The partition belongs to an Apache Kafka cluster.
+        """
         size_bytes = view_of(self._hosted()).size_bytes
         if size_bytes < 0:
             raise UnsupportedOperationError(
-                "the size of a partition of a Kafka cluster is not known here; `kafka-log-dirs.sh --describe` tells it"
+                "partition sizes are not available for an Apache Kafka cluster; use `kafka-log-dirs.sh --describe`"
             )
         return size_bytes
 
-    def _reach(self) -> ReplicaState:
+    def _readable_view(self) -> ReplicaState:
         try:
-            return self._learnt()
+            return self._confirmed_view()
         except OffsetNotAvailableError:
             return view_of(self._hosted())
 
     @through_failover
-    def _learnt(self) -> ReplicaState:
-        return reach_of(self._hosted())
+    def _confirmed_view(self) -> ReplicaState:
+        return settled_view_of(self._hosted())
 
     def _image(self) -> PartitionImage:
         self._backend.check_usable()
         image = self._backend.topic(self.topic)
         if not 0 <= self.number < len(image.partitions):
             raise UnknownTopicOrPartitionError(
-                f"topic {self.topic!r} has no partition {self.number}; allowed: 0 to {len(image.partitions) - 1}",
+                f"topic {self.topic!r} has no partition {self.number}; expected 0 to {len(image.partitions) - 1}",
                 topic=self.topic,
                 partition=self.number,
             )
@@ -159,32 +172,51 @@ class PartitionInfo:
 
 
 class Partition(PartitionInfo):
-    """One partition. Get it by `topic[number]`; reading needs no consumer."""
+    """One partition of a topic, which can be read directly without a consumer.
+
+    Get one by indexing a topic, as in `topic[0]`.
+
+    Attributes:
+        topic (str): The topic name.
+        number (int): The partition number.
+    """
 
     __slots__ = ()
 
     @retried
     def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
-        """The records from `offset` on, at most `max_records` (100 unless you say more). Control records are left out.
+        """Read records, starting at an offset.
 
-        An offset that compaction or retention took away gives the next record there is. While nobody leads the partition
-        it waits, up to a minute, and then raises LeaderNotAvailableError.
-        Raises   OffsetOutOfRangeError below the log start offset (unless `offset` is 0) or above the end;
-                 CorruptRecordError with `next_offset`, if the very first batch is damaged (a later one ends the list).
+        Control records are skipped. If the record at `offset` was removed, for example by compaction, reading
+        starts at the next one. If the partition has no leader, this method waits up to a minute for one.
+
+        Args:
+            offset: The first offset to read. 0 always means the start of the log, even after retention has
+                deleted records.
+            max_records: The maximum number of records to return.
+
+        Returns:
+            The records, with keys and values as bytes. The list ends early at a corrupt batch.
+
+        Raises:
+            OffsetOutOfRangeError: `offset` is past the end of the log, or is nonzero and below its start.
+            CorruptRecordError: The first batch is corrupt. Read from the error's `next_offset` to skip it.
+            LeaderNotAvailableError: No leader was elected in time.
+            ConfigError: An argument is invalid.
         """
         checked_count("max_records", max_records)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise ConfigError(
-                f"offset={offset!r}: allowed: an int >= 0",
+                f"invalid offset={offset!r}: expected an integer >= 0",
                 option="offset",
                 value=offset,
                 allowed="an int >= 0",
             )
         hosted = self._hosted()
         reader = self._backend.leader_of(hosted).reader
-        reach = self._reach()
+        readable = self._readable_view()
         if offset == 0:
-            offset = reach.log_start_offset
+            offset = readable.log_start_offset
         records: list[Record] = []
         while len(records) < max_records:
             bytes_max = min(READ_BYTES_MAX, 256 * (max_records - len(records)) + 1)
@@ -210,36 +242,49 @@ class Partition(PartitionInfo):
         return records[:max_records]
 
     def delete_records(self, before_offset: int) -> int:
-        """Give up everything below an offset (-1: everything readable now). Returns the new log start offset: where each
-        replica on a live broker begins by then.
+        """Delete all records before an offset.
 
-        Raises   OffsetOutOfRangeError above the high watermark; PolicyViolationError on a compacted topic;
-                 StreamlogTimeoutError if a follower has not deleted within 30 s (it will when it fetches again).
+        Args:
+            before_offset: The first offset to keep, or -1 to delete all records that are currently readable.
+
+        Returns:
+            The new log start offset, which all replicas on live brokers have reached.
+
+        Raises:
+            OffsetOutOfRangeError: The offset is above the high watermark.
+            PolicyViolationError: The topic is compacted and its `cleanup.policy` does not include `delete`.
+            StreamlogTimeoutError: A follower did not delete the records within 30 seconds. It will do so on
+                its next fetch.
+            ConfigError: `before_offset` is not an integer.
         """
         if isinstance(before_offset, bool) or not isinstance(before_offset, int):
             raise ConfigError(
-                f"before_offset={before_offset!r}: allowed: an offset, or -1 for everything readable now",
+                f"invalid before_offset={before_offset!r}: expected an offset, or -1 for all records that "
+                "are currently readable",
                 option="before_offset",
                 value=before_offset,
                 allowed="an int >= -1",
             )
         if before_offset == HIGH_WATERMARK and self._backend.is_replicated:
-            before_offset = self._replicated_end()  # once: tried again, it must not take what has come since
+            before_offset = self._replicated_end()  # resolve once, so a retry cannot delete newer records
         return self._delete_below(before_offset)
 
     @retried
     def _delete_below(self, before_offset: int) -> int:
         if self._backend.is_replicated:
-            reach_of(self._hosted())  # a new leader would refuse what it does not know to be replicated
+            settled_view_of(self._hosted())  # a new leader rejects offsets until it knows its high watermark
         return self._backend.delete_records(self.topic, self.number, before_offset)
 
     @retried
     def _replicated_end(self) -> int:
-        return reach_of(self._hosted()).high_watermark
+        return settled_view_of(self._hosted()).high_watermark
 
 
 def record_counts(topic: Topic) -> dict[int, int]:
-    """How many records each partition has: offsets count markers of transactions as well, and what compaction took."""
+    """Count the records in each partition.
+
+    Subtracting offsets would also count transaction markers and records removed by compaction.
+    """
     from streamlog.broker.partitions.counting import count_records
 
     backend = cast("LogBackend", topic._backend)
@@ -252,12 +297,16 @@ def record_counts(topic: Topic) -> dict[int, int]:
 
 
 class TopicInfo:
-    """What a topic is: what an event loop may ask for, too."""
+    """The metadata and configuration of a topic, shared by the blocking and asyncio APIs.
+
+    Attributes:
+        name (str): The topic name.
+    """
 
     __slots__ = ("name", "_backend", "_make_consumer")
 
     def __init__(self, backend: Backend, name: str, make_consumer: Callable[..., Consumer]) -> None:
-        """make_consumer: `Cluster.consumer`."""
+        """Create a handle. Use `Cluster.topic` instead of calling this directly."""
         self.name = name
         self._backend = backend
         self._make_consumer = make_consumer
@@ -270,15 +319,15 @@ class TopicInfo:
         except (ClosedError, StoreForkedError):
             return f"<Topic {self.name!r} of a closed cluster>"
         count = len(partitions)
-        told = plural(count, "partition")
+        summary = plural(count, "partition")
         if any(len(partition.replicas) > 1 or partition.leader < 0 for partition in partitions):
             leaders = sorted({partition.leader for partition in partitions if partition.leader >= 0})
-            told += f" led by {', '.join(map(str, leaders)) or 'nobody'}"
-            behind = sum(len(partition.isr) < len(partition.replicas) for partition in partitions)
+            summary += f" led by {', '.join(map(str, leaders)) or 'no broker'}"
+            under_replicated = sum(len(partition.isr) < len(partition.replicas) for partition in partitions)
             leaderless = sum(partition.leader < 0 for partition in partitions)
-            told += f", {behind} not in sync" if behind else ", all in sync"
-            told += f", {leaderless} without a leader" if leaderless else ""
-        return f"<Topic {self.name!r} {told}>"
+            summary += f", {under_replicated} not in sync" if under_replicated else ", all in sync"
+            summary += f", {leaderless} without a leader" if leaderless else ""
+        return f"<Topic {self.name!r} {summary}>"
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, TopicInfo) and (other._backend, other.name) == (self._backend, self.name)
@@ -294,22 +343,23 @@ class TopicInfo:
 
     @property
     def topic_id(self) -> str:
-        """The topic's identity: a topic deleted and made anew has another."""
+        """The unique id of the topic. A topic that is deleted and recreated gets a new id."""
         return self._image().topic_id
 
     @property
     def replication_factor(self) -> int:
+        """The number of replicas, taken from the first partition."""
         return len(self._image().partitions[0].replicas)
 
     @property
     def config(self) -> dict[str, str]:
-        """All options in force, by Kafka's dotted names."""
+        """The effective options of the topic, including defaults, keyed by Kafka's dotted names."""
         self._backend.check_usable()
         return self._backend.topic_options(self.name)
 
     @property
     def config_overrides(self) -> dict[str, str]:
-        """Only what was set for this topic."""
+        """The options that were explicitly set for this topic, keyed by Kafka's dotted names."""
         self._backend.check_usable()
         return self._backend.topic_overrides(self.name)
 
@@ -319,7 +369,20 @@ class TopicInfo:
 
 
 class Topic(TopicInfo):
-    """One topic. `topic[0]` is its first partition, `len(topic)` how many it has."""
+    """A topic, which behaves as a sequence of its partitions.
+
+    Get one from `Cluster.create_topic` or `Cluster.topic`. `topic[0]` is the first partition, and
+    `len(topic)` is the number of partitions.
+
+    Attributes:
+        name (str): The topic name.
+
+    Example:
+        ```python
+        for partition in cluster.topic("orders"):
+            print(partition.number, partition.high_watermark)
+        ```
+    """
 
     __slots__ = ()
 
@@ -327,14 +390,14 @@ class Topic(TopicInfo):
         count = len(self._image().partitions)
         if isinstance(number, bool) or not isinstance(number, int):
             raise ConfigError(
-                f"topic[{number!r}]: a partition number is an int",
+                f"invalid partition number {number!r}: expected an integer",
                 option="partition",
                 value=number,
                 allowed="an int",
             )
         if not -count <= number < count:
             raise UnknownTopicOrPartitionError(
-                f"topic {self.name!r} has no partition {number}; allowed: 0 to {count - 1}",
+                f"topic {self.name!r} has no partition {number}; expected 0 to {count - 1}",
                 topic=self.name,
                 partition=number,
             )
@@ -345,18 +408,33 @@ class Topic(TopicInfo):
 
     @property
     def partitions(self) -> tuple[Partition, ...]:
+        """The partitions, in order of their numbers."""
         return tuple(Partition(self._backend, self.name, number) for number in range(len(self)))
 
     def add_partitions(self, total: int) -> None:
-        """Grow to `total` partitions. Keys map to other partitions from then on; nothing is moved.
+        """Increase the number of partitions.
 
-        Raises   InvalidPartitionsError unless that is more than there are.
+        Existing records are not moved, so new records may go to a different partition than earlier records
+        with the same key.
+
+        Args:
+            total: The new total number of partitions.
+
+        Raises:
+            InvalidPartitionsError: `total` is not greater than the current number.
         """
         self._backend.create_partitions(self.name, total)
 
     def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
-        """Set options, by Kafka's names or as keywords (None resets one to its default). Raises ConfigError; nothing was
-        changed.
+        """Change options of the topic. A value of `None` resets an option to its default.
+
+        Args:
+            config: Topic options under Kafka's names, such as `{"retention.ms": 3_600_000}`.
+            **options: Topic options as keywords, such as `retention_ms=3_600_000`. They take precedence over
+                `config`. See `TopicConfig`.
+
+        Raises:
+            ConfigError: An option is unknown or has an invalid value. Nothing was changed.
         """
         check_topic_options(self.alter_config, options)
         changes = {**topic_overrides(config, resets=True), **topic_overrides(options, resets=True)}
@@ -371,13 +449,27 @@ class Topic(TopicInfo):
         end: int | datetime | None = None,
         latest: bool = False,
     ) -> Any:
-        """The topic's committed records as an Arrow table, for DuckDB, Polars and pandas. Needs the extra `arrow`.
+        """Read the topic's committed records into an Arrow table, for use with DuckDB, Polars or pandas.
 
-        value:   "json" gives a column for each field of the values; "str" and "bytes" one column, `value`.
-        key:     "str" or "bytes".
-        start, end:  an offset in every partition, or a datetime; `end` is exclusive. None = all that is there now.
-        latest:  only the newest record of each key, and none that was deleted; records without a key are left out.
-        Raises   DeserializationError with the first offset that does not fit: other types, or no text.
+        The table has the columns `offset`, `partition`, `timestamp`, `key` and `headers`, followed by the
+        value columns. This method requires the `arrow` extra.
+
+        Args:
+            value: The format of the values. `"json"` creates a column for each field of the JSON objects.
+                `"str"` and `"bytes"` create a single column named `value`.
+            key: The format of the keys, `"str"` or `"bytes"`.
+            start: The offset (in every partition) or time to start at. Defaults to the beginning.
+            end: The offset or time to stop at, exclusive. Defaults to the current end.
+            latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+
+        Returns:
+            A `pyarrow.Table`.
+
+        Raises:
+            DeserializationError: A record cannot be decoded, or its types conflict with earlier records. The
+                error has the offset of the first such record.
+            UnsupportedOperationError: The `arrow` extra is not installed.
+            ConfigError: An argument is invalid.
         """
         return self._view(value, key, start, end, latest).table()
 
@@ -390,14 +482,36 @@ class Topic(TopicInfo):
         end: int | datetime | None = None,
         latest: bool = False,
     ) -> Any:
-        """As `to_arrow`, a block at a time: a `pyarrow.RecordBatchReader` of a topic that is larger than memory."""
+        """Stream the topic as Arrow record batches, for topics too large to load with `to_arrow`.
+
+        Args:
+            value: The format of the values: `"json"`, `"str"` or `"bytes"`, as in `to_arrow`.
+            key: The format of the keys, `"str"` or `"bytes"`.
+            start: The offset (in every partition) or time to start at. Defaults to the beginning.
+            end: The offset or time to stop at, exclusive. Defaults to the current end.
+            latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+
+        Returns:
+            A `pyarrow.RecordBatchReader`.
+
+        Raises:
+            DeserializationError: A record cannot be decoded, or its types conflict with earlier records.
+            UnsupportedOperationError: The `arrow` extra is not installed.
+            ConfigError: An argument is invalid.
+        """
         return self._view(value, key, start, end, latest).batches()
 
-    def _view(self, *asked: Any) -> TopicView:
+    def _view(self, *arguments: Any) -> TopicView:
         from streamlog.client.cluster.arrow import TopicView
 
-        return TopicView(self.name, partial(self._make_consumer, **_OF_VIEWS), len(self), *asked)
+        return TopicView(
+            self.name, partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS), len(self), *arguments
+        )
 
     def delete(self) -> None:
-        """Delete the topic and its records."""
+        """Delete the topic and all its records.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic no longer exists.
+        """
         self._backend.delete_topic(self.name)

@@ -1,16 +1,16 @@
-"""What a consumer holds of one partition: where it stands, what is decoded and not yet handed out.
+"""A consumer's state for one partition: its position and its decoded, undelivered records.
 
-    log |....committed....position|== buffer, decoded, not handed out ==|fetch_offset........|end
-                          ^ next record handed out                       ^ next offset to read
+    log |....committed....position|== buffer: decoded, not delivered ==|fetch_offset........|end
+                          ^ next record to deliver                      ^ next offset to fetch
 
-Columns (`Consumer.poll_columns`) do not go through the buffer: what a fetch brought and one call did not take is kept
-beside it, for the next call that asks for the same fields. Anybody else reads it again.
+Columns (`Consumer.poll_columns`) bypass the buffer. If a call fetches more columns than it returns, the rest
+are kept for the next call that requests the same fields. Any other call fetches those records again.
 
 Invariants (checked by `_check`):
- 1. position <= fetch_offset; the buffer holds exactly the visible records in [position, fetch_offset).
- 2. The position moves only when records are handed out, by a seek, or over offsets that hold no visible record.
- 3. Each batch is decoded once, unless records and columns are read by turns.
- 4. Kept columns begin at the position, and the buffer is empty then.
+ 1. position <= fetch_offset, and the buffer holds exactly the visible records in [position, fetch_offset).
+ 2. The position moves only by delivering records, by seeking, or by skipping offsets with no visible record.
+ 3. Each batch is decoded once, unless the application alternates between records and columns.
+ 4. Kept columns start at the position, and the buffer is empty while they exist.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.partitions.reading import (
     READ_UNCOMMITTED,
@@ -32,11 +33,10 @@ from streamlog.broker.turns.watching import Watch
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import CorruptRecordError, DeserializationError, OffsetOutOfRangeError
 from streamlog.record import Record, TopicPartition
-from streamlog.speedups import speedups
 from streamlog.storage.records import read_records
 
 if TYPE_CHECKING:
-    from streamlog.client.measuring import ConsumerTraffic
+    from streamlog.client.metrics import ConsumerTraffic
     from streamlog.columns import Columns, Fields
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.storage.cleaned_transactions import AbortedTransaction
@@ -44,27 +44,29 @@ if TYPE_CHECKING:
 
 UNKNOWN_OFFSET: Final = -1
 FIRST_FETCH_BYTES: Final = 64 * 1024
-"""The first fetch after an assignment or a seek asks for so much, each one after it for four times more: the first record
-need not wait for ten thousand others to be decoded.
+"""Size of the first fetch after an assignment or a seek.
+
+Each later fetch is four times as large. Starting small means that the first record is not delayed by decoding
+thousands of others.
 """
 
 CLOCK_RECORDS: Final = 20
-"""Who hands out one by one looks at the clock after so many."""
+"""Number of records between clock checks during iteration."""
 
 Deserializer = Callable[[Any], Any]
 
 
 class KeptColumns(msgspec.Struct, frozen=True, gc=False):
-    """Columns of one fetch, not handed out yet."""
+    """Columns from one fetch that have not all been delivered."""
 
-    columns: Any  # Columns: who reads records does not load them
+    columns: Any  # a Columns; typed as Any so that record consumers need not import it
     fields: frozenset[str]
-    start: int  # how many were handed out
-    next_offset: int  # behind them
+    start: int  # number of records already delivered
+    next_offset: int  # the offset after these columns
 
 
 class AssignedPartition:
-    """One partition a consumer reads."""
+    """A partition that is assigned to a consumer."""
 
     __slots__ = (
         "tp", "partition", "replica", "is_chosen",
@@ -76,9 +78,9 @@ class AssignedPartition:
 
     def __init__(self, tp: TopicPartition, partition: Partition) -> None:
         self.tp = tp
-        self.partition = partition  # at its leader
-        self.replica = partition  # where we read: there, or at a follower in our rack
-        self.is_chosen = False  # whether it was looked for since leaders last changed
+        self.partition = partition  # the leader's replica
+        self.replica = partition  # the replica to fetch from: the leader or a follower in the same rack
+        self.is_chosen = False  # whether `replica` was selected since the last leader change
         self.watch: Watch | None = None
         self.position = UNKNOWN_OFFSET
         self.fetch_offset = UNKNOWN_OFFSET
@@ -87,26 +89,28 @@ class AssignedPartition:
         self.kept: KeptColumns | None = None
         self.paused = False
         self.end_offset: int | None = None
-        self.is_in_doubt = (
-            False  # sought behind the end of a remote log, which has not said whether that is allowed
-        )
+        # True after a seek past the end of a remote log, until the broker confirms or rejects the offset.
+        self.is_in_doubt = False
         self.lag_end = 0
-        # What a commit of ours said last; avoids committing the same again.
+        # The offset that this consumer last committed, used to skip redundant commits.
         self.committed_position = UNKNOWN_OFFSET
-        # Of the first record handed out since the last commit: where an aborted transaction goes back to.
+        # The position before the first record delivered since the last commit. An aborted transaction rewinds
+        # to it.
         self.uncommitted_from = UNKNOWN_OFFSET
-        # Where auto_offset_reset put us; UNKNOWN_OFFSET when we came from a commit or a seek.
+        # The position chosen by auto_offset_reset, or UNKNOWN_OFFSET if it came from a commit or a seek.
         self.reset_position = UNKNOWN_OFFSET
-        # Out of range, and the reset has not found a place yet: what is committed is of no use.
+        # True if the position was out of range and the reset has not found an offset yet. The committed
+        # offset is ignored meanwhile.
         self.is_resetting = False
         self.traffic: ConsumerTraffic | None = None
-        # Of the replica we read from, when we last did, and up to where they are the log's: a replica that is behind
-        # knows nothing of those who led after that.
+        # The replica's leader epochs at the last fetch. They are reliable only below `epochs_end`, because a
+        # lagging replica does not know about later leaders.
         self.epochs = partition.epochs
-        # Without epochs it is of no use, and Kafka's brokers would have to be asked for it.
+        # A remote partition has no epochs. Do not read its `view`, which would cost a request to Apache
+        # Kafka.
         view = None if partition.epochs is None else partition.view
         self.epochs_end = 0 if view is None else view.high_watermark
-        self.fetched_bytes = 0  # by the last fetch
+        self.fetched_bytes = 0  # size of the last fetch
         self.next_fetch_bytes = FIRST_FETCH_BYTES
 
     def __repr__(self) -> str:
@@ -117,7 +121,7 @@ class AssignedPartition:
         return len(self.buffer) - self.next_index
 
     def seek(self, offset: int) -> None:
-        """Stand at `offset`; what was decoded is dropped."""
+        """Move the position to `offset` and discard decoded records."""
         self.position = self.fetch_offset = offset
         self.uncommitted_from = self.reset_position = UNKNOWN_OFFSET
         self.is_resetting = self.is_in_doubt = False
@@ -125,32 +129,33 @@ class AssignedPartition:
         self.next_index = 0
         self.next_fetch_bytes = FIRST_FETCH_BYTES
 
-    def read_again(self) -> None:
-        """Drop what was decoded and not handed out: it comes again, from where we read now."""
+    def refetch(self) -> None:
+        """Discard undelivered records so that they are fetched again from the current replica."""
         self.fetch_offset = self.position
         self.buffer, self.next_index, self.kept = [], 0, None
 
     def committed(self, offset: int) -> None:
-        """A commit has stored this position."""
+        """Record that `offset` was committed."""
         self.committed_position = offset
-        # Who iterates over the buffer goes on without telling: what comes is not committed.
+        # An iterator delivers the rest of the buffer without updating `uncommitted_from`, so set it now if
+        # any records are still buffered.
         is_behind = offset < self.position or self.next_index < len(self.buffer)
         self.uncommitted_from = offset if is_behind else UNKNOWN_OFFSET
 
     @property
     def has_uncommitted(self) -> bool:
-        """Whether records were handed out that no commit covers."""
+        """Whether any delivered records are not covered by a commit."""
         return UNKNOWN_OFFSET != self.uncommitted_from < self.position
 
     def read_epoch(self) -> int:
-        """In which leader's epoch the last record before the position was written; UNDEFINED: not known."""
+        """Return the leader epoch of the record before the position, or UNDEFINED if it is unknown."""
         is_known = 0 < self.position <= self.epochs_end
         return self.epochs.epoch_of(self.position - 1) if is_known else UNDEFINED
 
-    def parts_at(self, partition: Partition) -> int | None:
-        """Where another leader's log parts from what we have read (an unclean election), else None.
+    def divergence_offset(self, partition: Partition) -> int | None:
+        """Return the offset at which a new leader's log diverges from the records read so far, or None.
 
-        Source: KIP-320, OffsetsForLeaderEpoch.
+        Logs can diverge after an unclean election. Source: KIP-320, OffsetsForLeaderEpoch.
         """
         epoch = self.read_epoch()
         view = partition.view
@@ -162,7 +167,7 @@ class AssignedPartition:
         return end.end_offset
 
     def open(self, reader: LogReader) -> tuple[ReplicaState, Snapshot]:
-        """A view of the replica we read, and a snapshot of its store."""
+        """Return the current offsets of the replica being read, and a matching snapshot of its store."""
         replica = self.replica
         return reader.open(replica) if replica is self.partition else reader.open_follower(replica)
 
@@ -174,10 +179,10 @@ class AssignedPartition:
         check_crcs: bool,
         fields: Fields | None = None,
     ) -> bool:
-        """Decode what is there at the fetch offset into the empty buffer. Returns whether there may be more behind it.
+        """Decode records from the fetch offset into the empty buffer. Return whether more may follow.
 
-        fields:  keep columns of these instead, for `take_columns`.
-        Raises   OffsetOutOfRangeError, CorruptRecordError, NotLeaderOrFollowerError; nothing moved.
+        If `fields` is given, keep those columns for `take_columns` instead. On OffsetOutOfRangeError,
+        CorruptRecordError or NotLeaderOrFollowerError, the position is unchanged.
         """
         partition, offset = self.replica, self.fetch_offset
         self.kept, self.fetched_bytes = None, 0
@@ -191,7 +196,7 @@ class AssignedPartition:
                 view.high_watermark if isolation_level == READ_UNCOMMITTED else view.last_stable_offset
             )
             if self.end_offset is not None and self.end_offset < end:
-                end = self.end_offset  # `stop_at_end`: what came later is not asked for
+                end = self.end_offset  # with `stop_at_end`, do not fetch later records
             if offset >= end:
                 return False
             aborted: Sequence[AbortedTransaction] = ()
@@ -201,14 +206,14 @@ class AssignedPartition:
             if next_bytes < bytes_max:
                 bytes_max, next_bytes = next_bytes, 4 * next_bytes
             topic, number = self.tp
-            asked = snapshot, partition.log_id, topic, number, offset, end, bytes_max, check_crcs, aborted
+            arguments = snapshot, partition.log_id, topic, number, offset, end, bytes_max, check_crcs, aborted
             records: Any
             if fields is None:
-                records, next_offset, size_bytes = read_records(*asked)
+                records, next_offset, size_bytes = read_records(*arguments)
             else:
                 from streamlog.storage.columns import read_columns
 
-                records, next_offset, size_bytes = read_columns(*asked, fields)
+                records, next_offset, size_bytes = read_columns(*arguments, fields)
         except OffsetOutOfRangeError as error:
             meters.fetch_failed(error)
             raise
@@ -223,7 +228,7 @@ class AssignedPartition:
             self.traffic.fetched(topic, len(records), size_bytes, took_us / 1_000)
         self.epochs, self.epochs_end = partition.epochs, view.high_watermark
         if next_offset is None:
-            next_offset = end  # compaction left nothing between here and there
+            next_offset = end  # compaction removed every record up to the end
         if fields is not None and records:
             self.kept = KeptColumns(records, fields, 0, next_offset)
         else:
@@ -235,15 +240,16 @@ class AssignedPartition:
     def take(
         self, count_max: int, deserialize_key: Deserializer | None, deserialize_value: Deserializer | None
     ) -> list[Record]:
-        """Hand out up to `count_max` buffered records and move the position behind them.
+        """Return up to `count_max` buffered records and advance the position past them.
 
-        Raises   DeserializationError if the very first cannot be read; later ones end the list before them.
+        Raise DeserializationError if the first record cannot be deserialized. A later failure ends the list
+        before the failing record.
         """
         start, buffer = self.next_index, self.buffer
         records = buffer if start == 0 and count_max >= len(buffer) else buffer[start : start + count_max]
         if deserialize_key is not None or deserialize_value is not None:
             records = self._deserialized(records, deserialize_key, deserialize_value)
-        # Only now does anything move: an error above costs no record.
+        # Change the state only now, so that an error above loses no record.
         end = start + len(records)
         if self.uncommitted_from == UNKNOWN_OFFSET and records:
             self.uncommitted_from = self.position
@@ -256,12 +262,12 @@ class AssignedPartition:
         return records
 
     def has_columns(self, fields: Fields) -> bool:
-        """Whether `take_columns` has something to hand out without a fetch."""
+        """Return whether `take_columns` can return records without a fetch."""
         return self.buffered > 0 or (self.kept is not None and self.kept.fields == fields)
 
     def take_columns(self, count_max: int, fields: Fields) -> Columns:
-        """Hand out up to `count_max` records as columns and move the position behind them."""
-        if self.buffered:  # decoded for somebody who reads records
+        """Return up to `count_max` records as columns and advance the position past them."""
+        if self.buffered:  # an earlier call decoded these as records
             from streamlog.columns import columns_of
 
             return columns_of(self.take(count_max, None, None), fields)
@@ -279,7 +285,7 @@ class AssignedPartition:
         return columns
 
     def put_back(self, records: list[Record]) -> None:
-        """Nobody got these, which were handed out last: they come first again. As they were decoded, not deserialized."""
+        """Put the most recently taken records back into the buffer. They must be in serialized form."""
         self.buffer, self.next_index = records + self.buffer[self.next_index :], 0
         self.position = records[0].offset
         if self.uncommitted_from >= self.position:
@@ -299,7 +305,7 @@ class AssignedPartition:
         return done
 
     def deserialized(self, record: Record, key: Deserializer | None, value: Deserializer | None) -> Record:
-        """What the user gets of one record. Raises DeserializationError, which says how to skip it."""
+        """Deserialize one record. Raises DeserializationError, which explains how to skip the record."""
         try:
             return Record(
                 record.topic,
@@ -312,8 +318,8 @@ class AssignedPartition:
             )
         except DeserializationError as error:
             raise DeserializationError(
-                f"record {record.offset} of {self.tp} cannot be read: {error}; "
-                f"to skip it, seek to {record.offset + 1}",
+                f"record {record.offset} of {self.tp} cannot be read: {error}; to skip it, seek to "
+                f"{record.offset + 1}",
                 topic=record.topic,
                 partition=record.partition,
                 offset=record.offset,
@@ -322,7 +328,7 @@ class AssignedPartition:
             ) from error
 
     def pause(self) -> None:
-        """Hand out no more, neither to who iterates over the buffer."""
+        """Stop delivering records. Replacing the buffer also stops an iterator that is reading it."""
         self.paused = True
         self.buffer, self.next_index = self.buffer[self.next_index :], 0
 
@@ -334,42 +340,43 @@ class AssignedPartition:
             assert self.position <= self.kept.columns.offsets[self.kept.start], self
 
 
-def hand_out(
+def iterate_records(
     partitions: Iterator[tuple[AssignedPartition, Sized, int]],
     monotonic_ns: Callable[[], int],
     deserialize: Callable[[AssignedPartition, Record], Record] | None = None,
 ) -> Iterator[Record]:
-    """Decoded records one by one; the position of their partition moves with each.
+    """Yield decoded records one at a time, advancing their partition's position with each.
 
-    partitions: with each of them what may become news, and a time. The next one is asked for where the buffer ends,
-                something else has moved the partition (a seek, a poll), there are news, or the time is over.
+    `partitions` yields `(assigned, group_changes, until_ns)`, where `group_changes` becomes non-empty when
+    the group changes. The next tuple is requested when the buffer is exhausted, a seek or poll moves the
+    position, the group changes, or the deadline `until_ns` passes.
     """
-    for assigned, news, until_ns in partitions:
+    for assigned, group_changes, until_ns in partitions:
         buffer, index = assigned.buffer, assigned.next_index
         if assigned.uncommitted_from == UNKNOWN_OFFSET:
             assigned.uncommitted_from = assigned.position
-        is_ours = True
-        while is_ours and index < len(buffer):
+        may_continue = True
+        while may_continue and index < len(buffer):
             for record in buffer[index : index + CLOCK_RECORDS]:
                 if deserialize is not None:
-                    record = deserialize(assigned, record)  # before anything moves
+                    record = deserialize(assigned, record)  # before the position moves
                 index += 1
                 position = record.offset + 1 if index < len(buffer) else assigned.fetch_offset
                 assigned.next_index = index
                 assigned.position = position
                 yield record
-                if assigned.next_index != index or assigned.buffer is not buffer or news:
-                    is_ours = False
+                if assigned.next_index != index or assigned.buffer is not buffer or group_changes:
+                    may_continue = False
                     break
             else:
-                is_ours = monotonic_ns() < until_ns
+                may_continue = monotonic_ns() < until_ns
 
 
-def hand_out_quickly(
+def iterate_records_fast(
     partitions: Iterator[tuple[AssignedPartition, Sized, int]], monotonic_ns: Callable[[], int]
 ) -> Iterator[Record]:
-    """`hand_out`, compiled if it can be."""
+    """Call the C version of `iterate_records` if it is available, and the Python version otherwise."""
     if speedups is None:
-        return hand_out(partitions, monotonic_ns)
-    records: Iterator[Record] = speedups.hand_out(AssignedPartition, partitions, monotonic_ns)
+        return iterate_records(partitions, monotonic_ns)
+    records: Iterator[Record] = speedups.iterate_records(partitions, monotonic_ns)
     return records

@@ -1,6 +1,6 @@
-"""Which partitions a consumer reads: given to it by `assign`, or shared out by its group after `subscribe`.
+"""A consumer's assignment, set manually by `assign` or by the group after `subscribe`.
 
-Invariant: assigning and subscribing exclude each other until `unsubscribe`.
+Invariant: `assign` and `subscribe` are mutually exclusive until `unsubscribe` is called.
 
 Source: Kafka SubscriptionState, ConsumerCoordinator (onJoinPrepare, onJoinComplete, onLeavePrepare).
 """
@@ -33,17 +33,15 @@ Topics: TypeAlias = str | Iterable[str] | Pattern[str]
 
 
 def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
-    """What to subscribe to: names, each a valid one, or a compiled pattern. Raises ConfigError,
-    InvalidTopicError.
-    """
+    """Validate topic names or a compiled pattern. Raises ConfigError or InvalidTopicError."""
     if isinstance(topics, Pattern):
         if isinstance(topics.pattern, str):
             return topics
-        raise _no_topics(topics)
+        raise _invalid_topics(topics)
     if isinstance(topics, str):
         topics = (topics,)
     if isinstance(topics, (bytes, Mapping)) or not isinstance(topics, Iterable):
-        raise _no_topics(topics)
+        raise _invalid_topics(topics)
     names = tuple(topics)
     for name in names:
         if isinstance(name, str) and name.startswith("^"):
@@ -57,20 +55,20 @@ def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
 
 
 def _warn_of_missing(names: list[str]) -> None:
-    """Kafka's UNKNOWN_TOPIC_OR_PARTITION warning: a topic may come later, or the name is misspelt."""
+    """Log Kafka's UNKNOWN_TOPIC_OR_PARTITION warning: the topic is misspelled or not created yet."""
     if names:
         Logger("streamlog.consumer").log(
             WARNING,
-            "subscribed to %s, which %s not exist; records come once somebody creates %s",
+            "subscribed to %s, which %s not exist; records will arrive once %s created",
             ", ".join(map(repr, names)),
             "does" if len(names) == 1 else "do",
-            "it" if len(names) == 1 else "them",
+            "it is" if len(names) == 1 else "they are",
         )
 
 
-def _no_topics(topics: object) -> ConfigError:
+def _invalid_topics(topics: object) -> ConfigError:
     return ConfigError(
-        f"topics={topics!r:.80}: allowed: a topic name, several, or a compiled regular expression over str",
+        f"invalid topics={topics!r:.80}: expected a topic name, an iterable of names, or a compiled str pattern",
         option="topics",
         value=topics,
         allowed="topic names or a compiled pattern",
@@ -78,18 +76,18 @@ def _no_topics(topics: object) -> ConfigError:
 
 
 class Assignment:
-    """What a consumer reads, by its own choice or its group's."""
+    """The subscription and the assigned partitions of one consumer."""
 
     def __init__(self, engine: ConsumerEngine) -> None:
         self._engine = engine
         self.topics: tuple[str, ...] = ()
-        """Subscribed to by name."""
+        """The topics subscribed to by name."""
         self.pattern: Pattern[str] | None = None
         self.is_manual = False
         self.is_known = False
-        """Somebody has said what to read."""
+        """Whether `assign` or the group has provided an assignment."""
         self.is_leaving = False
-        """The group is told that we go: what is committed now is the last, and drives no rebalance."""
+        """Whether the consumer is leaving its group. If so, a commit does not rejoin during a rebalance."""
         self._on_assigned: Listener | None = None
         self._on_revoked: Listener | None = None
         self._on_lost: Listener | None = None
@@ -99,15 +97,15 @@ class Assignment:
         return bool(self.topics) or self.pattern is not None
 
     def assign(self, wanted: list[TopicPartition]) -> None:
-        """As `Consumer.assign`."""
+        """Implement `Consumer.assign`."""
         engine = self._engine
         if self.is_subscribed:
             raise IllegalStateError(
-                "this consumer is subscribed; assign() and subscribe() exclude each other, unsubscribe() "
-                "first"
+                "this consumer is subscribed to topics, and assign() and subscribe() are mutually "
+                "exclusive; call unsubscribe() first"
             )
         with engine.cluster.together():
-            self._check_there(wanted)
+            self._check_exist(wanted)
             engine.commits.maybe_auto_commit(force=True)
             self.is_manual = bool(wanted)
             for tp in list(engine.assigned):
@@ -118,36 +116,37 @@ class Assignment:
             for tp in wanted:
                 if tp in engine.assigned:
                     continue
-                self.take_up(tp)
+                self.open_partition(tp)
         self.is_known = True
 
-    def _check_there(self, wanted: list[TopicPartition]) -> None:
+    def _check_exist(self, wanted: list[TopicPartition]) -> None:
         cluster = self._engine.cluster
         for tp in wanted:
             cluster.topic_for_client(tp.topic)
             try:
                 cluster.partition(tp.topic, tp.partition)
             except (LeaderNotAvailableError, NetworkError):
-                pass  # it exists; it is read as soon as somebody leads it
+                pass  # the partition exists and will be read once it has a leader
 
     def subscribe(
         self, topics: Topics, listeners: tuple[Listener | None, Listener | None, Listener | None]
     ) -> None:
-        """As `Consumer.subscribe`. listeners: on_assigned, on_revoked, on_lost."""
+        """Implement `Consumer.subscribe`. `listeners` is `(on_assigned, on_revoked, on_lost)`."""
         engine = self._engine
         if engine.config.group_id is None:
             raise InvalidGroupIdError(
-                "subscribe() needs a group: cluster.consumer_group(name, topics).consumer(), or assign() "
-                "instead"
+                "subscribe() requires a consumer group; use cluster.consumer_group(name, "
+                "topics).consumer(), or call assign() instead"
             )
         if self.is_manual:
             raise IllegalStateError(
-                "this consumer has assigned partitions; assign() and subscribe() exclude each other"
+                "this consumer has manually assigned partitions, and assign() and subscribe() are mutually "
+                "exclusive; call unsubscribe() first"
             )
         wanted = checked_topics(topics)
         if isinstance(wanted, tuple):
             if not wanted:
-                raise _no_topics(topics)
+                raise _invalid_topics(topics)
             if engine.cluster.config.auto_create_topics:
                 for name in wanted:
                     engine.cluster.topic_for_client(name)
@@ -160,11 +159,11 @@ class Assignment:
         if engine.membership is None:
             engine.membership = engine.backend.join(self)
             engine.membership.counts = engine.traffic.member
-        engine.membership.look_again()
+        engine.membership.recheck_subscription()
         engine.backend.wake()
 
     def unsubscribe(self) -> None:
-        """As `Consumer.unsubscribe`."""
+        """Implement `Consumer.unsubscribe`."""
         self._engine.commits.maybe_auto_commit(force=True)
         try:
             self.leave()
@@ -174,91 +173,96 @@ class Assignment:
             self._engine.ends.forget()
 
     def topics_wanted(self) -> tuple[str, ...]:
-        """The topics subscribed to."""
+        """Return the subscribed topics, resolving a pattern if there is one."""
         pattern = self.pattern
         return self.topics if pattern is None else self._engine.backend.topics_matching(pattern)
 
-    # -- the group's orders ----------------------------------------------------------------------------------
+    # -- rebalances ----------------------------------------------------------------------------------------
 
     def owned(self) -> list[TopicPartition]:
-        """What a member of a group tells that it has."""
+        """Return the partitions that this member reports to the group as owned."""
         return list(self._engine.assigned)
 
     def on_assigned(self, partitions: Sequence[TopicPartition]) -> None:
-        """The group gives us these."""
+        """Start reading partitions that the group has assigned, and call the listener."""
         engine = self._engine
         for tp in partitions:
             if tp not in engine.assigned:
                 try:
-                    self.take_up(tp)
+                    self.open_partition(tp)
                 except UnknownTopicOrPartitionError:
-                    # Deleted, or made anew with fewer partitions: the next rebalance leaves it out.
+                    # The topic was deleted, or recreated with fewer partitions. Rejoin to get an assignment
+                    # without this partition.
                     if engine.membership is not None:
-                        engine.membership.join_again()
+                        engine.membership.request_rejoin()
         self.is_known = True
-        engine.tell(self._on_assigned, partitions)
+        engine.call_listener(self._on_assigned, partitions)
 
     def on_revoked(self, partitions: Sequence[TopicPartition]) -> None:
-        """The group takes these back, and knows that they are ours until we have answered."""
+        """Commit and give up revoked partitions. This member still owns them until it rejoins."""
         if partitions:
             try:
                 self._engine.commits.before_revocation()
-                self._engine.tell(self._on_revoked, partitions)
+                self._engine.call_listener(self._on_revoked, partitions)
             finally:
                 self._drop_several(partitions)
 
     def on_lost(self, partitions: Sequence[TopicPartition]) -> None:
-        """The group has dropped us: these may already be somebody else's."""
+        """Drop partitions after removal from the group. Another member may already own them."""
         if partitions:
             self._engine.commits.forfeit(partitions)
             try:
-                self._engine.tell(self._on_lost or self._on_revoked, partitions)
+                self._engine.call_listener(self._on_lost or self._on_revoked, partitions)
             finally:
                 self._drop_several(partitions)
 
     def leave(self) -> None:
-        """Leave the group, if we are in one."""
+        """Leave the group if this consumer is a member."""
         engine = self._engine
         membership = engine.membership
         if membership is None or self.is_leaving:
-            return  # the second: its own listener asks for what is under way
+            return  # `is_leaving` means that a listener called this while the consumer was already leaving
         self.is_leaving = True
         try:
             if engine.assigned:
-                # Kafka's onLeavePrepare: revoked while the group still knows us, lost if it does not.
+                # As in Kafka's onLeavePrepare, partitions are revoked if this is still a member, and lost
+                # otherwise.
                 is_expelled = membership.is_expelled and engine.config.group_instance_id is None
                 is_lost = membership.generation < 0 or is_expelled
-                engine.tell(self._on_lost or self._on_revoked if is_lost else self._on_revoked, self.owned())
+                engine.call_listener(
+                    self._on_lost or self._on_revoked if is_lost else self._on_revoked, self.owned()
+                )
         finally:
             try:
-                membership.leave()  # not before its listener has run: others may have to share anew with us meanwhile
+                # Leave only after the listener, during which the group may need this member for a rebalance.
+                membership.leave()
             finally:
                 engine.membership = None
                 self.is_leaving = False
 
     def is_member(self, membership: object) -> bool:
-        """Whether this is still the consumer's part in its group."""
+        """Return whether `membership` is still the consumer's current membership."""
         return self._engine.membership is membership
 
     # -- one partition ---------------------------------------------------------------------------------------
 
-    def take_up(self, tp: TopicPartition) -> AssignedPartition:
-        """Read a partition from now on."""
+    def open_partition(self, tp: TopicPartition) -> AssignedPartition:
+        """Start reading a partition."""
         engine = self._engine
-        assigned = engine.assigned[tp] = engine.backend.take_up(tp)
+        assigned = engine.assigned[tp] = engine.backend.open_partition(tp)
         if engine.config.stop_at_end:
             engine.ends.set(assigned)
         return assigned
 
     def drop(self, tp: TopicPartition) -> None:
-        """Read it no more, nor hand out what is decoded."""
+        """Stop reading a partition and discard its decoded records."""
         engine = self._engine
         assigned = engine.assigned.pop(tp, None)
         if assigned is not None:
             if assigned.has_uncommitted:
                 engine.commits.lost.add(tp)
             engine.filled.pop(assigned, None)
-            engine.backend.give_up(assigned)
+            engine.backend.close_partition(assigned)
             assigned.buffer, assigned.next_index = [], 0
 
     def _drop_several(self, partitions: Sequence[TopicPartition]) -> None:
@@ -266,5 +270,5 @@ class Assignment:
             self.drop(tp)
 
     def drop_all(self) -> None:
-        """Read nothing any more."""
+        """Stop reading all partitions."""
         self._drop_several(list(self._engine.assigned))

@@ -1,10 +1,10 @@
-"""What a consumer needs of what is below it.
+"""The interface between the consumer engine and a cluster.
 
-    Consumer --> ConsumerEngine --> ConsumerBackend   local_backend.py    reads the logs of a cluster in this process
-    (arguments)  (polls, hands out)                   kafka/consumer.py   librdkafka
+    Consumer --> ConsumerEngine --> ConsumerBackend   backends/local/consumer.py   reads the logs directly
+    (arguments)  (polls, delivers)                    backends/kafka/consumer.py   uses librdkafka
 
-Where reading begins, what is committed and when, what an abort goes back to: that is the engine's, and the same over
-both.
+The engine decides where reading starts, what is committed and when, and where an aborted transaction rewinds
+to, so these behave the same with both backends.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from streamlog.client.consuming.assigned_partition import AssignedPartition
     from streamlog.client.consuming.assignment import Assignment
-    from streamlog.client.measuring import MemberCounts
+    from streamlog.client.metrics import MemberCounts
     from streamlog.columns import Fields
     from streamlog.errors import StreamlogError
     from streamlog.record import OffsetAndMetadata, TopicPartition
@@ -27,124 +27,131 @@ if TYPE_CHECKING:
 
 
 class ConsumerBackend(Protocol):
-    """Reads partitions, joins a group and stores positions for one consumer."""
+    """Backend that fetches records, joins a group and commits offsets for one consumer."""
 
     # -- partitions ------------------------------------------------------------------------------------------
 
-    def take_up(self, tp: TopicPartition) -> AssignedPartition:
-        """Read this partition, too. Raises UnknownTopicOrPartitionError."""
+    def open_partition(self, tp: TopicPartition) -> AssignedPartition:
+        """Start reading a partition. Raises UnknownTopicOrPartitionError."""
 
-    def give_up(self, assigned: AssignedPartition) -> None:
-        """Read it no more."""
+    def close_partition(self, assigned: AssignedPartition) -> None:
+        """Stop reading a partition."""
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
-        """Go on from there."""
+        """Continue reading a partition from `offset`."""
 
     def pause(self, partitions: Collection[AssignedPartition]) -> None:
-        """Nothing is handed out of them, so nothing need be fetched."""
+        """Note that these partitions are paused and need not be fetched."""
 
     def resume(self, partitions: Collection[AssignedPartition]) -> None: ...
 
     def topics_matching(self, pattern: Pattern[str]) -> tuple[str, ...]:
-        """The names of topics that a pattern subscribes to, sorted."""
+        """Return the sorted names of the topics that match a subscription pattern."""
 
     # -- records ---------------------------------------------------------------------------------------------
 
     fetched_bytes: int
-    """How much the fetch under way has brought."""
+    """The number of bytes read by the current fetch so far."""
 
     def fetch(self, fields: Fields | None, is_first: bool) -> AssignedPartition | None:
-        """Decode from the next partition that has something; None if there is nothing now.
+        """Decode records from the next partition that has any and return it, or return None.
 
-        fields:    keep columns of these instead of records.
-        is_first:  a fetch begins; what is asked for until the next one counts for `fetch_max_bytes` together.
+        Args:
+            fields: If given, decode these columns instead of records.
+            is_first: Whether this call starts a new fetch. All calls of one fetch share `fetch_max_bytes`.
         """
 
     def fetch_again(self, assigned: AssignedPartition | None) -> None:
-        """There is more in this partition. None: the one that has just failed is to tell so first of all next time."""
+        """Mark a partition as having more to fetch.
+
+        With None, the next fetch starts with the partition that just failed, so the error is raised again.
+        """
 
     @property
     def waiting(self) -> Any:
-        """A list whose length counts those who wait."""
+        """A list with one entry for each waiting caller."""
 
     def wait(self, timeout_ms: int | None) -> None:
-        """Wait for records, news of the group or `wake`; it may return without."""
+        """Wait for records, a group change or `wake`. May return spuriously."""
 
     def wait_with(self, waiter: Waiter) -> None:
-        """Wait on this latch from now on: an event loop's."""
+        """Use `waiter`, which belongs to an event loop, for all future waits."""
 
     def wake(self) -> None:
-        """End a wait; called by any thread."""
+        """End a wait. May be called from any thread."""
 
     # -- the group -------------------------------------------------------------------------------------------
 
     def join(self, assignment: Assignment) -> GroupMember:
-        """Become a member, which is told what it reads. It takes its first step when it is asked to advance."""
+        """Create a group member that updates `assignment`. It starts joining when `advance` is called."""
 
     def commit(self, offsets: Offsets, timeout_ms: int) -> Errors:
-        """Store positions: None for each that is stored, or why not. What nobody waits for is left out."""
+        """Commit offsets and return each partition's error, or None if it succeeded.
+
+        Return an empty mapping if the backend commits asynchronously and does not wait for the result.
+        """
 
     def commit_last(self, offsets: Offsets, timeout_ms: int, rebalance_timeout_ms: int) -> Errors:
-        """The same for partitions that are about to go to others, who may need so long to let it happen."""
+        """Commit offsets before giving up partitions, waiting up to `rebalance_timeout_ms` for the group."""
 
     def offset_commit(self, offsets: Offsets) -> Any:
-        """What a transaction of the same cluster needs to store these with its records."""
+        """Return the offsets and group metadata in the form that this cluster's transactions commit."""
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- closing -------------------------------------------------------------------------------------------
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Where a signal's handler has found this thread at work for a commit: have something called after it."""
+        """Defer `call` and return True if a signal handler has interrupted a commit in this thread."""
 
     def note_alive(self) -> None:
-        """The consumer's user is at work on what it was given."""
+        """Note that the application is still processing records."""
 
     def close(self) -> None: ...
 
 
 class GroupMember(Protocol):
-    """A consumer's part in its group."""
+    """A consumer's membership in its group."""
 
     counts: MemberCounts
     generation: int
-    """-1: the group does not know us."""
+    """The group generation, or -1 if the consumer is not a member."""
     last_poll_ms: int
     is_waiting: bool
-    """The consumer waits inside of `poll`: that is no silence, however long."""
+    """Whether the consumer is blocked in `poll`, which does not count toward `max_poll_interval_ms`."""
     is_expelled: bool
-    """The group goes on without us, since nobody polled for `max_poll_interval_ms`."""
-    news: Any
-    """True once the group has moved on."""
+    """Whether the member was removed from the group for exceeding `max_poll_interval_ms`."""
+    changes: Any
+    """A value that is truthy once the group's state has changed."""
 
     @property
     def is_stable(self) -> bool:
-        """The group has said what we read."""
+        """Whether the member has received its assignment."""
 
     @property
     def is_settled(self) -> bool:
-        """Stable, and no partition we want is on its way from one member to another."""
+        """Whether the member is stable and no subscribed partition is moving between members."""
 
     @property
     def is_syncing(self) -> bool:
-        """The group counts us to its next generation, and has not said yet what is ours in it."""
+        """Whether the member has joined the next generation but has not received its assignment."""
 
     @property
     def is_advancing(self) -> bool:
-        """A step is under way: a rebalance listener that asks is called from it."""
+        """Whether `advance` is running, as it is during a rebalance listener."""
 
     def advance(self) -> None:
-        """Take every step that can be taken now. Runs rebalance listeners."""
+        """Advance the group protocol as far as possible without blocking, and run rebalance listeners."""
 
-    def look_again(self) -> None:
-        """The consumer has subscribed, perhaps to other topics."""
+    def recheck_subscription(self) -> None:
+        """Note that the subscription may have changed."""
 
     def is_answered(self) -> bool:
-        """Whether there is news to go on with: what we asked last is answered. Told once of each request."""
+        """Return whether the latest request has a response to process. True at most once per request."""
 
-    def join_again(self) -> None:
-        """What we were given could not be taken up."""
+    def request_rejoin(self) -> None:
+        """Rejoin the group because part of the assignment could not be read."""
 
     def wake_with(self, waiter: Waiter) -> None:
-        """Have news of the group set this latch."""
+        """Set `waiter` whenever the group's state changes."""
 
     def leave(self) -> None:
-        """Tell the group that we go, and end."""
+        """Leave the group and shut down."""

@@ -1,13 +1,12 @@
-"""Committing positions for a group: on request, and by itself from inside `poll`.
+"""Offset commits for a group, both explicit and automatic (from inside `poll`).
 
-Auto-commit stores, at the start of a poll, the positions of everything handed out by earlier polls:
-a crash means redelivery, never loss, as long as processing happens between polls.
+Auto-commit runs at the start of a poll and covers the records that earlier polls returned. As long as records
+are processed between polls, a crash causes redelivery but never loss.
 
 Invariants:
- 1. What is committed is at most the position: a record not handed out is never committed.
- 2. A commit of this consumer names its member and generation; a stale member's commit is refused by the
-    coordinator.
- 3. Positions that were committed already are not committed again, but for those that would expire.
+ 1. A committed offset never exceeds the position, so an undelivered record is never committed.
+ 2. A commit carries the member ID and generation, and the coordinator rejects commits from stale members.
+ 3. An unchanged position is not committed again, except to keep the committed offset from expiring.
 
 Source: Kafka ConsumerCoordinator (maybeAutoCommitOffsetsAsync, commitOffsetsSync).
 """
@@ -42,12 +41,12 @@ if TYPE_CHECKING:
 
 RETRY_MS: Final = 20
 LAST_COMMIT_MS: Final = 1_000
-"""How long a poll waits at least for the commit of partitions that it gives back. Nobody repeats that one."""
+"""Minimum time that a poll waits for the commit of revoked partitions, which is never retried."""
 _STALE = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
 
 
 class Commits:
-    """When one consumer commits, and what."""
+    """The commit logic of one consumer."""
 
     def __init__(self, engine: ConsumerEngine) -> None:
         self._engine = engine
@@ -59,26 +58,31 @@ class Commits:
         self._renew_ms = self._clock.monotonic_ms() + self._renew_every_ms
         self.counts = engine.traffic.member
         self.lost: set[TopicPartition] = set()
-        """Partitions that went away with records handed out and not committed, since the last transaction ended."""
+        """Partitions taken away since the last transaction ended, while they had uncommitted records."""
         self.undecided: Transaction | None = None
-        """The last transaction with this consumer, while the consumer does not stand where its outcome puts it."""
+        """The consumer's last transaction, until its outcome has been applied to the positions."""
         self.sought_from: dict[AssignedPartition, int] | None = None
-        """Where partitions stood that were sought since a transaction began. None: there was never one."""
-        # What a commit still has to store while it drives a rebalance. What else was handed out may still be in hand.
-        self._asked: dict[TopicPartition, OffsetAndMetadata] | None = None
-        # What that commit must not store any more: others have had it since, and it may come back.
+        """The position to restore on abort, for each partition that had a seek in this transaction.
+
+        None until the consumer's first transaction.
+        """
+        # The offsets that an explicit commit still has to store while it completes a rebalance. Nothing else
+        # is committed meanwhile, because other delivered records may not have been processed yet.
+        self._pending_commit: dict[TopicPartition, OffsetAndMetadata] | None = None
+        # Partitions that were lost during that commit. It must skip them even if this member gets them back,
+        # because other members may have owned them in between.
         self._forfeited: list[TopicPartition] = []
-        # What a commit waits on while a rebalance is in its way; made when it is first needed.
+        # The latch that a commit waits on during a rebalance. Created on first use.
         self.waiter: Waiter | None = None
 
-    # -- by itself -------------------------------------------------------------------------------------------
+    # -- auto-commit ---------------------------------------------------------------------------------------
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether `maybe_auto_commit` has something to do."""
+        """Return whether `maybe_auto_commit` has work to do."""
         return self.undecided is not None or (self._automatic and now_ms >= self._due_ms)
 
     def due_in_ms(self) -> int | None:
-        """How long until the next auto-commit has something to do; None if it has not."""
+        """Return the time until auto-commit next has work to do, or None if it has none."""
         if not self._automatic:
             return None
         now_ms = self._clock.monotonic_ms()
@@ -88,7 +92,7 @@ class Commits:
 
     @property
     def deadline_ms(self) -> int | None:
-        """While a poll is under way: when it must be over; its commits do not wait longer."""
+        """The deadline of the current poll, if any, which also limits the commits made during it."""
         return None if self._engine.caller is None else self._engine.deadline_ms
 
     @property
@@ -96,25 +100,30 @@ class Commits:
         return self._engine.cluster.config.offsets_retention_minutes * 60_000 // 4
 
     def _renew(self) -> None:
-        """Offsets of who only assigns expire by their last commit, though it is there: have them committed again."""
+        """Periodically mark all positions as uncommitted, so that the next commit stores them again.
+
+        This applies only to manual assignment, where committed offsets expire even while they are in use.
+        """
         if self._engine.membership is None and self._clock.monotonic_ms() >= self._renew_ms:
             self._renew_ms = self._clock.monotonic_ms() + self._renew_every_ms
             for assigned in self._assigned.values():
                 assigned.committed_position = UNKNOWN_OFFSET
 
     def make_due(self) -> None:
-        """Have the next auto-commit come with the next poll, or at once if the consumer waits for records."""
+        """Make auto-commit due at the next poll, or immediately if the consumer is waiting for records."""
         self._due_ms = self._clock.monotonic_ms()
 
     def maybe_auto_commit(self, *, force: bool = False, leaving: bool = False) -> None:
-        """Commit the positions if it is time. A rebalance or a lost membership is left to the next poll.
+        """Commit the positions if auto-commit is due.
 
-        force:  now, since they are about to be forgotten.
+        Errors caused by a rebalance or lost membership are not raised; the next poll rejoins the group.
+
+        With `force`, commit regardless of the interval, because the positions are about to be discarded.
         """
         if self.undecided is not None and not leaving:
             self.undecided.learn()
         now_ms = self._clock.monotonic_ms()
-        if self._asked is not None or not self._automatic or not (force or now_ms >= self._due_ms):
+        if self._pending_commit is not None or not self._automatic or not (force or now_ms >= self._due_ms):
             return
         self._due_ms = now_ms + self._config.auto_commit_interval_ms
         self._renew()
@@ -130,42 +139,47 @@ class Commits:
             else:
                 self._store(positions, timeout_ms)
         except (StreamlogTimeoutError, *COORDINATOR_MOVES) as error:
-            self._due_ms = self._clock.monotonic_ms()  # not known to be stored: the next poll tries again
+            self._due_ms = self._clock.monotonic_ms()  # the outcome is unknown, so the next poll retries
             if force:
                 _log_lost_commit(self._config.group_id, error)
         except UnknownTopicOrPartitionError:
-            pass  # a topic was deleted; the offsets of the others are stored
+            pass  # a topic was deleted; the other topics' offsets were stored
         except (RebalanceInProgressError, *_STALE) as error:
             if force:
                 _log_lost_commit(self._config.group_id, error)
 
+    def pending_auto_commit(self) -> dict[TopicPartition, int]:
+        """Return the offsets that an auto-commit would store now."""
+        return {tp: position.offset for tp, position in self._positions().items()} if self._automatic else {}
+
     def before_revocation(self) -> None:
-        """Commit while partitions are still ours: by itself, or what a `commit` waits to store."""
-        if not self._asked:
+        """Commit before partitions are revoked: a pending explicit commit if any, otherwise auto-commit."""
+        if not self._pending_commit:
             self.maybe_auto_commit(force=True, leaving=True)
             return
-        mine = {tp: where for tp, where in self._asked.items() if tp in self._assigned}
+        owned = {tp: where for tp, where in self._pending_commit.items() if tp in self._assigned}
         try:
-            if mine:
-                self._store_last(mine, LAST_COMMIT_MS, LAST_COMMIT_MS)
+            if owned:
+                self._store_last(owned, LAST_COMMIT_MS, LAST_COMMIT_MS)
         except UnknownTopicOrPartitionError:
-            there = self._engine.cluster.topics
-            mine = {tp: where for tp, where in mine.items() if tp.topic in there}  # these are stored
+            existing = self._engine.cluster.topics
+            owned = {tp: where for tp, where in owned.items() if tp.topic in existing}  # these were stored
         except StreamlogError:
-            return  # the commit goes on where it can, and says what has gone
-        for tp in mine:
-            del self._asked[tp]
+            return  # `commit` retries the partitions that remain and reports the others
+        for tp in owned:
+            del self._pending_commit[tp]
 
     def forfeit(self, partitions: Collection[TopicPartition]) -> None:
-        """These were lost to others while a commit drives a rebalance."""
-        if self._asked is not None:
-            self._forfeited += [tp for tp in partitions if self._asked.pop(tp, None) is not None]
+        """Remove lost partitions from an explicit commit that is waiting for a rebalance to complete."""
+        if self._pending_commit is not None:
+            self._forfeited += [tp for tp in partitions if self._pending_commit.pop(tp, None) is not None]
 
     def _positions(self, skips_start: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What was handed out since the last commit.
+        """Return the positions that have changed since the last commit.
 
-        skips_start: leave out partitions at a log's start that nobody has read from: committing those would say nothing.
-                     Where another reset than "earliest" has led is kept: the next member would skip what has come since.
+        With `skips_start`, omit partitions that were reset to "earliest" and not read, since committing them
+        adds no information. Positions from other reset policies are included. Otherwise the next member would
+        reset to a later offset and skip the records written in between.
         """
         skips_start = skips_start and self._config.auto_offset_reset == "earliest"
         found: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -177,17 +191,18 @@ class Commits:
                 found[tp] = OffsetAndMetadata(position, leader_epoch=assigned.read_epoch())
         return found
 
-    # -- on request ------------------------------------------------------------------------------------------
+    # -- explicit commits ----------------------------------------------------------------------------------
 
     def commit(self, offsets: Mapping[TopicPartition, Any] | None, timeout_ms: int) -> None:
-        """Commit and wait; drives a rebalance that is in the way. See `Consumer.commit`."""
+        """Implement `Consumer.commit`, completing any rebalance that blocks the commit."""
         group_id = self._config.group_id
         if group_id is None:
             raise InvalidGroupIdError(
-                "this consumer has no group to commit for: use cluster.consumer_group(...) or group_id=..."
+                "cannot commit offsets because this consumer has no group; use cluster.consumer_group(...) "
+                "or pass group_id=..."
             )
         if self.undecided is not None:
-            self.undecided.learn()  # else it would commit what may have been aborted
+            self.undecided.learn()  # otherwise this could commit the offsets of an aborted transaction
         engine = self._engine
         membership = engine.membership
         if membership is None:
@@ -196,11 +211,12 @@ class Commits:
         if not wanted:
             return
         deadline_ms, left_ms = self._clock.monotonic_ms() + timeout_ms, timeout_ms
-        gone: list[TopicPartition] = []
+        reassigned: list[TopicPartition] = []
         while wanted:
             if left_ms <= 0:
                 raise StreamlogTimeoutError(
-                    f"offsets of group {group_id!r} could not be committed within {timeout_ms} ms: it is rebalancing",
+                    f"offsets of group {group_id!r} could not be committed within {timeout_ms} ms because "
+                    "the group is rebalancing",
                     group_id=group_id,
                     timeout_ms=timeout_ms,
                 )
@@ -209,51 +225,51 @@ class Commits:
                     self._store_last(wanted, left_ms, left_ms)
                     break
                 if membership is not None and membership.is_syncing and not membership.is_advancing:
-                    # The group counts us to a generation in which we do not know yet what is ours.
-                    raise RebalanceInProgressError(f"group {group_id!r} is sharing anew")
+                    # This member has joined a new generation but does not know its assignment yet.
+                    raise RebalanceInProgressError(f"group {group_id!r} is rebalancing")
                 self._store(wanted, left_ms)
                 break
             except UnknownTopicOrPartitionError:
                 if offsets is not None:
                     raise
-                break  # a topic was deleted under the consumer; the offsets of the others are stored
+                break  # a topic was deleted; the other topics' offsets were stored
             except (RebalanceInProgressError, IllegalGenerationError) as error:
-                wanted = self._after_rebalance(wanted, gone, left_ms, error)
+                wanted = self._after_rebalance(wanted, reassigned, left_ms, error)
             except (UnknownMemberIdError, FencedInstanceIdError) as error:
                 raise self._stale() from error
             except COORDINATOR_MOVES:
                 self._pause(left_ms)
             left_ms = deadline_ms - self._clock.monotonic_ms()
-        self.check_kept(gone)
+        self.check_not_reassigned(reassigned)
 
     def _after_rebalance(
         self,
         wanted: dict[TopicPartition, OffsetAndMetadata],
-        gone: list[TopicPartition],
+        reassigned: list[TopicPartition],
         left_ms: int,
         error: StreamlogError,
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Take part in the rebalance that is in the way. Returns what is left to store, and notes what has gone."""
+        """Advance a rebalance and return the offsets left to commit. Add lost partitions to `reassigned`."""
         membership, is_stale = self._engine.membership, isinstance(error, IllegalGenerationError)
         if membership is None or (membership.is_stable and is_stale):
             raise self._stale() from error
         if self._engine.assignment.is_leaving:
             if is_stale:
                 raise self._stale() from error
-            return wanted  # the time is over
+            return wanted  # the timeout has expired
         if membership.is_advancing:
-            raise error  # inside a rebalance listener: only its poll can go on
-        self._asked = wanted = dict(wanted)
+            raise error  # in a rebalance listener, only the enclosing poll can continue the rebalance
+        self._pending_commit = wanted = dict(wanted)
         try:
-            self._engine.carry_out(membership.advance)
+            self._engine.run_step(membership.advance)
             self._engine.in_step = False
             if not membership.is_stable:
                 self._wait_for_others(membership, left_ms)
         finally:
-            gone += self._forfeited
-            self._forfeited, self._asked = [], None
+            reassigned += self._forfeited
+            self._forfeited, self._pending_commit = [], None
         if membership.is_stable:
-            gone += [tp for tp in wanted if tp not in self._assigned]
+            reassigned += [tp for tp in wanted if tp not in self._assigned]
             wanted = {tp: where for tp, where in wanted.items() if tp in self._assigned}
         return wanted
 
@@ -264,14 +280,14 @@ class Commits:
         finally:
             membership.is_waiting = False
 
-    def check_kept(self, gone: Collection[TopicPartition]) -> None:
-        """Raises CommitFailedError if partitions have gone before their positions were stored."""
-        if gone:
+    def check_not_reassigned(self, reassigned: Collection[TopicPartition]) -> None:
+        """Raise CommitFailedError if any partitions were reassigned before their offsets were committed."""
+        if reassigned:
             raise CommitFailedError(
-                f"{', '.join(map(str, sorted(gone)))} went to another member of group {self._config.group_id!r} "
-                f"before the commit; their records will be read again",
+                f"cannot commit offsets for {', '.join(map(str, sorted(reassigned)))}: reassigned to another "
+                f"member of group {self._config.group_id!r}; the uncommitted records will be redelivered",
                 group_id=self._config.group_id,
-                partitions=sorted(gone),
+                partitions=sorted(reassigned),
             )
 
     def _pause(self, left_ms: int) -> None:
@@ -281,24 +297,25 @@ class Commits:
 
     def _stale(self) -> CommitFailedError:
         return CommitFailedError(
-            f"group {self._config.group_id!r} no longer knows this member: it was too slow, or was replaced. "
-            "Its records will be read again by others; process less per poll or raise max_poll_interval_ms",
+            f"this consumer is no longer a member of group {self._config.group_id!r} because it timed out "
+            "or was replaced, so its uncommitted records will be redelivered; process fewer records per "
+            "poll or increase max_poll_interval_ms",
             group_id=self._config.group_id,
         )
 
     def _store(self, offsets: Offsets, timeout_ms: int) -> None:
         begun_us = self._clock.monotonic_us()
-        self._take_answer(offsets, self._engine.backend.commit(offsets, timeout_ms), begun_us)
+        self._apply_result(offsets, self._engine.backend.commit(offsets, timeout_ms), begun_us)
 
     def _store_last(self, offsets: Offsets, timeout_ms: int, rebalance_timeout_ms: int) -> None:
-        """Commit what goes away. rebalance_timeout_ms: how long others may take to let it happen."""
+        """Commit before giving up partitions, waiting up to `rebalance_timeout_ms` for the group."""
         begun_us = self._clock.monotonic_us()
-        answer = self._engine.backend.commit_last(offsets, timeout_ms, rebalance_timeout_ms)
-        self._take_answer(offsets, answer, begun_us)
+        errors = self._engine.backend.commit_last(offsets, timeout_ms, rebalance_timeout_ms)
+        self._apply_result(offsets, errors, begun_us)
 
-    def _take_answer(self, offsets: Offsets, errors: Errors, begun_us: int) -> None:
+    def _apply_result(self, offsets: Offsets, errors: Errors, begun_us: int) -> None:
         if not errors:
-            return  # nobody waits for it
+            return  # the backend did not wait for the result
         self.counts.commits += 1
         self.counts.commit_ms.append((self._clock.monotonic_us() - begun_us) / 1_000)
         failure: StreamlogError | None = None
@@ -314,33 +331,35 @@ class Commits:
     # -- in a transaction ------------------------------------------------------------------------------------
 
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What a transaction commits: the positions behind what was handed out and is not committed yet.
+        """Return the offsets for a transaction to commit: the positions after all uncommitted records.
 
-        Raises   CommitFailedError, once, if partitions went away with records of them in hand.
+        Raise CommitFailedError if partitions were lost while their records were being processed. Each loss is
+        reported only once.
         """
         lost = sorted(self.lost)
         self.lost.clear()
         if lost:
             raise CommitFailedError(
-                f"{', '.join(map(str, lost))} went to another member while records of it were being processed; the "
-                "transaction is aborted, and they are processed there",
+                f"cannot commit offsets for {', '.join(map(str, lost))}: reassigned to another member while "
+                "records were being processed; the transaction is aborted, and the new owner will process "
+                "those records",
                 partitions=lost,
             )
         return self._positions(True)
 
     def offset_commit(self, offsets: Offsets) -> Any:
-        """What a transaction needs to store these with its records."""
+        """Return the offsets and group metadata in the form that a transaction commits."""
         return self._engine.backend.offset_commit(offsets)
 
     def enter_transaction(self) -> None:
-        """From now on an abort leads back to here."""
+        """Start tracking seeks so that an abort can undo them."""
         if self.undecided is not None:
             self.undecided.learn()
         if self.sought_from != {}:
             self.sought_from = {}
 
     def before_seek(self, assigned: AssignedPartition) -> None:
-        """The user moves a partition."""
+        """Remember a partition's position before the application seeks, in case of an abort."""
         if self.undecided is not None:
             self.undecided.learn()
         if self.sought_from is not None:
@@ -348,18 +367,18 @@ class Commits:
             self.sought_from.setdefault(assigned, where)
 
     def stored(self, positions: Offsets) -> None:
-        """A transaction has committed these."""
+        """Record that a transaction has committed these offsets."""
         for tp, where in positions.items():
             assigned = self._assigned.get(tp)
             if assigned is not None:
                 assigned.committed(where.offset)
 
-    def go_back(self) -> None:
-        """Stand where an aborted transaction found the consumer. Again changes nothing."""
+    def rewind(self) -> None:
+        """Rewind the consumer after an aborted transaction. Idempotent."""
         engine = self._engine
         if engine.is_closed:
             return
-        self.lost.clear()  # who has those partitions now reads it there
+        self.lost.clear()  # the new owners of those partitions read the records again
         sought_from = self.sought_from or {}
         for assigned in list(self._assigned.values()):
             if assigned in sought_from:
@@ -369,22 +388,23 @@ class Commits:
 
 
 def checked_offsets(offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartition, OffsetAndMetadata]:
-    usual: dict[TopicPartition, OffsetAndMetadata] = {}
+    converted: dict[TopicPartition, OffsetAndMetadata] = {}
     if type(offsets) is dict:
         for tp, given in offsets.items():
             if type(tp) is not TopicPartition or type(tp[0]) is not str or type(tp[1]) is not int:
                 break
             if type(given) is not int or given < 0:
                 break
-            usual[tp] = OffsetAndMetadata(given)
+            converted[tp] = OffsetAndMetadata(given)
         else:
-            return usual
+            return converted
     from streamlog.client.consuming.offsets import checked_partitions
 
     if not isinstance(offsets, Mapping):
         raise ConfigError(
-            f"commit({offsets!r:.80}): allowed: a mapping of partitions to next offsets, such as "
-            "{(record.topic, record.partition): record.offset + 1}, or nothing for all that was handed out",
+            f"invalid offsets={offsets!r:.80} for commit(): expected a mapping of partitions to next "
+            f"offsets, such as {{(record.topic, record.partition): record.offset + 1}}, or None to commit "
+            "all returned records",
             option="offsets",
             value=offsets,
             allowed="a mapping of partitions to next offsets",
@@ -398,8 +418,8 @@ def checked_offsets(offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartitio
             checked[tp] = OffsetAndMetadata(given)
         else:
             raise ConfigError(
-                f"offset {given!r} of {tp}: allowed: the next offset to read, an int >= 0, or "
-                f"OffsetAndMetadata",
+                f"invalid offset {given!r} for {tp}: expected the next offset to read, as an integer >= 0 "
+                "or an OffsetAndMetadata",
                 option="offsets",
                 value=given,
                 allowed="an int >= 0 or OffsetAndMetadata",
@@ -410,7 +430,7 @@ def checked_offsets(offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartitio
 def _log_lost_commit(group_id: str | None, error: StreamlogError) -> None:
     Logger("streamlog.consumer").log(
         WARNING,
-        "group %s: the last positions could not be committed, their records will be read again: %s",
+        "group %s: the final offset commit failed, so the uncommitted records will be redelivered: %s",
         group_id,
         error,
     )

@@ -1,4 +1,4 @@
-"""The consumer as users hold it: arguments and what they mean. The work is `ConsumerEngine`'s."""
+"""The public `Consumer` class, which validates arguments and delegates to `ConsumerEngine`."""
 
 from __future__ import annotations
 
@@ -8,46 +8,69 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.engine import ConsumerEngine
-from streamlog.client.consuming.local_backend import LocalBackend
 from streamlog.client.consuming.offsets import Partitions, checked_count, checked_partitions
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
-from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.errors import ConfigError, IllegalStateError, StreamlogError
 from streamlog.record import OffsetAndTimestamp, Record, TopicPartition
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from streamlog.client.backend import Backend, LogBackend
+    from streamlog.client.backend import Backend
     from streamlog.client.consuming.assignment import Listener, Topics
     from streamlog.client.consuming.backend import ConsumerBackend
+    from streamlog.client.lifeline import Lifeline
     from streamlog.columns import Columns
     from streamlog.config import ConsumerConfig
 
 COLUMNS_RECORDS_MAX: Final = 20_000
-"""So many records `poll_columns` returns at most, unless it is told."""
+"""The default for `max_records` in `poll_columns`."""
 
 
 class Consumer(SuggestsNames):
-    """Reads records. Make it with `cluster.consumer(...)` (then `assign`) or `group.consumer(...)`."""
+    """A client that reads records from topics.
+
+    Create a group member with `group.consumer(...)`, or create a standalone consumer with
+    `cluster.consumer(...)` and call `assign()`. Read records by iterating over the consumer or by calling
+    `poll()`. A consumer must be used by one thread at a time, but any thread may call `wakeup()`.
+
+    Leaving the `with` block closes the consumer. If the block raises an exception, the final auto-commit is
+    skipped so that the record being processed is delivered again. The commit is not skipped for a
+    `KeyboardInterrupt` or `SystemExit` that arrives while the consumer is waiting for records.
+
+    Attributes:
+        config: The consumer's configuration.
+
+    Example:
+        ```python
+        with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
+            for record in consumer:
+                print(record.key, record.value)
+        ```
+    """
 
     def __init__(
         self,
         backend: Backend,
         config: ConsumerConfig,
         on_close: Callable[[Consumer], object],
-        connect: Callable[[ConsumerEngine], ConsumerBackend] | None = None,
+        connect: Callable[[ConsumerEngine], ConsumerBackend],
     ) -> None:
-        """connect: makes what is below it; None = `backend` is a LogBackend, whose logs it reads itself."""
+        """Create a consumer. Applications call `cluster.consumer()` or `group.consumer()` instead.
+
+        Args:
+            backend: The cluster to read from.
+            config: The consumer's configuration.
+            on_close: Called with the consumer once it is closed.
+            connect: Creates the consumer's backend.
+        """
         self.config = config
         self._backend = backend
-        if connect is None:
-            logs: LogBackend = backend  # type: ignore[assignment]
-
-            def connect(engine: ConsumerEngine) -> ConsumerBackend:
-                return LocalBackend(logs, engine)
-
+        # Keeps the application's callbacks alive. Only the object that the application holds has one (see
+        # `consumer_handle`).
+        self._lifeline: Lifeline | None = None
         self._engine = ConsumerEngine(backend, config, connect, lambda: on_close(self))
 
     def __repr__(self) -> str:
@@ -60,18 +83,43 @@ class Consumer(SuggestsNames):
         return self
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
-        self._engine.close(left_by=exception)
+        self._close(exception)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
     def poll(self, timeout: float = 1.0, max_records: int | None = None, **others: NoReturn) -> list[Record]:
-        """The next records: as soon as there are any, at most `max_records` (default `max_poll_records`).
+        """Return the next records, waiting up to `timeout` if none are available.
 
-        timeout: seconds to wait for the first record; 0 = only what is there. It takes longer, up to 1 s, only where
-                 partitions go to other members before their positions are committed.
-        Returns an empty list when the time is over, or at once at the end with `stop_at_end`.
-        Raises   OffsetOutOfRangeError, NoOffsetForPartitionError (auto_offset_reset="none"), DeserializationError,
-                 CorruptRecordError: the position does not move; ClosedError.
+        The call returns as soon as there are any records. It also takes part in rebalances and performs
+        auto-commits. If it raises an error about a partition or a record, that partition's position does not
+        change.
+
+        Args:
+            timeout: Maximum time to wait for the first record, in seconds. With 0, only records that are
+                already available are returned. The call can take up to one second longer if it has to commit
+                the offsets of revoked partitions.
+            max_records: The maximum number of records to return. Defaults to `max_poll_records`.
+
+        Returns:
+            The records, in offset order within each partition. The list is empty if the timeout expires or
+                `wakeup()` is called. With `stop_at_end`, the call stops waiting once `at_end` is true.
+
+        Raises:
+            OffsetOutOfRangeError: A position is outside the log and `auto_offset_reset` is `"none"`.
+            NoOffsetForPartitionError: A partition has no committed offset and `auto_offset_reset` is
+                `"none"`.
+            DeserializationError: A key or value cannot be deserialized. To skip the record, seek to the
+                error's `next_offset`.
+            CorruptRecordError: A stored batch is corrupt.
+            IllegalStateError: The consumer has no subscription or assignment, another thread is polling it,
+                or an earlier call was interrupted.
+            ClosedError: The consumer or the cluster is closed.
+
+        Example:
+            ```python
+            for record in consumer.poll(timeout=0.5):
+                print(record.offset, record.value)
+            ```
         """
         if others:
             raise unknown_argument(self.poll, others)
@@ -80,7 +128,7 @@ class Consumer(SuggestsNames):
         count_max = self.config.max_poll_records
         if max_records is not None:
             count_max = checked_count("max_records", max_records)
-        records: list[Record] = engine.carry_out(engine.poll, timeout_ms, count_max)
+        records: list[Record] = engine.run_step(engine.poll, timeout_ms, count_max)
         engine.in_step = False
         return records
 
@@ -91,17 +139,28 @@ class Consumer(SuggestsNames):
         fields: Iterable[str] = ("key", "value", "timestamp"),
         **others: NoReturn,
     ) -> list[Columns]:
-        """The next records as `poll` would give them, in columns: one `Columns` for each partition that has some.
+        """Return the next records like `poll()`, but in columnar form.
 
+        For large numbers of records this is several times faster than `poll()`, and it raises the same
+        errors. Keys and values are returned as the stored bytes; deserializers are not applied.
+
+        Args:
+            timeout: Maximum time to wait for the first record, in seconds.
+            max_records: The maximum number of records across all partitions. Defaults to 20,000. Fewer are
+                returned if their total size exceeds about 1 MiB.
+            fields: The columns to decode, from `"key"`, `"value"`, `"timestamp"` and `"headers"`. The other
+                columns are None. If you only need to know which values are None, `"has_value"` is cheaper
+                than `"value"`.
+
+        Returns:
+            One `Columns` object for each partition that has records.
+
+        Example:
+            ```python
+            total = 0
             for columns in consumer.poll_columns(fields=("value",)):
                 total += sum(map(len, columns.values))
-
-        Several times faster than records where there are many. Keys and values are the stored bytes: deserializers are
-        not applied.
-
-        max_records: of all partitions together; None = 20,000. Fewer come where they are more than about 1 MiB.
-        fields:      which columns are decoded, of "key", "value", "timestamp" and "headers"; the others are None.
-                     "has_value" instead of "value" tells for less which records have one: the others' values are None.
+            ```
         """
         if others:
             raise unknown_argument(self.poll_columns, others)
@@ -110,37 +169,52 @@ class Consumer(SuggestsNames):
         engine, wanted = self._engine, checked_fields(fields)
         timeout_ms = milliseconds("poll_columns", timeout, 1000)
         count_max = COLUMNS_RECORDS_MAX if max_records is None else checked_count("max_records", max_records)
-        columns: list[Columns] = engine.carry_out(engine.poll, timeout_ms, count_max, wanted)
+        columns: list[Columns] = engine.run_step(engine.poll, timeout_ms, count_max, wanted)
         engine.in_step = False
         return columns
 
     def __iter__(self) -> Iterator[Record]:
-        """Records, one after the other, endlessly; with `stop_at_end=True` up to the end offsets of the
-        first assignment.
+        """Iterate over records, blocking while none are available.
+
+        Iteration continues indefinitely. With `stop_at_end=True`, it stops at the end offset that each
+        partition had when it was first assigned.
         """
-        return self._engine.records()
+        return self._engine.records(self._lifeline)
 
     @property
     def at_end(self) -> bool:
-        """With `stop_at_end`: whether every partition was read up to the end it had when it was first
-        assigned.
+        """Whether every partition has been read to the end offset it had when it was first assigned.
+
+        This is always False unless `stop_at_end` is set. Paused partitions count as finished.
         """
         return self._engine.at_end
 
     def note_alive(self) -> None:
-        """Count as a poll for `max_poll_interval_ms`: for work that takes long on the records of one poll."""
+        """Reset the `max_poll_interval_ms` timer without polling.
+
+        Call this periodically during slow processing to keep the consumer from being removed from its group.
+        """
         self._engine.note_alive()
 
     def wakeup(self) -> None:
-        """Let a poll that waits in another thread return at once."""
+        """Make a blocked `poll()` return immediately. May be called from any thread.
+
+        If no poll is blocked, the next one that would block returns instead.
+        """
         self._engine.wake()
 
-    # -- what is read ----------------------------------------------------------------------------------------
+    # -- subscription and assignment -----------------------------------------------------------------------
 
     def assign(self, partitions: Partitions) -> None:
-        """Read exactly these partitions, or this one, without a group's help. Replaces the former assignment.
+        """Assign partitions manually, without group membership, replacing any previous assignment.
 
-        Raises   UnknownTopicOrPartitionError; IllegalStateError after `subscribe`.
+        Args:
+            partitions: One partition or an iterable of partitions, each given as a `TopicPartition` or a
+                `(topic, number)` tuple.
+
+        Raises:
+            UnknownTopicOrPartitionError: A topic or partition does not exist.
+            IllegalStateError: The consumer is subscribed to topics. Call `unsubscribe()` first.
         """
         self._engine.check_usable()
         self._engine.assignment.assign(checked_partitions(partitions))
@@ -154,21 +228,49 @@ class Consumer(SuggestsNames):
         on_lost: Listener | None = None,
         **others: NoReturn,
     ) -> None:
-        """Share the partitions of these topics with the other members of the group.
+        """Subscribe to topics and share their partitions with the other members of the group.
 
-        topics:  names, or a compiled regular expression that topics must match from their start; new topics
-        that
-                 match are followed.
-        on_...:  rebalance listeners; called inside `poll` with a list of TopicPartition.
-        Raises   InvalidGroupIdError without a group; IllegalStateError after `assign`.
+        This replaces any previous subscription. The consumer joins the group at its next poll. The rebalance
+        listeners are called from inside `poll()` with a list of `TopicPartition` objects.
+
+        Args:
+            topics: A topic name, several names, or a compiled regular expression. A pattern is matched at the
+                start of each name, and also applies to topics that are created later.
+            on_assigned: Called after partitions are assigned to this consumer.
+            on_revoked: Called before partitions are revoked, while their offsets can still be committed.
+            on_lost: Called when the consumer was removed from the group and its partitions may already belong
+                to other members. Defaults to `on_revoked`.
+
+        Raises:
+            InvalidGroupIdError: The consumer has no `group_id`.
+            InvalidTopicError: A topic name is invalid.
+            IllegalStateError: Partitions were assigned with `assign()`. Call `unsubscribe()` first.
         """
         if others:
             raise unknown_argument(self.subscribe, others)
         self._engine.check_usable()
-        self._engine.assignment.subscribe(topics, (on_assigned, on_revoked, on_lost))
+        lifeline = self._lifeline
+        if lifeline is None:
+            self._engine.assignment.subscribe(topics, (on_assigned, on_revoked, on_lost))
+            return
+        before = lifeline.callbacks.copy()
+        listeners = (
+            lifeline.listener("on_assigned", on_assigned),
+            lifeline.listener("on_revoked", on_revoked),
+            lifeline.listener("on_lost", on_lost),
+        )
+        try:
+            self._engine.assignment.subscribe(topics, listeners)
+        except StreamlogError:
+            lifeline.callbacks.update(before)
+            raise
 
     def unsubscribe(self) -> None:
-        """Leave the group, or drop the assignment. Calls `on_revoked` with what the group had given."""
+        """Leave the group or clear a manual assignment.
+
+        If auto-commit is enabled, the current positions are committed first. A group member then calls
+        `on_revoked` with its partitions.
+        """
         self._engine.check_usable()
         self._engine.assignment.unsubscribe()
 
@@ -179,13 +281,19 @@ class Consumer(SuggestsNames):
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
-        """The partitions this consumer reads now."""
+        """The partitions currently assigned to this consumer."""
         return frozenset(self._engine.assigned)
 
     def pause(self, *partitions: TopicPartition | tuple[str, int]) -> None:
-        """Hand out no more records of these partitions until `resume`; membership and buffers stay.
+        """Stop returning records from the given partitions until they are resumed.
 
-        As everywhere else, one list of partitions does as well.
+        The consumer stays in its group and keeps the records that it has already fetched.
+
+        Args:
+            *partitions: The partitions, as separate arguments or as one list.
+
+        Raises:
+            IllegalStateError: A partition is not assigned to this consumer.
         """
         named = self._named(partitions)
         for assigned in named:
@@ -193,22 +301,47 @@ class Consumer(SuggestsNames):
         self._engine.backend.pause(named)
 
     def resume(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+        """Resume reading partitions that were paused with `pause()`.
+
+        Args:
+            *partitions: The partitions, as separate arguments or as one list.
+
+        Raises:
+            IllegalStateError: A partition is not assigned to this consumer.
+        """
         named = self._named(partitions)
         for assigned in named:
             assigned.paused = False
         self._engine.backend.resume(named)
 
     def paused(self) -> frozenset[TopicPartition]:
+        """Return the partitions that are currently paused.
+
+        Returns:
+            The assigned partitions that were paused with `pause()` and not resumed.
+        """
         return frozenset(tp for tp, assigned in self._engine.assigned.items() if assigned.paused)
 
     # -- positions -------------------------------------------------------------------------------------------
 
     def seek(self, partition: TopicPartition | tuple[str, int], offset: int) -> None:
-        """Read from `offset` next. Checked against the log at the next poll, as Kafka does."""
+        """Set the offset of the next record to read from a partition.
+
+        As in Kafka, the offset is checked against the log at the next poll. If it is out of range,
+        `auto_offset_reset` applies.
+
+        Args:
+            partition: An assigned partition.
+            offset: The offset to read next.
+
+        Raises:
+            IllegalStateError: The partition is not assigned to this consumer.
+            ConfigError: The offset is not a non-negative integer.
+        """
         assigned = self._assigned(partition)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise ConfigError(
-                f"seek to {offset!r}: allowed: an offset >= 0",
+                f"invalid offset={offset!r} for seek(): expected an integer >= 0",
                 option="offset",
                 value=offset,
                 allowed="an int >= 0",
@@ -217,43 +350,100 @@ class Consumer(SuggestsNames):
 
     @retried
     def seek_to_beginning(self, partitions: Partitions | None = None) -> None:
-        """Read from the log's start next; all assigned partitions by default."""
+        """Seek to the first available offset of each partition.
+
+        Args:
+            partitions: One partition or several. Defaults to all assigned partitions.
+
+        Raises:
+            IllegalStateError: A partition is not assigned to this consumer.
+        """
         for assigned in self._several(partitions):
             self._engine.seek(assigned, self._engine.offsets.beginning_offset(assigned.partition))
 
     @retried
     def seek_to_end(self, partitions: Partitions | None = None) -> None:
-        """Read only what comes from now on; all assigned partitions by default."""
+        """Seek to the end of each partition, so that only new records are read.
+
+        Args:
+            partitions: One partition or several. Defaults to all assigned partitions.
+
+        Raises:
+            IllegalStateError: A partition is not assigned to this consumer.
+        """
         for assigned in self._several(partitions):
             self._engine.seek(assigned, self._engine.offsets.end_offset(assigned.partition))
 
     @retried
     def seek_to_timestamp(self, partition: TopicPartition | tuple[str, int], ms: int) -> None:
-        """Read from the first record that is not older than `ms`; from the end if there is none."""
+        """Seek to the first record whose timestamp is at least `ms`, or to the end if there is none.
+
+        Args:
+            partition: An assigned partition.
+            ms: The timestamp, in milliseconds since the epoch.
+
+        Raises:
+            IllegalStateError: The partition is not assigned to this consumer.
+            ConfigError: The timestamp is not a non-negative integer.
+        """
         assigned, offsets = self._assigned(partition), self._engine.offsets
         found = offsets.for_timestamp(assigned.partition, ms)
         self._engine.seek(assigned, offsets.end_offset(assigned.partition) if found is None else found.offset)
 
     @retried
     def position(self, partition: TopicPartition | tuple[str, int]) -> int:
-        """The offset of the next record this consumer hands out."""
+        """Return the consumer's position in a partition.
+
+        If the partition has not been read yet, its position comes from the committed offset or from
+        `auto_offset_reset`.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The offset of the next record that the consumer will return.
+
+        Raises:
+            IllegalStateError: The partition is not assigned to this consumer, or a `by_duration` reset has
+                not found a record yet.
+            NoOffsetForPartitionError: There is no committed offset and `auto_offset_reset` is `"none"`.
+        """
         assigned = self._assigned(partition)
         if assigned.position == UNKNOWN_OFFSET and not self._engine.offsets.resolve(assigned):
             raise IllegalStateError(
-                f"{assigned.tp} has no position yet: "
-                f"auto_offset_reset={self.config.auto_offset_reset!r} found none"
+                f"{assigned.tp} has no position yet: auto_offset_reset={self.config.auto_offset_reset!r} "
+                "found no record to start from"
             )
         return assigned.position
 
     @retried
     def beginning_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]:
-        """The log start offset of each; one partition does as well."""
+        """Return the first available offset of each partition.
+
+        Args:
+            partitions: One partition or several. They need not be assigned to this consumer.
+
+        Returns:
+            The log start offset of each partition.
+
+        Raises:
+            UnknownTopicOrPartitionError: A topic or partition does not exist.
+        """
         return self._of_each(partitions, self._engine.offsets.beginning_offset)
 
     @retried
     def end_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]:
-        """The offset behind the last readable record of each: high watermark, or last stable offset if
-        read_committed. One partition does as well.
+        """Return the offset after the last readable record of each partition.
+
+        Args:
+            partitions: One partition or several. They need not be assigned to this consumer.
+
+        Returns:
+            The high watermark of each partition, or its last stable offset if `isolation_level` is
+                `"read_committed"`.
+
+        Raises:
+            UnknownTopicOrPartitionError: A topic or partition does not exist.
         """
         return self._of_each(partitions, self._engine.offsets.end_offset)
 
@@ -267,7 +457,18 @@ class Consumer(SuggestsNames):
     def offsets_for_times(
         self, times: Mapping[TopicPartition, int]
     ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
-        """For each partition the first record that is not older than the time (ms); None if there is none."""
+        """Look up the first record at or after a timestamp in each partition.
+
+        Args:
+            times: A timestamp for each partition, in milliseconds since the epoch. The partitions need not be
+                assigned to this consumer.
+
+        Returns:
+            The offset and timestamp of the record for each partition, or None where there is no such record.
+
+        Raises:
+            UnknownTopicOrPartitionError: A topic or partition does not exist.
+        """
         self._engine.check_open()
         return {
             tp: self._engine.offsets.for_timestamp(self._backend.partition(*tp), times[key])
@@ -276,7 +477,17 @@ class Consumer(SuggestsNames):
 
     @retried
     def lag(self, partition: TopicPartition | tuple[str, int]) -> int:
-        """How many offsets this consumer's position is behind the end."""
+        """Return how far the consumer is behind the end of a partition.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The partition's end offset minus the consumer's position.
+
+        Raises:
+            IllegalStateError: The partition is not assigned to this consumer.
+        """
         assigned = self._assigned(partition)
         return self._engine.offsets.end_offset(assigned.partition) - self.position(partition)
 
@@ -285,9 +496,9 @@ class Consumer(SuggestsNames):
         [tp] = checked_partitions([partition])
         assigned = self._engine.assigned.get(tp)
         if assigned is None:
-            held = ", ".join(map(str, sorted(self._engine.assigned))) or "nothing"
+            held = ", ".join(map(str, sorted(self._engine.assigned))) or "none"
             raise IllegalStateError(
-                f"{tp} is not assigned to this consumer; it has: {held}",
+                f"{tp} is not assigned to this consumer; assigned partitions: {held}",
                 topic=tp.topic,
                 partition=tp.partition,
             )
@@ -300,7 +511,7 @@ class Consumer(SuggestsNames):
         return [self._assigned(tp) for tp in checked_partitions(partitions)]
 
     def _named(self, arguments: tuple[Any, ...]) -> list[AssignedPartition]:
-        """The partitions that are a call's arguments, or one list of them."""
+        """Resolve partitions that were passed as separate arguments or as one list."""
         one_list = len(arguments) == 1 and isinstance(arguments[0], (list, set, frozenset))
         return self._several(arguments[0] if one_list else list(arguments))
 
@@ -312,13 +523,27 @@ class Consumer(SuggestsNames):
         timeout: float | None = None,
         **others: NoReturn,
     ) -> None:
-        """Store positions for the group, and wait until they are stored.
+        """Commit offsets for the consumer group and block until they are stored.
 
-        offsets: None = the positions of everything handed out; else partition -> next offset (int or
-                 OffsetAndMetadata).
-        Drives a rebalance under way to its end and tries again. With nothing consumed it keeps where "latest" has led.
-        Raises   CommitFailedError if a partition now belongs to another member; InvalidGroupIdError without a group;
-                 StreamlogTimeoutError.
+        If a rebalance is in progress, the call completes it and retries. If no records have been consumed, it
+        commits the position that `auto_offset_reset="latest"` resolved to.
+
+        Args:
+            offsets: The next offset to read for each partition, as an `int` or an `OffsetAndMetadata`.
+                Defaults to the position after the last record returned from each partition.
+            timeout: Maximum time to wait, in seconds. Defaults to `default_api_timeout_ms`.
+
+        Raises:
+            CommitFailedError: A partition was reassigned, or the consumer was removed from the group.
+            InvalidGroupIdError: The consumer has no `group_id`.
+            StreamlogTimeoutError: The commit did not complete in time.
+
+        Example:
+            ```python
+            for record in consumer.poll():
+                handle(record)
+            consumer.commit()
+            ```
         """
         if others:
             raise unknown_argument(self.commit, others)
@@ -331,8 +556,13 @@ class Consumer(SuggestsNames):
 
     @retried
     def committed(self, partition: TopicPartition | tuple[str, int]) -> int | None:
-        """The group's committed offset of a partition; None if nobody has committed. Works without being
-        assigned.
+        """Return the group's committed offset for a partition.
+
+        Args:
+            partition: The partition, which need not be assigned to this consumer.
+
+        Returns:
+            The committed offset, or None if there is none or the consumer has no group.
         """
         self._engine.check_open()
         [tp] = checked_partitions([partition])
@@ -340,16 +570,44 @@ class Consumer(SuggestsNames):
 
     @retried
     def committed_metadata(self, partition: TopicPartition | tuple[str, int]) -> str:
-        """The text that was committed with the offset, in an `OffsetAndMetadata`; "" if there is none."""
+        """Return the metadata string that was committed with a partition's offset.
+
+        Args:
+            partition: The partition, which need not be assigned to this consumer.
+
+        Returns:
+            The `metadata` of the committed `OffsetAndMetadata`, or an empty string if there is none.
+        """
         self._engine.check_open()
         [tp] = checked_partitions([partition])
         return self._engine.offsets.committed_metadata(tp)
 
     def close(self) -> None:
-        """Commit what was handed out (with auto-commit), leave the group, end. Closing twice is harmless."""
-        self._engine.close()
+        """Leave the group and close the consumer.
+
+        If auto-commit is enabled, the offsets of all returned records are committed first. Closing a closed
+        consumer has no effect.
+        """
+        self._close(None)
+
+    def _close(self, exit_exception: BaseException | None) -> None:
+        lifeline = self._lifeline
+        if lifeline is not None:
+            lifeline.renew()  # the caller may be a finalizer
+            self._engine.lifeline = lifeline
+        self._engine.close(exit_exception=exit_exception)
+
+
+def consumer_handle(consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline) -> Consumer:
+    """Return a handle for the application that shares the consumer's engine.
+
+    `config` contains the deserializers that the application originally passed.
+    """
+    handle = object.__new__(type(consumer))
+    vars(handle).update(vars(consumer), config=config, _lifeline=lifeline)
+    return handle
 
 
 def engine_of(consumer: Consumer) -> ConsumerEngine:
-    """What does a consumer's work: for the modules that work with it, and those that measure and test it."""
+    """Return a consumer's engine, for use by other parts of the library, metrics and tests."""
     return consumer._engine

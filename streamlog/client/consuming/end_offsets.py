@@ -1,11 +1,11 @@
-"""Where `stop_at_end` stops: the end that each partition had when it first came to its consumer."""
+"""End offsets for `stop_at_end`: the end of each partition when it was first assigned to the consumer."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
-from streamlog.client.retrying import OUT_OF_REACH, UNSERVED
+from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
 from streamlog.errors import StreamlogTimeoutError
 
 if TYPE_CHECKING:
@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 
 
 class EndOffsets:
-    """The ends that one consumer reads up to."""
+    """The offsets at which one consumer stops reading."""
 
     def __init__(self, engine: ConsumerEngine) -> None:
         self._engine = engine
-        self._first: dict[TopicPartition, tuple[str, int]] = {}  # of the topic with this id
-        # Not at their end when last looked at: with thousands of partitions, looking at all of them for each record would
-        # take longer than reading.
+        self._first: dict[TopicPartition, tuple[str, int]] = {}  # (topic ID, end offset)
+        # Partitions that had not reached their end at the last check. With thousands of partitions, checking
+        # them all for each record would take longer than reading.
         self._unfinished: list[AssignedPartition] = []
 
     def set(self, assigned: AssignedPartition) -> None:
-        """The consumer begins to read a partition."""
+        """Set the end offset of a newly assigned partition."""
         tp, topic_id = assigned.tp, assigned.partition.topic_id
         known_id, end_offset = self._first.get(tp, ("", None))
         if end_offset is None or known_id != topic_id:
@@ -32,26 +32,27 @@ class EndOffsets:
             try:
                 end_offset = self._engine.offsets.end_offset(assigned.partition)
                 self._first[tp] = topic_id, end_offset
-            except (StreamlogTimeoutError, *UNSERVED):
-                pass  # the end it has when somebody leads, see `_is_reached`
+            except (StreamlogTimeoutError, *TRANSIENT_ERRORS):
+                pass  # `_is_reached` looks up the end once there is a leader
         assigned.end_offset = end_offset
 
     def forget(self, tp: TopicPartition | None = None) -> None:
-        """The next time it is assigned counts as the first. None: of all."""
+        """Discard a partition's end offset (all if None), so that its next assignment sets it again."""
         if tp is None:
             self._first.clear()
         else:
             self._first.pop(tp, None)
 
     def are_reached(self) -> bool:
-        """Whether every partition was read up to its end."""
+        """Return whether every partition has been read to its end offset."""
         unfinished, partitions = self._unfinished, self._engine.assigned
         while unfinished:
             assigned = unfinished[-1]
             if partitions.get(assigned.tp) is assigned and not self._is_reached(assigned):
                 return False
             unfinished.pop()
-        # Each was at its end once. A seek or a new assignment may have changed that.
+        # Each partition has reached its end at some point, but a seek or a new assignment may have changed
+        # that.
         unfinished += [assigned for assigned in partitions.values() if not self._is_reached(assigned)]
         return not unfinished
 
@@ -61,7 +62,7 @@ class EndOffsets:
             if assigned.end_offset is None:
                 assigned.end_offset = offsets.end_offset(assigned.partition)
             if assigned.position == UNKNOWN_OFFSET and not offsets.resolve(assigned):
-                return True  # by_duration: nothing that is there is young enough
-        except (StreamlogTimeoutError, *OUT_OF_REACH):
-            return False  # the next poll tells what is to be told
+                return True  # by_duration: no existing record is recent enough
+        except (StreamlogTimeoutError, *UNAVAILABLE_ERRORS):
+            return False  # the next poll reports any error
         return assigned.paused or (assigned.position >= assigned.end_offset and not assigned.is_in_doubt)

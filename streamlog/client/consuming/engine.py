@@ -1,18 +1,22 @@
-"""What a consumer does, whatever cluster is below it.
+"""The consumer logic that all backends share.
 
-    poll --> auto-commit --> news of the group (join, listeners) --> decoded records, else backend.fetch --> wait
+    poll --> auto-commit --> group changes (join, listeners) --> decoded records, or backend.fetch --> wait
 
-Everything happens in the caller's thread, inside `poll` (iterating is polling); heartbeats come from the cluster's own
-thread. A consumer belongs to one thread at a time; `wake` may be called from any.
+All work happens in the caller's thread, inside `poll` or the iterator. Only heartbeats are sent from the
+cluster's thread. A consumer is used by one thread at a time, but any thread may call `wake`.
+
+A step is an operation that changes the consumer's state and runs through `run_step`.
 
 Invariants:
- 1. A commit never passes a record that was not handed out; while iterating, nor the record the loop body still holds:
-    committing happens at the start of the next poll, and at close.
- 2. Records of one partition are handed out in offset order, each once per assignment.
- 3. `poll` never exceeds its timeout, whatever the group does.
- 4. What strikes inside a step (Ctrl-C, what a signal's handler raises) comes out of the call. `in_step` stays set: from
-    then on each call says so, and closing commits nothing, since the positions may have passed what nobody got. Waiting
-    for records is no step, nor is a rebalance listener.
+ 1. A commit never covers an undelivered record or, during iteration, the record that the loop body is still
+    processing. Commits happen at the start of the next poll and on close.
+ 2. The records of a partition are delivered in offset order, each once per assignment.
+ 3. `poll` honors its timeout whatever the group does. Only the commit of revoked partitions can extend it
+    (`commits.LAST_COMMIT_MS`).
+ 4. An exception that interrupts a step (Ctrl-C, or one raised by a signal handler) propagates from the call
+    and leaves `in_step` set. Later calls then raise an error, and closing does not commit, because the
+    positions may have passed records that were never delivered. Waiting for records and running a rebalance
+    listener are not part of a step.
 
 Sources: Kafka ClassicKafkaConsumer, KIP-62.
 """
@@ -26,14 +30,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from streamlog.client.consuming.assigned_partition import (
     AssignedPartition,
     Deserializer,
-    hand_out,
-    hand_out_quickly,
+    iterate_records,
+    iterate_records_fast,
 )
 from streamlog.client.consuming.assignment import Assignment
 from streamlog.client.consuming.commits import Commits
 from streamlog.client.consuming.end_offsets import EndOffsets
 from streamlog.client.consuming.offsets import OffsetLookup
-from streamlog.client.measuring import ConsumerTraffic
+from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
 from streamlog.record import Record, TopicPartition
 
@@ -41,6 +45,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.consuming.assignment import Listener
     from streamlog.client.consuming.backend import ConsumerBackend, GroupMember
+    from streamlog.client.lifeline import Lifeline
     from streamlog.columns import Columns, Fields
     from streamlog.config import ConsumerConfig
     from streamlog.runtime import Waiter
@@ -48,17 +53,19 @@ if TYPE_CHECKING:
 ResultT = TypeVar("ResultT")
 
 COLUMNS_BYTES: Final = 1 << 20
-"""With so much columns are fetched no more: what leaves the processor's cache, or needs fresh memory, may cost twice as
-much."""
+"""The size at which a poll stops fetching columns.
 
-ITERATION_LOOK_NS: Final = 2_000_000
-"""After so long, iterating looks at what depends on time: auto-commit, max_poll_interval_ms."""
+Data that does not fit the CPU cache or needs newly allocated memory can take twice as long to process.
+"""
 
-CLOSE_LOOK_MS: Final = 2
+ITERATION_CHECK_NS: Final = 2_000_000
+"""Interval at which iteration handles timed work: auto-commit and `max_poll_interval_ms`."""
+
+CLOSE_POLL_MS: Final = 2
 
 
 class ConsumerEngine:
-    """One consumer at work. Its parts are public to each other, and to what tests and measures it."""
+    """The implementation of one consumer. Its components, metrics and tests share its attributes."""
 
     def __init__(
         self,
@@ -67,7 +74,7 @@ class ConsumerEngine:
         connect: Callable[[ConsumerEngine], ConsumerBackend],
         on_close: Callable[[], object],
     ) -> None:
-        """connect: makes what is below it."""
+        """Create the engine. `connect` creates its backend."""
         self.cluster = cluster
         self.config = config
         self.runtime = cluster.runtime
@@ -76,38 +83,47 @@ class ConsumerEngine:
         self.deserialize_value = _deserializer(config.value_deserializer, "value_deserializer")
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
-        """Which may have decoded records: with thousands of partitions, looking at all of them would take too long."""
+        """Partitions that may have decoded records. This avoids scanning thousands of assigned partitions."""
         self.offsets = OffsetLookup(cluster, config)
         self.traffic = ConsumerTraffic(cluster.metrics, self, self.clock.monotonic_ms())
         self.membership: GroupMember | None = None
         self.assignment = Assignment(self)
         self.ends = EndOffsets(self)
         self.commits = Commits(self)
-        self.take_news: Callable[[int], list[Record] | AssignedPartition | None] | None = None
-        """Set by a backend that can hand out at once what comes next, up to so many records. Else it has fetched from a
-        partition, or left all as it was: None."""
+        self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
+        """An optional fast path, set by the backend, that takes the maximum number of records to return.
+
+        It returns the next records, or a partition that it fetched into the buffer, or None if it did
+        nothing.
+        """
         self.backend = connect(self)
         self._on_close = on_close
         self.caller: int | None = None
-        """The thread that is inside of `carry_out`."""
+        """The thread that is inside `run_step`."""
         self.in_step = False
-        """Invariant 4."""
+        """Whether a step is running or was interrupted; see invariant 4."""
         self.is_waiting = False
-        """It waits for records, or did when an exception struck: nobody works on those before."""
+        """Whether the consumer is waiting (or was when interrupted), so no record is being processed."""
         self.deadline_ms: int | None = None
-        """Of the poll under way."""
+        """The deadline of the current poll."""
         self.is_closed = False
+        self.is_dropped = False
+        """Whether the application's handle was garbage-collected."""
+        self.is_drained = False
+        """Whether the last poll found no records, so the application has processed all earlier ones."""
+        self.lifeline: Lifeline | None = None
+        """Holds the application's listeners once it calls `close`, in case closing is postponed."""
         self._closer: int | None = None
-        self._closes_late = False
+        self._is_close_deferred = False
         self._is_woken = False
 
     # -- steps -----------------------------------------------------------------------------------------------
 
-    def carry_out(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
-        """Carry out a step that a call of the user's asks for.
+    def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
+        """Run a step on behalf of a public method.
 
-        `in_step` is still set then: the call's last statement takes it back. An interrupt before that means that nobody
-        has got the result.
+        `in_step` is still set on return, and the calling method must clear it as its last action. If the call
+        is interrupted before that, the flag stays set to show that the application never received the result.
         """
         caller = self.runtime.caller()
         if self.in_step or self.caller is not None or self._closer is not None or self.is_closed:
@@ -118,20 +134,20 @@ class ConsumerEngine:
         try:
             return step(*arguments)
         except StreamlogError:
-            self.in_step = False  # ours, and raised where nothing is half done
+            self.in_step = False  # streamlog raises its own errors only in a consistent state
             raise
         finally:
             self.caller = None
-            if self._closes_late:
-                self._closes_late = False
+            if self._is_close_deferred:
+                self._is_close_deferred = False
                 self.close(commit=False)
 
     def _check_free(self, caller: int) -> None:
         self._check_closing(caller)
         if self.caller not in (None, caller):
             raise IllegalStateError(
-                "a consumer belongs to one thread at a time; another thread is inside poll (use wakeup "
-                "or one each)"
+                "another thread is polling this consumer, and only one thread at a time may use it; call "
+                "wakeup() to interrupt the poll, or use one consumer per thread"
             )
         if self.in_step:
             raise _interrupted()
@@ -141,25 +157,25 @@ class ConsumerEngine:
             raise ClosedError("this consumer is being closed by another thread")
         if self.is_closed:
             raise ClosedError(
-                "this consumer is closed; make another with cluster.consumer(...) or group.consumer()"
+                "this consumer is closed; create a new one with cluster.consumer(...) or group.consumer()"
             )
         if self.cluster.closed:
             self.cluster.check_usable()
 
     def check_open(self) -> None:
-        """Raises ClosedError."""
+        """Raise ClosedError if the consumer or its cluster is closed."""
         if self.is_closed or self.cluster.closed:
             self._check_closing(self.runtime.caller())
 
     def check_usable(self) -> None:
-        """The same, and IllegalStateError after an interrupt that broke off a step."""
+        """Raise ClosedError if the consumer is closed, or IllegalStateError if a step was interrupted."""
         if self.is_closed or self.cluster.closed:
             self.check_open()
         if self.in_step and self.caller is None:
             raise _interrupted()
 
-    def tell(self, listener: Listener | None, partitions: Sequence[TopicPartition]) -> None:
-        """Call a rebalance listener. It may ask anything of us, and what it raises breaks no step off."""
+    def call_listener(self, listener: Listener | None, partitions: Sequence[TopicPartition]) -> None:
+        """Call a rebalance listener outside the step, so that it can use the consumer and raise safely."""
         if listener is not None:
             before = self.caller, self.in_step
             self.in_step = False
@@ -169,17 +185,18 @@ class ConsumerEngine:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def poll(self, timeout_ms: int, count_max: int, fields: Fields | None = None) -> list[Any]:
-        """A step: the next records, or columns of them. Waits for the first."""
+        """Return the next records or columns, waiting for the first. Runs as a step."""
         now_ms = self.clock.monotonic_ms()
         self.traffic.last_poll_ms = now_ms
         self.deadline_ms = deadline_ms = now_ms + timeout_ms
-        self.is_waiting = False
+        self.is_waiting = self.is_drained = False
         try:
             while True:
                 self._poll_coordinator(now_ms)
                 found: list[Any] = (
                     self._collect(count_max) if fields is None else self._collect_columns(count_max, fields)
                 )
+                self.is_drained = not found
                 if found or self.at_end:
                     return found
                 self._check_has_source()
@@ -197,21 +214,25 @@ class ConsumerEngine:
             self.traffic.failed(error)
             raise
 
-    def records(self) -> Iterator[Record]:
-        """Records, one after the other, endlessly or with `stop_at_end` up to the end."""
-        if self.deserialize_key is not None or self.deserialize_value is not None:
-            return hand_out(self._partitions(), self.clock.monotonic_ns, self._deserialized)
-        return hand_out_quickly(self._partitions(), self.clock.monotonic_ns)
+    def records(self, lifeline: Lifeline | None = None) -> Iterator[Record]:
+        """Return an iterator over records, which ends only with `stop_at_end`.
 
-    def _partitions(self) -> Iterator[tuple[AssignedPartition, Sized, int]]:
-        """For `hand_out`, which asks again when one of them has ended, or there is something else to do first."""
+        The iterator references `lifeline`, so that the consumer is not closed as unreferenced during
+        iteration.
+        """
+        if self.deserialize_key is not None or self.deserialize_value is not None:
+            return iterate_records(self._partitions(lifeline), self.clock.monotonic_ns, self._deserialized)
+        return iterate_records_fast(self._partitions(lifeline), self.clock.monotonic_ns)
+
+    def _partitions(self, lifeline: Lifeline | None) -> Iterator[tuple[AssignedPartition, Sized, int]]:
+        """Yield the next partition whenever `iterate_records` has emptied a buffer or other work is due."""
         while True:
-            assigned = self.carry_out(self._next_partition)
+            assigned = self.run_step(self._next_partition)
             self.in_step = False
             if assigned is None:
                 return
-            news = () if self.membership is None else self.membership.news
-            yield assigned, news, self.clock.monotonic_ns() + ITERATION_LOOK_NS
+            group_changes = () if self.membership is None else self.membership.changes
+            yield assigned, group_changes, self.clock.monotonic_ns() + ITERATION_CHECK_NS
 
     def _deserialized(self, assigned: AssignedPartition, record: Record) -> Record:
         try:
@@ -221,7 +242,7 @@ class ConsumerEngine:
             raise
 
     def next_record(self) -> Record | None:
-        """The next record if it is decoded already, without a look at anything else."""
+        """Return the next record if it is already decoded, without fetching or checking the group."""
         assigned = self.next_filled()
         if assigned is None:
             return None
@@ -232,12 +253,13 @@ class ConsumerEngine:
             raise
 
     def _next_partition(self) -> AssignedPartition | None:
-        """A step: one that has decoded records. Waits for it; None at the end."""
-        self.is_waiting = False
+        """Wait for a partition with decoded records and return it, or None at the end. Runs as a step."""
+        self.is_waiting = self.is_drained = False
         try:
             while True:
                 self._poll_coordinator(self.clock.monotonic_ms())
                 assigned = self.next_filled() or self.backend.fetch(None, True)
+                self.is_drained = assigned is None
                 if assigned is not None or self.at_end:
                     return assigned
                 self._check_has_source()
@@ -247,7 +269,7 @@ class ConsumerEngine:
             raise
 
     def _poll_coordinator(self, now_ms: int) -> None:
-        """What comes before records: an auto-commit that is due, and what the group wants."""
+        """Run a due auto-commit and advance the group protocol, before any records are delivered."""
         if self.commits.is_due(now_ms):
             self.commits.maybe_auto_commit()
         membership = self.membership
@@ -259,12 +281,12 @@ class ConsumerEngine:
         if self.membership is None and not self.assigned:
             self.check_open()  # a listener may have closed it
             raise IllegalStateError(
-                "this consumer has nothing to read: assign([(topic, number), ...]), or subscribe to topics as a "
-                "member of a group, cluster.consumer_group(name, topics).consumer()"
+                "this consumer has no subscription or assignment; call assign([(topic, number), ...]), or "
+                "join a group with cluster.consumer_group(name, topics).consumer()"
             )
 
     def _wait(self, timeout_ms: int | None) -> None:
-        """Wait for news. What strikes meanwhile breaks nothing off."""
+        """Wait for records or a group change. An interrupt during the wait leaves the consumer usable."""
         membership, caller = self.membership, self.caller
         if membership is not None:
             membership.is_waiting = True
@@ -280,7 +302,7 @@ class ConsumerEngine:
         self.caller, self.in_step, self.is_waiting = caller, True, False
 
     def next_filled(self) -> AssignedPartition | None:
-        """A partition with decoded records to hand out."""
+        """Return an unpaused partition that has decoded records, or None."""
         for assigned in tuple(self.filled):
             if assigned.next_index >= len(assigned.buffer):
                 self.filled.pop(assigned, None)
@@ -289,13 +311,13 @@ class ConsumerEngine:
         return None
 
     def _collect(self, count_max: int) -> list[Record]:
-        """Hand out what is decoded, then decode more, until there is enough or nothing left."""
+        """Collect decoded records, fetching more until there are `count_max` or none are left."""
         filled, is_first = self.filled, True
-        if self.take_news is not None:
-            news = self.take_news(count_max)
-            if type(news) is list:
-                return news
-            is_first = news is None  # else what follows belongs to the same fetch
+        if self.collect_fast is not None:
+            result = self.collect_fast(count_max)
+            if type(result) is list:
+                return result
+            is_first = result is None  # otherwise the calls below continue the same fetch
         key, value = self.deserialize_key, self.deserialize_value
         records: list[Record] = []
         try:
@@ -318,12 +340,12 @@ class ConsumerEngine:
         except StreamlogError:
             if not records:
                 raise
-            # What was collected before is handed out; the partition at fault raises again at the next poll.
+            # Return the records collected so far. The failing partition raises again at the next poll.
             self.backend.fetch_again(None)
             return records
 
     def _collect_columns(self, count_max: int, fields: Fields) -> list[Columns]:
-        """As `_collect`, in columns: one `Columns` a partition."""
+        """Collect records like `_collect`, but as one `Columns` per partition."""
         from streamlog.columns import joined
 
         parts: dict[AssignedPartition, list[Columns]] = {}
@@ -354,41 +376,44 @@ class ConsumerEngine:
         columns = assigned.take_columns(count_max, fields)
         parts.setdefault(assigned, []).append(columns)
         if assigned.kept is not None:
-            self.backend.fetch_again(assigned)  # who reads records next finds nothing in the buffer
+            # A later `poll` must fetch these again, as they are not in the buffer.
+            self.backend.fetch_again(assigned)
         return len(columns)
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
-        """The user wants to go on there."""
+        """Seek on behalf of the application."""
         self.commits.before_seek(assigned)
         self.backend.seek(assigned, offset)
 
     def put_back(self, found: list[Any]) -> None:
-        """Nobody has got these records, or columns, which were handed out last: stand before them again."""
+        """Rewind to before the most recently polled records or columns, which the application never got."""
         parts: dict[TopicPartition, list[Any]] = {}
         for one in found:
             parts.setdefault(TopicPartition(one.topic, one.partition), []).append(one)
-        for tp, ours in parts.items():
+        for tp, items in parts.items():
             assigned = self.assigned.get(tp)
             if assigned is None:
                 continue
-            if isinstance(ours[0], Record) and self.deserialize_key is self.deserialize_value is None:
-                assigned.put_back(ours)
+            if isinstance(items[0], Record) and self.deserialize_key is self.deserialize_value is None:
+                assigned.put_back(items)
                 self.filled[assigned] = None
             else:
-                self._go_back(assigned, ours[0].offset if isinstance(ours[0], Record) else ours[0].offsets[0])
+                self._rewind(
+                    assigned, items[0].offset if isinstance(items[0], Record) else items[0].offsets[0]
+                )
         self.is_waiting = True
 
-    def _go_back(self, assigned: AssignedPartition, offset: int) -> None:
-        """To records that cannot be put back as they are: they are fetched again."""
+    def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
+        """Seek back to records that cannot be returned to the buffer, so that they are fetched again."""
         uncommitted_from, reset_position = assigned.uncommitted_from, assigned.reset_position
         self.backend.seek(assigned, offset)
         assigned.reset_position = reset_position
-        if uncommitted_from < offset:  # what was handed out before them is as uncommitted as it was
+        if uncommitted_from < offset:  # records delivered before these are still uncommitted
             assigned.uncommitted_from = uncommitted_from
 
     @property
     def at_end(self) -> bool:
-        """As `Consumer.at_end`."""
+        """The value of `Consumer.at_end`."""
         if not self.config.stop_at_end or not self.assignment.is_known:
             return False
         membership = self.membership
@@ -399,19 +424,19 @@ class ConsumerEngine:
     # -- other threads, and event loops ----------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Have a poll that waits return at once, or the next one."""
+        """Make the currently blocked poll, or the next one, return immediately."""
         self._is_woken = True
         self.backend.wake()
 
     def note_alive(self) -> None:
-        """As `Consumer.note_alive`."""
+        """Implement `Consumer.note_alive`."""
         membership = self.membership
         if membership is not None:
             membership.last_poll_ms = self.clock.monotonic_ms()
         self.backend.note_alive()
 
     def wait_with(self, waiter: Waiter, for_commits: Waiter) -> None:
-        """Wait on these latches from now on: an event loop's."""
+        """Use these waiters, which belong to an event loop, for all future waits."""
         self.backend.wait_with(waiter)
         if self.membership is not None:
             self.membership.wake_with(waiter)
@@ -419,31 +444,35 @@ class ConsumerEngine:
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    def close(self, *, left_by: BaseException | None = None, commit: bool = True) -> None:
-        """As `Consumer.close`. left_by: the exception that leaves `with`, which has a say in whether it commits."""
+    def close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
+        """Implement `Consumer.close`.
+
+        `exit_exception` is the exception that ended the `with` block, which determines whether offsets are
+        committed.
+        """
         if self.cluster.is_foreign:
-            self.is_closed = True  # a forked child's copy: its parent goes on as the member
+            self.is_closed = True  # a forked child's copy; the parent remains the group member
             for assigned in self.assigned.values():
-                assigned.read_again()  # who iterates over it finds nothing more
+                assigned.refetch()  # a running iterator finds no more records
             return
         caller, waiter = self.runtime.caller(), self.runtime.waiter()
         if self.in_step and self.caller == caller:
-            self._closes_late = True  # a signal's handler, in a step of ours: that closes when it is over
+            self._is_close_deferred = True  # a signal handler interrupted a step; close when that step ends
             return
-        if self.backend.after_own_turn(partial(self.close, left_by=left_by, commit=commit)):
-            return  # the same, in a commit
+        if self.backend.after_own_turn(partial(self.close, exit_exception=exit_exception, commit=commit)):
+            return  # a signal handler interrupted a commit; close after it
         while self._closer not in (None, caller) and not self.is_closed:
-            waiter.wait(CLOSE_LOOK_MS)  # another thread is at it
+            waiter.wait(CLOSE_POLL_MS)  # another thread is closing the consumer
         if self.is_closed or self._closer is not None:
             return
         self._closer = caller
         try:
             while True:
                 if self.caller in (None, caller):
-                    break  # else somebody else's poll ends first, with ClosedError
+                    break  # otherwise wait for the other thread's poll to end with ClosedError
                 self.backend.wake()
-                waiter.wait(CLOSE_LOOK_MS)
-            self._end(commit and not self.in_step and self._may_commit_after(left_by))
+                waiter.wait(CLOSE_POLL_MS)
+            self._end(commit and not self.in_step and self._may_commit_after(exit_exception))
         finally:
             self._closer = None
 
@@ -459,7 +488,7 @@ class ConsumerEngine:
             try:
                 self.assignment.leave()
             finally:
-                # Else it was struck before it could leave, and closing again goes on.
+                # If an interrupt prevented leaving the group, stay open so that another `close` can finish.
                 if self.membership is None or self.assignment.is_leaving:
                     self.assignment.drop_all()
                     self.is_closed = True
@@ -468,24 +497,25 @@ class ConsumerEngine:
                     self._on_close()
 
     def _may_commit_after(self, exception: BaseException | None) -> bool:
-        """Whether leaving `with` commits, by what it is left with.
+        """Return whether to commit when the `with` block ends with `exception`.
 
-        An exception may be that of the record in hand, which must come again. Ctrl-C, SystemExit or a cancelled
-        task that strikes while the consumer waits is none: what was handed out is as finished as for auto-commit.
+        Normally do not commit, because the exception may have come from processing the current record, which
+        must then be delivered again. Do commit after Ctrl-C, SystemExit or task cancellation while the
+        consumer is waiting: the delivered records then count as processed, as they do for auto-commit.
         """
         return exception is None or (self.is_waiting and not isinstance(exception, Exception))
 
 
 def _interrupted() -> IllegalStateError:
     return IllegalStateError(
-        "this consumer was interrupted in the middle of its work; close it and make another, which goes on from the "
-        "committed offsets"
+        "this consumer was interrupted during a call and can no longer be used; close it and create a new "
+        "one, which will resume from the committed offsets"
     )
 
 
 def _deserializer(spec: object, option: str) -> Deserializer | None:
     if spec is None:
         return None
-    from streamlog.client.serde import resolve_deserializer  # who reads bytes need not load it
+    from streamlog.client.serde import resolve_deserializer  # not needed by consumers that read bytes
 
     return resolve_deserializer(spec, option)

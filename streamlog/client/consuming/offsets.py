@@ -1,6 +1,8 @@
-"""Where to read: positions, resets, and offsets by time, for consumers and for groups.
+"""Initial positions, offset resets and lookups by timestamp, for consumers and groups.
 
-    committed offset, else auto_offset_reset: earliest -> log start, latest -> end, none -> error, by_duration -> by time
+A partition starts at its committed offset. If it has none, `auto_offset_reset` applies:
+
+    earliest -> log start     latest -> log end     none -> error     by_duration -> lookup by timestamp
 
 Sources: Kafka OffsetFetcher, AutoOffsetResetStrategy; KIP-1106 (durations).
 """
@@ -30,18 +32,18 @@ BY_DURATION: Final = "by_duration:"
 
 
 Partitions: TypeAlias = TopicPartition | tuple[str, int] | Iterable[TopicPartition | tuple[str, int]]
-"""One, or several."""
+"""One partition or an iterable of partitions."""
 
 
 def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPartition]:
-    """Partitions given as TopicPartition or (topic, number), or one. Raises ConfigError naming what is neither."""
+    """Convert one or more partitions to a list of TopicPartition. Raises ConfigError for invalid ones."""
     if isinstance(partitions, tuple) and partitions and isinstance(partitions[0], str):
         partitions = [partitions]
     if not isinstance(partitions, Iterable) or isinstance(partitions, (str, bytes)):
         partitions = [partitions]
     checked: list[TopicPartition] = []
     for given in partitions:
-        partition = getattr(given, "topic_partition", given)  # a Partition does as well
+        partition = getattr(given, "topic_partition", given)  # also accept a Partition
         if (
             not isinstance(partition, tuple)
             or len(partition) != 2
@@ -50,7 +52,7 @@ def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPart
             or not isinstance(partition[1], int)
         ):
             raise ConfigError(
-                f"{partition!r} is no partition; allowed: TopicPartition(topic, number) or a tuple of a str and an int",
+                f"invalid partition {partition!r}: expected TopicPartition(topic, number) or a (str, int) tuple",
                 option="partition",
                 value=partition,
                 allowed="TopicPartition(topic, number)",
@@ -60,10 +62,10 @@ def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPart
 
 
 def checked_count(argument: str, count: object) -> int:
-    """How many to read at most. Raises ConfigError naming the argument."""
+    """Validate a maximum record count. Raises ConfigError, naming the argument."""
     if isinstance(count, bool) or not isinstance(count, int) or count < 1:
         raise ConfigError(
-            f"{argument}={count!r}: allowed: an int >= 1",
+            f"invalid {argument}={count!r}: expected an integer >= 1",
             option=argument,
             value=count,
             allowed="an int >= 1",
@@ -72,13 +74,13 @@ def checked_count(argument: str, count: object) -> int:
 
 
 class OffsetLookup:
-    """Answers about offsets, as one consumer's options have them."""
+    """Offset lookups that follow one consumer's configuration."""
 
     def __init__(self, backend: Backend, config: ConsumerConfig) -> None:
         self._backend = backend
         self._config = config
         self.may_find_none = config.auto_offset_reset.startswith(BY_DURATION)
-        """No record may be young enough yet: then there is no place to begin."""
+        """Whether a reset may find no offset. This happens with `by_duration` if all records are too old."""
 
     def beginning_offset(self, partition: PartitionLog) -> int:
         return view_of(partition).log_start_offset
@@ -91,7 +93,7 @@ class OffsetLookup:
     def for_timestamp(self, partition: PartitionLog, ms: object) -> OffsetAndTimestamp | None:
         if isinstance(ms, bool) or not isinstance(ms, int) or ms < 0:
             raise ConfigError(
-                f"timestamp {ms!r}: allowed: ms since the epoch, an int >= 0",
+                f"invalid timestamp {ms!r}: expected milliseconds since the epoch, as an integer >= 0",
                 option="ms",
                 value=ms,
                 allowed="an int >= 0",
@@ -116,33 +118,35 @@ class OffsetLookup:
         )
         return found.get(tp)
 
-    def _stand_at(self, assigned: AssignedPartition, committed: OffsetAndMetadata) -> None:
-        """Go to a committed position, or where the log parts from what was read before it (KIP-320)."""
+    def _seek_to_committed(self, assigned: AssignedPartition, committed: OffsetAndMetadata) -> None:
+        """Seek to a committed offset or, if the log was truncated since, to where it diverges (KIP-320)."""
         offset = committed.offset
         if committed.leader_epoch != UNDEFINED:
-            view_of(assigned.partition)  # a follower may just not have those records yet
+            # Require the leader, because a follower may simply not have those records yet.
+            view_of(assigned.partition)
         assigned.seek(offset)
         if committed.leader_epoch != UNDEFINED:
             assigned.epochs = EpochHistory((EpochEntry(committed.leader_epoch, 0),))
             assigned.epochs_end = offset
-            truncated_to = assigned.parts_at(assigned.partition)
+            truncated_to = assigned.divergence_offset(assigned.partition)
             if truncated_to is not None:
                 try:
                     self.on_truncated(assigned, truncated_to)
                 except LogTruncationError:
-                    assigned.seek(UNKNOWN_OFFSET)  # it is told again until there is a seek
+                    assigned.seek(UNKNOWN_OFFSET)  # the error repeats until the application seeks
                     raise
         assigned.committed_position = offset
 
     def resolve(self, assigned: AssignedPartition) -> bool:
-        """Give a partition its first position. False: there is none yet (by_duration). Raises
-        NoOffsetForPartitionError.
+        """Set a partition's initial position. Return False if `by_duration` has not found one yet.
+
+        Raises NoOffsetForPartitionError.
         """
         if assigned.position != UNKNOWN_OFFSET:
             return True
         committed = None if assigned.is_resetting else self._committed(assigned.tp)
         if committed is not None:
-            self._stand_at(assigned, committed)
+            self._seek_to_committed(assigned, committed)
             return True
         offset = self.reset_offset(assigned.partition)
         if offset is None:
@@ -160,8 +164,11 @@ class OffsetLookup:
         return True
 
     def reset_offset(self, partition: PartitionLog) -> int | None:
-        """Where `auto_offset_reset` leads; None for "none", and for a duration no record is young enough for."""
-        # Only who leads it now knows its end.
+        """Return the offset that `auto_offset_reset` selects.
+
+        Return None if the policy is "none", or if it is `by_duration` and no record is recent enough.
+        """
+        # Only the current leader knows the end of the log.
         partition = self._backend.partition(partition.topic, partition.number)
         policy = self._config.auto_offset_reset
         if policy == "earliest":
@@ -176,7 +183,7 @@ class OffsetLookup:
         return None
 
     def reset(self, assigned: AssignedPartition, error: OffsetOutOfRangeError) -> None:
-        """The position is out of range: apply the reset policy; with "none" the error is the user's."""
+        """Apply the reset policy to an out-of-range position, or raise `error` if the policy is "none"."""
         if self._config.auto_offset_reset == "none":
             raise error
         offset = self.reset_offset(assigned.partition)
@@ -184,14 +191,15 @@ class OffsetLookup:
         assigned.is_resetting = offset is None
 
     def on_truncated(self, assigned: AssignedPartition, end_offset: int) -> None:
-        """The new leader does not have what was read behind `end_offset` (an unclean election): go there.
+        """Seek back to `end_offset` because an unclean election lost the records that were read after it.
 
         Raises LogTruncationError with auto_offset_reset="none". Source: KIP-320.
         """
         if self._config.auto_offset_reset == "none":
             raise LogTruncationError(
-                f"{assigned.tp} was truncated to {end_offset} by an unclean election, behind the position "
-                f"{assigned.position}; seek to where you want to go on",
+                f"{assigned.tp} was truncated to offset {end_offset} by an unclean leader election, and the "
+                f"consumer's position {assigned.position} is past that offset; seek to the offset at which "
+                "you want to resume",
                 topic=assigned.tp.topic,
                 partition=assigned.tp.partition,
                 position=assigned.position,
@@ -199,11 +207,12 @@ class OffsetLookup:
             )
         before = assigned.uncommitted_from
         assigned.seek(end_offset)
-        if before < end_offset:  # what is left of it: an aborted transaction still goes back there
+        # `seek` cleared this, but an abort must still rewind to the uncommitted records that survived.
+        if before < end_offset:
             assigned.uncommitted_from = before
 
     def unresolved(self, assigned: Mapping[TopicPartition, AssignedPartition]) -> list[AssignedPartition]:
-        """The partitions that have no position yet and must be asked again."""
+        """Return the unpaused partitions whose position is still unknown and must be looked up again."""
         if not self.may_find_none:
             return []
         return [one for one in assigned.values() if one.position == UNKNOWN_OFFSET and not one.paused]

@@ -1,1 +1,1 @@
-"""Consumer groups as users hold them: members, committed offsets, and handlers that a group calls."""
+"""The client side of consumer groups: `ConsumerGroup`, committed offsets, and workers that run handlers."""

@@ -1,8 +1,8 @@
-"""A consumer group as users hold it: members, lag, offsets, resets, and `run`."""
+"""The `ConsumerGroup` class: members, lag, committed offsets and `run`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -12,24 +12,33 @@ import msgspec
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.group_offsets import GroupOffsets
 from streamlog.client.groups.handling import GroupRun
+from streamlog.client.report import Report
 from streamlog.client.retrying import retried
 from streamlog.config import ConsumerConfig
 from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
 from streamlog.errors import ConfigError, NonEmptyGroupError
-from streamlog.record import Record, TopicPartition
-from streamlog.wording import plural
+from streamlog.errors.wording import plural
+from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
+    from streamlog.runtime.clock import Clock
 
 Position = str | int | Mapping[TopicPartition, int]
 _runs: WeakKeyDictionary[Backend, dict[str, dict[GroupRun, None]]] = WeakKeyDictionary()
-"""Those under way, by group: `stop` ends them whichever object began them."""
+"""The active runs by group id, so that `stop` also ends runs started through another `ConsumerGroup`."""
 
 
 class GroupMember(msgspec.Struct, frozen=True):
-    """One live member of a group."""
+    """A live member of a consumer group.
+
+    Attributes:
+        member_id: The id that the group coordinator assigned to the member.
+        client_id: The member's client id.
+        group_instance_id: The id for static membership, or `None` for a dynamic member.
+        assignment: The partitions assigned to the member.
+    """
 
     member_id: str
     client_id: str
@@ -38,7 +47,24 @@ class GroupMember(msgspec.Struct, frozen=True):
 
 
 class ConsumerGroup:
-    """A named group of consumers that share the partitions of its topics. Make it with `cluster.consumer_group(...)`."""
+    """A named group of consumers that share the partitions of its topics.
+
+    Get one from `Cluster.consumer_group`. Use it to create members, run a handler, monitor lag or reset
+    offsets.
+
+    Attributes:
+        group_id (str): The name of the group.
+        config (ConsumerConfig): The default options of the members created through this object.
+
+    Example:
+        ```python
+        group = cluster.consumer_group("billing", ["orders"])
+        with group.consumer(stop_at_end=True) as consumer:
+            for record in consumer:
+                print(record.value)
+        print(group.lag())
+        ```
+    """
 
     def __init__(
         self,
@@ -47,7 +73,9 @@ class ConsumerGroup:
         topics: tuple[str, ...] | Pattern[str] | None,
         config: ConsumerConfig,
         make_consumer: Callable[[ConsumerConfig], Consumer],
+        on_reset: Callable[[str], None] = lambda group_id: None,
     ) -> None:
+        self._on_reset = on_reset
         self.group_id = group_id
         self.config = config
         self._backend = backend
@@ -62,7 +90,7 @@ class ConsumerGroup:
         count = len(self.members())
         return f"<ConsumerGroup {self.group_id!r} {self.state}, {plural(count, 'member')}>"
 
-    # -- members -----------------------------------------------------------------------------------------------------
+    # -- members ---------------------------------------------------------------------------------------------
 
     def consumer(
         self,
@@ -73,14 +101,25 @@ class ConsumerGroup:
         on_lost: Any = None,
         **options: Any,
     ) -> Consumer:
-        """One more member. It joins at its first poll; options override the group's for this member.
+        """Create a consumer that is subscribed to the group's topics. It joins the group on its first poll.
 
-        on_...: rebalance listeners, see `Consumer.subscribe`.
+        Args:
+            config: Consumer options under Kafka's names, which override the group's for this member.
+            on_assigned: A rebalance listener for newly assigned partitions. See `Consumer.subscribe`.
+            on_revoked: A rebalance listener for partitions that are being revoked.
+            on_lost: A rebalance listener for partitions that were lost without being revoked.
+            **options: Consumer options as keywords. They take precedence over `config`.
+
+        Returns:
+            The consumer. Close it, or use it as a context manager.
+
+        Raises:
+            ConfigError: No topics were passed to `Cluster.consumer_group`, or an option is invalid.
         """
         topics = self._topics
         if topics is None:
             raise ConfigError(
-                f"group {self.group_id!r} was opened without topics; pass them: "
+                f"no topics were specified for group {self.group_id!r}; pass them with "
                 f"cluster.consumer_group({self.group_id!r}, [...])",
                 option="topics",
                 value=None,
@@ -97,7 +136,7 @@ class ConsumerGroup:
 
     @property
     def topics(self) -> list[str]:
-        """The topics the group reads, as far as it is told here or its members say."""
+        """The sorted names of the topics passed to `Cluster.consumer_group` or assigned to live members."""
         return sorted(
             set(self._own_topics()) | {tp.topic for member in self.members() for tp in member.assignment}
         )
@@ -117,14 +156,21 @@ class ConsumerGroup:
     @property
     @retried
     def state(self) -> str:
-        """Kafka's name of the group's state: Empty, PreparingRebalance, CompletingRebalance, Stable, Dead."""
+        """The state of the group, as named by Kafka.
+
+        It is one of `"Empty"`, `"PreparingRebalance"`, `"CompletingRebalance"`, `"Stable"` and `"Dead"`.
+        """
         self._backend.check_usable()
         hosted = self._backend.coordinator.group(self.group_id)
         return "Empty" if hosted is None else hosted.view.state.value
 
     @retried
     def members(self) -> list[GroupMember]:
-        """The live members and what they own."""
+        """List the live members of the group.
+
+        Returns:
+            The members, each with its assigned partitions.
+        """
         self._backend.check_usable()
         hosted = self._backend.coordinator.group(self.group_id)
         if hosted is None:
@@ -139,21 +185,32 @@ class ConsumerGroup:
             for member in hosted.view.members
         ]
 
-    # -- offsets -----------------------------------------------------------------------------------------------------
+    # -- offsets ---------------------------------------------------------------------------------------------
 
     @retried
     def offsets(self) -> dict[TopicPartition, int]:
-        """The committed offsets: for each partition the next record to read."""
+        """Fetch the group's committed offsets.
+
+        Returns:
+            The next offset to read, for each partition that has a committed offset.
+        """
         self._backend.check_usable()
         return self._offsets.committed()
 
     @retried
-    def lag(self) -> dict[TopicPartition, int]:
-        """For each partition, how many offsets are behind what is committed; without a commit, behind
-        where reading would start (`auto_offset_reset`).
+    def _committed(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, OffsetAndMetadata]:
+        return self._backend.coordinator.committed(self.group_id, partitions)
 
-        Covers what the group has committed for, what its live members own, and the topics given to `consumer_group`.
-        Opened without topics, a group that has neither commits nor members gives {}: nothing says yet what it reads.
+    @retried
+    def lag(self) -> dict[TopicPartition, int]:
+        """Compute the consumer lag of each partition.
+
+        The lag is the end offset minus the committed offset. If nothing is committed, it is measured from the
+        position that `auto_offset_reset` selects.
+
+        Returns:
+            The lag of each partition that has a committed offset or belongs to one of `topics`. The result is
+            empty if no topics were specified and the group has neither commits nor members.
         """
         self._backend.check_usable()
         with self._backend.together():
@@ -167,22 +224,34 @@ class ConsumerGroup:
         topics: Iterable[str] | None = None,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
-        """Move the committed offsets. The group must have no live members.
+        """Change the committed offsets. The group must have no live members.
 
-        to:      "earliest", "latest", "timestamp:MS", "shift:N" (from the committed offset, negative = back), an int
-                 (that offset in every partition), or a mapping partition -> offset. Results are kept within the log.
-        topics:  only these; default: all topics of the group and all it has committed for.
-        dry_run: only say what would be committed.
-        Returns partition -> offset.  Raises NonEmptyGroupError, ConfigError.
+        New offsets are clamped to the range between the log start offset and the high watermark.
+
+        Args:
+            to: `"earliest"`, `"latest"`, `"timestamp:MS"` (milliseconds since the epoch), `"shift:N"`
+                (relative to the committed offset; a negative N rewinds), one offset for all partitions, or a
+                mapping from partition to offset.
+            topics: The topics to reset. Defaults to the group's topics and all partitions for which it has
+                committed offsets. Ignored if `to` is a mapping.
+            dry_run: Return the new offsets without committing them. This is allowed with live members.
+
+        Returns:
+            The new offset of each partition.
+
+        Raises:
+            NonEmptyGroupError: The group has live members.
+            ConfigError: `to` is invalid.
         """
         self._backend.check_usable()
         if not dry_run:
-            self._backend.check_may_write("moving the offsets of a group")
+            self._backend.check_may_write("resetting the offsets of a group")
         with self._backend.together():
             members = self.members()
             if members and not dry_run:
                 raise NonEmptyGroupError(
-                    f"group {self.group_id!r} has live members ({len(members)}); close them before resetting its offsets",
+                    f"group {self.group_id!r} has {plural(len(members), 'live member')}; close all members "
+                    "before resetting its offsets",
                     group_id=self.group_id,
                     members=len(members),
                 )
@@ -190,14 +259,21 @@ class ConsumerGroup:
             target = self._offsets.target(to, self.topics, chosen)
             if target and not dry_run:
                 self._offsets.store(target)
+                self._on_reset(self.group_id)
             return target
 
     def delete(self) -> None:
-        """Forget the group and its offsets. Raises NonEmptyGroupError, GroupIdNotFoundError."""
+        """Delete the group and its committed offsets.
+
+        Raises:
+            NonEmptyGroupError: The group has live members.
+            GroupIdNotFoundError: The group does not exist.
+        """
         self._backend.check_usable()
         self._backend.call_group(self.group_id, events.DeleteGroup(token=0))
+        self._on_reset(self.group_id)
 
-    # -- running a handler -------------------------------------------------------------------------------------------
+    # -- running a handler -----------------------------------------------------------------------------------
 
     def run(
         self,
@@ -207,32 +283,70 @@ class ConsumerGroup:
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         stop_at_end: bool = False,
         **options: Any,
-    ) -> None:
-        """Call `handler(record)` for every record, in order per partition, in `workers` members; commit after handling.
+    ) -> Report:
+        """Call `handler(record)` for every record, and commit offsets after the records are handled.
 
-        on_error: "raise" stops everybody, commits what finished and raises; "skip" goes on behind the record; a callable
-                  gets (record, exception) and may raise. A record that cannot be deserialized is judged like one whose
-                  handler failed; its key and value are then bytes.
-        Blocks until `stop()`, Ctrl-C, an error, or - with `stop_at_end` - until everything there was at the
-        start is handled.
+        Records are handled at least once, and in order within each partition. Block until `stop()` is called,
+        Ctrl-C is pressed or an error occurs, or, with `stop_at_end`, until all records that existed at the
+        start have been handled.
+
+        Args:
+            handler: A function that takes a `Record`. For coroutine functions, use `streamlog.aio`.
+            workers: The number of group members to run, each in its own thread.
+            on_error: The policy for exceptions from the handler. `"raise"` stops all workers, commits the
+                completed records and re-raises the exception. `"skip"` continues with the next record. A
+                function is called as `on_error(record, exception)` and may raise to stop the run. The policy
+                also applies to records that cannot be deserialized, which are passed with key and value as
+                bytes.
+            stop_at_end: Return after handling the records that existed at the start.
+            **options: Consumer options for the members. See `ConsumerConfig`.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            ConfigError: An argument is invalid, or the group has no topics.
+            CommitFailedError: One record took longer than `max_poll_interval_ms`, and `on_error` is
+                `"raise"`.
+
+        Example:
+            ```python
+            group = cluster.consumer_group("billing", ["orders"])
+            group.run(print, workers=4, stop_at_end=True)
+            ```
         """
         options["stop_at_end"] = stop_at_end
-        carry_out(self, GroupRun(self._backend, self, handler, workers, on_error, options))
+        return execute_run(self, GroupRun(self._backend, self, handler, workers, on_error, options))
 
     def stop(self) -> None:
-        """End every `run` of the group in this process, from any thread; what is being handled is finished and committed.
+        """Stop all active `run` and `Cluster.process` calls of this group in this process.
 
-        A run that begins later is not ended. Where a signal may come before it, let the handler raise: see the guide,
-        "Ending a worker on SIGTERM".
+        Any thread may call this. Records that are being handled are completed and committed.
+
+        Runs that start later are not affected. If a signal such as SIGTERM can arrive before `run` has
+        started, raise an exception from the signal handler instead of calling this method.
         """
         for run in list(self._runs):
             run.stop()
 
 
-def carry_out(group: ConsumerGroup, run: GroupRun) -> None:
-    """Run it, until it ends or somebody calls `stop` of the group."""
+def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
+    """Execute a run, registering it so that the group's `stop` can end it."""
     group._runs[run] = None
     try:
         run.run()
     finally:
         group._runs.pop(run, None)
+    return run.report()
+
+
+def clock_of(group: ConsumerGroup) -> Clock:
+    """Return the clock of the group's cluster."""
+    return group._backend.runtime.clock
+
+
+def committed_with_metadata(
+    group: ConsumerGroup, partitions: Sequence[TopicPartition]
+) -> Mapping[TopicPartition, OffsetAndMetadata]:
+    """Return a group's committed offsets with their metadata, from one lookup."""
+    return group._committed(partitions)

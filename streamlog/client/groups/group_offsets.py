@@ -1,11 +1,11 @@
-"""Committed offsets of a group: how far they are behind, and where they may be moved to."""
+"""Read a group's committed offsets, compute its lag, and reset its offsets."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from streamlog.broker.partitions.reading import check_end_known, end_for, reach_of, view_of
+from streamlog.broker.partitions.reading import check_end_known, end_for, settled_view_of, view_of
 from streamlog.client.consuming.offsets import OffsetLookup, checked_partitions
 from streamlog.core.group import group_events as events
 from streamlog.errors import ConfigError
@@ -19,7 +19,7 @@ Offsets = dict[TopicPartition, int]
 
 
 class GroupOffsets:
-    """The offsets of one group, as its coordinator has them."""
+    """Access to the offsets that the coordinator stores for one group."""
 
     def __init__(self, backend: Backend, group_id: str, config: ConsumerConfig) -> None:
         self._backend = backend
@@ -28,20 +28,21 @@ class GroupOffsets:
         self._lookup = OffsetLookup(backend, config)
 
     def committed(self) -> Offsets:
-        """For each partition that has one the next record to read."""
+        """Return the next offset to read for each partition that has a committed offset."""
         committed = self._backend.coordinator.committed(self._group_id, None)
         return {tp: offset.offset for tp, offset in committed.items()}
 
     def lag(self, topics: Iterable[str]) -> Offsets:
-        """How many offsets are behind what is committed, or behind where reading would start.
+        """Return each partition's lag, measured from its committed offset.
 
-        topics: those the group reads; partitions it has committed for are looked at, too.
+        Without a committed offset, the lag is measured from where `auto_offset_reset` would start. The result
+        covers all partitions of `topics`, and any other partition that has a committed offset.
         """
         committed = self.committed()
         lags: Offsets = {}
         for tp in self._partitions(topics, committed):
             partition = self._backend.partition(*tp)
-            view = reach_of(partition)
+            view = settled_view_of(partition)
             end = end_for(view, self._isolation_level)
             start = committed.get(tp)
             if start is None:
@@ -57,14 +58,15 @@ class GroupOffsets:
         own = {TopicPartition(name, number) for name in topics for number in range(counts.get(name, 0))}
         return sorted(own | {tp for tp in committed if tp.partition < counts.get(tp.topic, 0)})
 
-    # -- moving them ---------------------------------------------------------------------------------------------
+    # -- resetting offsets -----------------------------------------------------------------------------------
 
     def target(
         self, to: str | int | Mapping[TopicPartition, int], topics: Iterable[str], chosen: set[str] | None
     ) -> Offsets:
-        """Where `ConsumerGroup.reset_offsets` leads.
+        """Compute the offsets that `ConsumerGroup.reset_offsets` commits.
 
-        topics: those the group reads.  chosen: only these, though the group may have nothing to do with them.
+        `topics` are the group's topics. If `chosen` is given, reset only those topics, even if the group has
+        never read them.
         """
         if isinstance(to, Mapping):
             wanted = {tp: to[key] for key, tp in zip(to, checked_partitions(to), strict=True)}
@@ -80,7 +82,7 @@ class GroupOffsets:
         return {tp: self._within_log(tp, offset) for tp, offset in wanted.items()}
 
     def store(self, offsets: Offsets) -> None:
-        """Commit them for the group, which must have no live members."""
+        """Commit offsets for the group, which must have no live members."""
         positions = {tp: OffsetAndMetadata(offset) for tp, offset in offsets.items()}
         event = events.OffsetCommit(token=0, offsets=positions)
         reply: events.OffsetCommitReply = self._backend.call_group(self._group_id, event)
@@ -104,8 +106,8 @@ class GroupOffsets:
             found = self._lookup.for_timestamp(partition, int(number))
             return self._lookup.end_offset(partition) if found is None else found.offset
         raise ConfigError(
-            f"reset_offsets({to!r}): allowed: 'earliest', 'latest', 'timestamp:MS', "
-            "'shift:N', an offset, or a mapping of offsets",
+            f"invalid to={to!r} for reset_offsets(): expected 'earliest', 'latest', 'timestamp:MS', "
+            "'shift:N', an offset, or a mapping of partitions to offsets",
             option="to",
             value=to,
             allowed="'earliest', 'latest', 'timestamp:MS', 'shift:N', an int, a mapping",
@@ -120,7 +122,10 @@ class GroupOffsets:
     def _within_log(self, tp: TopicPartition, offset: object) -> int:
         if isinstance(offset, bool) or not isinstance(offset, int):
             raise ConfigError(
-                f"offset {offset!r} of {tp}: allowed: an int", option="to", value=offset, allowed="an int"
+                f"invalid offset {offset!r} for {tp}: expected an integer",
+                option="to",
+                value=offset,
+                allowed="an int",
             )
         partition = self._backend.partition(*tp)
         view = view_of(partition)

@@ -1,13 +1,12 @@
-"""`ConsumerGroup.run`: a handler called for every record by several members of the group.
+"""The implementation of `ConsumerGroup.run`, in which several group members call a handler for each record.
 
-Each worker is a member with a thread of its own. It handles the records of one poll one by one, commits what
-finished,
-and polls again: in order per partition, at least once.
+Each worker is a group member with its own thread. It handles the records of one poll in sequence, commits the
+completed ones and polls again. Records are therefore handled at least once, and in order within a partition.
 
 Invariants:
- 1. A record whose handler did not finish, or that cannot be deserialized, is never committed past (unless `on_error`
-    says to skip it).
- 2. When one worker fails all stop, every worker commits what it finished, and the first error is raised.
+ 1. No offset is committed past a record that could not be handled or deserialized, unless `on_error` skips
+    it.
+ 2. If one worker fails, all workers stop and commit their completed records, and the first error is raised.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.recording import HandlerRecorder
 from streamlog.errors import (
     CommitFailedError,
     ConfigError,
@@ -29,6 +29,7 @@ from streamlog.record import Record, TopicPartition
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.report import Report
     from streamlog.runtime import Task
 
 POLL_SECONDS: Final = 0.25
@@ -36,17 +37,17 @@ WORKERS_MAX: Final = 1000
 
 
 def check_run(handler: object, workers: object, on_error: object) -> None:
-    """Raises ConfigError for arguments of `run` that make no sense."""
+    """Raise ConfigError if an argument of `run` is invalid."""
     if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
         raise ConfigError(
-            f"workers={workers!r}: allowed: 1 to {WORKERS_MAX}",
+            f"invalid workers={workers!r}: expected an integer from 1 to {WORKERS_MAX}",
             option="workers",
             value=workers,
             allowed=f"1 to {WORKERS_MAX}",
         )
     if not (callable(on_error) or on_error in ("raise", "skip")):
         raise ConfigError(
-            f"on_error={on_error!r}: allowed: 'raise', 'skip' or a callable (record, exception)",
+            f"invalid on_error={on_error!r}: expected 'raise', 'skip' or a callable that takes (record, exception)",
             option="on_error",
             value=on_error,
             allowed="'raise', 'skip' or a callable",
@@ -61,7 +62,7 @@ def check_run(handler: object, workers: object, on_error: object) -> None:
 
 
 def check_blocking(handler: object) -> None:
-    """Raises ConfigError for a coroutine function: nobody would await what it returns."""
+    """Raise ConfigError if the handler is a coroutine function, because its result would never be awaited."""
     import inspect
 
     if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(
@@ -72,39 +73,42 @@ def check_blocking(handler: object) -> None:
 
 def _unawaited(handler: object) -> ConfigError:
     return ConfigError(
-        f"handler {handler!r:.80} is a coroutine function, which nobody awaits here; the groups of streamlog.aio do",
+        f"handler {handler!r:.80} is a coroutine function, which the blocking API cannot await; use a "
+        "consumer group from streamlog.aio",
         option="handler",
         value=handler,
         allowed="a function (record) that returns when the record is handled",
     )
 
 
-def unread_record(error: DeserializationError) -> Record:
-    """The record that could not be read, its key and value as bytes."""
+def undeserializable_record(error: DeserializationError) -> Record:
+    """Return the record that could not be deserialized, with its key and value as bytes."""
     if error.record is None:
-        raise error  # a handler's own, or of a serde called by hand
+        raise error  # raised by application code, so there is no record to skip
     return error.record
 
 
-def too_slow(consumer: Consumer | None, on_error: object) -> CommitFailedError | None:
-    """What to raise where a commit has failed because one record took too long: it would, for ever.
+def poll_interval_error(consumer: Consumer | None, on_error: object) -> CommitFailedError | None:
+    """Return the error to raise if the member was removed because one record took too long, or else None.
 
-    With another `on_error` than "raise" the member comes back, and reads it again.
+    The run stops because every retry of that record would time out too. This applies only if `on_error` is
+    "raise"; otherwise the member rejoins and retries.
     """
     membership = None if consumer is None else engine_of(consumer).membership
     if on_error != "raise" or consumer is None or membership is None or not membership.is_expelled:
         return None
     config = consumer.config
     return CommitFailedError(
-        f"group {config.group_id!r} has gone on without this worker: its handler took longer for one record than "
-        f"max_poll_interval_ms={config.max_poll_interval_ms}. What it has handled since its last commit is read "
-        "again; raise max_poll_interval_ms, or hand long work to somebody else",
+        f"this worker was removed from group {config.group_id!r} because its handler spent more than "
+        f"max_poll_interval_ms={config.max_poll_interval_ms} on one record, so the records handled since "
+        "its last commit will be redelivered; increase max_poll_interval_ms, or move slow work out of the "
+        "handler",
         group_id=config.group_id,
     )
 
 
 class GroupRun:
-    """One run of a handler."""
+    """One call of `ConsumerGroup.run`, with its workers."""
 
     def __init__(
         self,
@@ -127,11 +131,17 @@ class GroupRun:
         self._first_error: BaseException | None = None
         self._consumers: list[Consumer] = []
         self._begun: dict[Consumer, bool] = {}
-        """Members whose worker has begun (True), or never will."""
+        """For each member, True if its worker has started, or False if it was cancelled before starting."""
         self._ended: dict[Consumer, None] = {}
-        self._an_end = self._runtime.waiter()
+        self._worker_ended = self._runtime.waiter()
         self._expelled: set[Consumer] = set()
-        """Members whose last commit came too late: what they had handled is read again, also behind the end."""
+        """Members whose last commit failed. They poll again even if they have reached the end."""
+        self._now_us = self._runtime.clock.monotonic_us
+        self._recorder = HandlerRecorder(group.group_id, self._runtime.clock)
+
+    def report(self) -> Report:
+        """Return the report of the work committed so far."""
+        return self._recorder.report()
 
     def run(self) -> None:
         try:
@@ -160,7 +170,11 @@ class GroupRun:
             tasks.append(self._runtime.spawn(f"streamlog-worker-{number}", work))
 
     def _close_idle(self, members: tuple[Consumer, ...]) -> None:
-        """Close those whose worker has not begun. One whose start was interrupted may have, and is none of the tasks."""
+        """Close the members whose worker has not started.
+
+        `tasks` cannot identify them: if `spawn` was interrupted, a worker may be running without being
+        listed.
+        """
         for consumer in members:
             if not self._begun.setdefault(consumer, False):
                 consumer.close()
@@ -168,7 +182,7 @@ class GroupRun:
 
     def _wait_for(self, members: tuple[Consumer, ...], tasks: list[Task]) -> None:
         while len(self._ended) < len(members):
-            self._an_end.wait(1000)  # in slices: not every system interrupts a wait without end
+            self._worker_ended.wait(1000)  # with a timeout: some systems cannot interrupt an unbounded wait
         for task in tasks:
             task.join()
 
@@ -189,69 +203,80 @@ class GroupRun:
             self.stop()
         finally:
             self._ended[consumer] = None
-            self._an_end.set()
+            self._worker_ended.set()
 
     def _consume(self, consumer: Consumer) -> None:
-        while self._goes_on(consumer):
+        while self._should_poll(consumer):
             try:
                 records = consumer.poll(POLL_SECONDS)
             except DeserializationError as error:
-                self._pass_over(consumer, error)
+                self._skip_undeserializable(consumer, error)
                 continue
             if records:
                 self._handle(consumer, records)
-                if consumer in self._expelled and (late := too_slow(consumer, self._on_error)) is not None:
-                    raise late
+                if consumer in self._expelled:
+                    removal_error = poll_interval_error(consumer, self._on_error)
+                    if removal_error is not None:
+                        raise removal_error
             if not self._stopping:
-                self._commit(consumer)  # all of them are handled: no lag stays behind a transaction's marker
+                self._commit(consumer)  # also moves past trailing transaction markers, so the lag reaches 0
 
-    def _goes_on(self, consumer: Consumer) -> bool:
-        """Whether there is more to read, perhaps what was handled already."""
+    def _should_poll(self, consumer: Consumer) -> bool:
+        """Return whether to poll again, either for new records or to repeat those whose commit failed."""
         is_expelled = consumer in self._expelled
         self._expelled.discard(consumer)
         return not self._stopping and (is_expelled or not consumer.at_end)
 
     def _handle(self, consumer: Consumer, records: list[Record]) -> None:
-        """Handle one poll's records and commit what finished, also when the handler raises."""
+        """Handle the records of one poll and commit the completed ones, even if the handler raises."""
         finished: dict[TopicPartition, int] = {}
+        skipped, started_us = 0, self._now_us()
         try:
             for record in records:
                 if self._stopping:
+                    records = records[: records.index(record)]
                     break
                 try:
                     result = self._handler(record)
                 except Exception as error:
-                    self._judge(record, error)
+                    self._apply_on_error(record, error)
+                    skipped += 1
                 else:
                     if type(result) is CoroutineType:
-                        result.close()  # it has done nothing yet
+                        result.close()  # the coroutine has not started
                         raise _unawaited(self._handler)
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
-                consumer.note_alive()  # each record handled is a sign of life, not only each poll
+                consumer.note_alive()  # `max_poll_interval_ms` applies per record, not per poll
         finally:
-            if finished:
-                self._commit(consumer, finished)
+            handled_us = self._now_us()
+            is_committed = bool(finished) and self._commit(consumer, finished)
+        if is_committed:
+            self._recorder.add_poll(records, started_us, handled_us, skipped)
 
-    def _pass_over(self, consumer: Consumer, error: DeserializationError) -> None:
-        """Go on behind a record that cannot be read, if `on_error` says so."""
-        record = unread_record(error)
-        self._judge(record, error)
-        place = TopicPartition(record.topic, record.partition)
-        consumer.seek(place, record.offset + 1)
-        self._commit(consumer, {place: record.offset + 1})
+    def _skip_undeserializable(self, consumer: Consumer, error: DeserializationError) -> None:
+        """Apply `on_error` to a record that cannot be deserialized, and skip it unless that raises."""
+        record = undeserializable_record(error)
+        self._apply_on_error(record, error)
+        tp = TopicPartition(record.topic, record.partition)
+        consumer.seek(tp, record.offset + 1)
+        skipped_us = self._now_us()
+        if self._commit(consumer, {tp: record.offset + 1}):
+            self._recorder.add_poll([record], skipped_us, skipped_us, skipped=1)
 
-    def _judge(self, record: Record, error: Exception) -> None:
+    def _apply_on_error(self, record: Record, error: Exception) -> None:
         if self._on_error == "raise":
             raise error
         if callable(self._on_error):
             self._on_error(record, error)
 
-    def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> None:
-        """None: the positions, if they have moved."""
+    def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> bool:
+        """Commit `finished`, or by default the current positions if they have changed. Return success."""
         try:
             consumer.commit(finished)
         except CommitFailedError:
-            # The partitions moved on in between: their new owner handles these records again (at least once).
+            # The partitions were reassigned. Their new owner handles these records again (at least once).
             self._expelled.add(consumer)
+            return False
         except UnknownTopicOrPartitionError:
-            pass  # a topic was deleted meanwhile; the offsets of the others are stored
+            pass  # a topic was deleted; the offsets of the other topics were stored
+        return True

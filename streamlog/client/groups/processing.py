@@ -1,15 +1,17 @@
-"""`Cluster.process`: read, process, write, exactly once: a handler whose output and whose progress are one transaction.
+"""The implementation of `Cluster.process`, which commits a handler's output and offsets in one transaction.
 
-    poll --handler(record), one by one--> outputs --> a transaction: outputs, and the offsets of what was read --> poll
-         a handler fails: what is finished is committed, the rest is read again; the error is judged as in `run`
-         the transaction fails: all of that poll is read again, by whoever owns its partitions then
+    poll --> handler(record) for each record --> transaction: outputs and consumed offsets --> poll
 
-As `handling.GroupRun`, of which this is a kind: workers are members with a thread each, and a producer each.
+If the handler fails, the completed records are committed, the rest are read again, and `on_error` applies as
+in `ConsumerGroup.run`. If the transaction fails, the current owner of the partitions reads all the records
+of that poll again.
+
+This extends `handling.GroupRun`. Each worker is a group member with its own thread and its own producer.
 
 Invariants:
- 1. Output of a record is committed with its offset, or not at all: also when one of several outputs cannot be sent.
-    Hence all of it is checked before any is batched.
- 2. After an outcome that is not known a worker begins anew, from what is committed.
+ 1. A record's outputs are committed together with its offset, or not at all. If one output cannot be sent,
+    none is, so all outputs of a record are validated before any is added to a batch.
+ 2. If the outcome of a transaction is unknown, the worker restarts from the committed offsets.
 
 Source: KIP-447.
 """
@@ -19,12 +21,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.consumer_group import ConsumerGroup
-from streamlog.client.groups.handling import POLL_SECONDS, GroupRun, too_slow, unread_record
+from streamlog.client.groups.handling import (
+    POLL_SECONDS,
+    GroupRun,
+    poll_interval_error,
+    undeserializable_record,
+)
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
@@ -51,20 +58,34 @@ if TYPE_CHECKING:
 
     from streamlog.client.backend import Backend
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.report import Report
 
 Output = tuple[Any, Any] | Record
 NO_PARTITION: Final = -1
 PAUSE_MS: Final = 50
-"""Before a worker begins anew."""
+"""The delay before a worker restarts."""
 _FENCED = (ProducerFencedError, InvalidProducerIdMappingError)
-_REFUSED = (RecordTooLargeError, InvalidRecordError, InvalidTimestampError)
-"""What only the broker can tell about a record: by `max.message.bytes`, or because a compacted topic wants keys."""
+_REJECTIONS = (RecordTooLargeError, InvalidRecordError, InvalidTimestampError)
+"""Errors that only the broker detects, such as an oversized batch or a missing key in a compacted topic."""
 
 _names_in_use: WeakKeyDictionary[Backend, dict[str, object]] = WeakKeyDictionary()
 
 
+class _Processed(NamedTuple):
+    """The outcome of one poll, before its commit."""
+
+    records: list[Record]
+    """The records that were completed or skipped."""
+    started_us: int
+    handled_us: int
+    skipped: int
+    written: int
+    failure: BaseException | None
+    """The error that ends the run."""
+
+
 class ProcessRun(GroupRun):
-    """One run of a handler with output."""
+    """One call of `Cluster.process`, with its workers."""
 
     def __init__(
         self,
@@ -85,10 +106,10 @@ class ProcessRun(GroupRun):
         self._backend = backend
         self._to = to
         self._exactly_once = exactly_once
-        self._in_hand: dict[Consumer, list[Record]] = {}
-        """What each worker's last poll gave."""
+        self._last_polled: dict[Consumer, list[Record]] = {}
+        """The records of each worker's last poll."""
         self._singly: dict[Consumer, int] = {}
-        """How many records each worker takes one at a time, because a topic has refused output of one of them."""
+        """The number of records each worker must retry one at a time, to isolate a rejected output."""
         self._make_producer = make_producer
         given = dict(producer_options)
         self._producer_options = {**(given.pop("config", None) or {}), **given}
@@ -97,12 +118,17 @@ class ProcessRun(GroupRun):
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
         is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
-        """Key and value that come as bytes need no look if they are smaller than this."""
+        """A bytes key and value need no further checks if their total size is below this."""
+
+    def report(self) -> Report:
+        return self._recorder.report(has_output=True)
 
     def _consume(self, consumer: Consumer) -> None:
-        names, ours, number = _names_in_use.setdefault(self._backend, {}), object(), 0
-        while names.setdefault(name := f"{self._group.group_id}-process-{number}", ours) is not ours:
-            number += 1  # the lowest that is free: the next process takes it, and what this one has left open
+        names, token, number = _names_in_use.setdefault(self._backend, {}), object(), 0
+        while names.setdefault(name := f"{self._group.group_id}-process-{number}", token) is not token:
+            # Use the lowest free transactional id, so that a restarted process reuses it and aborts any
+            # transaction that was left open.
+            number += 1
         try:
             self._consume_as(name, consumer)
         finally:
@@ -113,78 +139,83 @@ class ProcessRun(GroupRun):
         own: dict[str, Any] = {
             "key_serializer": None,
             "value_serializer": None,
-        }  # output comes as bytes, see `_checked`
+        }  # the output is already serialized; see `_checked`
         if self._exactly_once:
             own["transactional_id"] = name
         waiter = self._runtime.waiter()
         while True:
             failure: BaseException | None = None
-            is_over = False
+            is_finished = False
             try:
                 with self._make_producer(self._producer_options, **own) as producer:
-                    failure = self._turns(consumer, producer)
-                is_over = True
+                    failure = self._process_polls(consumer, producer)
+                is_finished = True
             except StreamlogError as error:
                 if self._stopping and isinstance(error, _FENCED):
-                    return  # it is aborted, and read again by whoever comes next: we are as good as stopped before it
-                goes_on = error.retriable or isinstance(error, _FENCED)
-                if self._stopping or not goes_on or isinstance(error, UnknownTopicOrPartitionError):
+                    return  # the transaction was aborted, which is equivalent to stopping before it
+                may_restart = error.retriable or isinstance(error, _FENCED)
+                if self._stopping or not may_restart or isinstance(error, UnknownTopicOrPartitionError):
                     raise
             finally:
                 if consumer is not first:
                     consumer.close()
             if failure is not None:
-                raise failure  # the handler's, of whatever kind: not a reason to begin anew
-            if is_over:
+                raise failure  # a handler's error never causes a restart, whatever its type
+            if is_finished:
                 return
-            first.close()  # what it has handed out may be committed, or not: another one asks
+            first.close()  # its positions may be uncommitted; a new consumer fetches the committed ones
             waiter.wait(PAUSE_MS)
             consumer = self._group.consumer(**self._member_options)
             self._consumers.append(consumer)
 
-    def _turns(self, consumer: Consumer, producer: Producer) -> BaseException | None:
+    def _process_polls(self, consumer: Consumer, producer: Producer) -> BaseException | None:
         failure: BaseException | None = None
-        while failure is None and self._goes_on(consumer):
-            failure = self._turn(consumer, producer)
+        while failure is None and self._should_poll(consumer):
+            failure = self._process_poll(consumer, producer)
         return failure
 
-    def _turn(self, consumer: Consumer, producer: Producer) -> BaseException | None:
-        """One poll, and one transaction. Returns what a handler raised, once what was finished before is committed."""
-        failure: BaseException | None = None
+    def _process_poll(self, consumer: Consumer, producer: Producer) -> BaseException | None:
+        """Process one poll in one transaction. Commit the completed records, and return any handler error."""
         try:
             with self._transaction(consumer, producer):
-                failure = self._process(consumer, producer)
+                done = self._process(consumer, producer)
                 if not self._exactly_once:
                     producer.flush()
                     consumer.commit()
         except CommitFailedError:
             self._expelled.add(consumer)
-            return too_slow(consumer, self._on_error)  # None: who owns the partitions now reads it again
+            return poll_interval_error(consumer, self._on_error)  # if None, the partitions' new owner retries
         except (TransactionAbortableError, DeliveryError) as error:
-            if isinstance(error.__cause__, _REFUSED):
-                return self._refused(consumer, producer, error.__cause__)
+            if isinstance(error.__cause__, _REJECTIONS):
+                return self._on_rejected(consumer, producer, error.__cause__)
             if not self._exactly_once:
                 raise
-            return None  # it is read again
-        return failure
+            return None  # the aborted records are read again
+        if done.records:
+            self._recorder.add_poll(
+                done.records, done.started_us, done.handled_us, done.skipped, done.written
+            )
+        return done.failure
 
-    def _refused(self, consumer: Consumer, producer: Producer, error: Exception) -> BaseException | None:
-        """A topic does not take some output of the last poll. To find out whose, its records are handled one by one."""
-        records = self._in_hand[consumer]
-        for record in reversed(records):  # as an abort has done already
+    def _on_rejected(self, consumer: Consumer, producer: Producer, error: Exception) -> BaseException | None:
+        """Handle output that the broker rejected by retrying the last poll one record at a time."""
+        records = self._last_polled[consumer]
+        for record in reversed(records):  # rewind, unless an abort has already done so
             consumer.seek((record.topic, record.partition), record.offset)
         self._singly[consumer] = len(records)
         if len(records) > 1:
             return None
-        failure = self._judged(records[0], error)
+        failure = self._on_error_result(records[0], error)
         if failure is None:
+            skipped_us = self._now_us()
             try:
                 with self._transaction(consumer, producer):
                     consumer.seek((records[0].topic, records[0].partition), records[0].offset + 1)
                     if not self._exactly_once:
                         consumer.commit()
             except (CommitFailedError, TransactionAbortableError):
-                return None  # it is read, and judged, again
+                return None  # the record is read again, and `on_error` applies again
+            self._recorder.add_poll(records, skipped_us, skipped_us, skipped=1)
         return failure
 
     def _transaction(self, consumer: Consumer, producer: Producer) -> AbstractContextManager[object]:
@@ -192,60 +223,69 @@ class ProcessRun(GroupRun):
             return nullcontext()
         return producer.transaction(consumer)
 
-    def _process(self, consumer: Consumer, producer: Producer) -> BaseException | None:
-        """Handle what a poll gives and send the output. Returns what a handler raised: then nothing behind it counts."""
+    def _process(self, consumer: Consumer, producer: Producer) -> _Processed:
+        """Poll, handle the records and send the output.
+
+        If the handler fails, rewind to the failed record.
+        """
         if self._to is not None:
-            backend_of(producer).buffer_of(self._to)  # if it is missing, no record is to blame
+            backend_of(producer).buffer_of(self._to)  # a missing topic must not be blamed on a record
         try:
             singly = self._singly.get(consumer, 0)
-            self._in_hand[consumer] = records = consumer.poll(POLL_SECONDS, 1 if singly else None)
+            self._last_polled[consumer] = records = consumer.poll(POLL_SECONDS, 1 if singly else None)
             self._singly[consumer] = max(0, singly - len(records))
         except DeserializationError as error:
-            record = unread_record(error)
-            failure = self._judged(record, error)
+            record = undeserializable_record(error)
+            failure = self._on_error_result(record, error)
             if failure is None:
                 consumer.seek((record.topic, record.partition), record.offset + 1)
-            return failure
+            now_us = self._now_us()
+            return _Processed([record] if failure is None else [], now_us, now_us, 1, 0, failure)
         outputs: dict[str, list[Output]] = defaultdict(list)
-        finished, failure = 0, None
+        finished, skipped, failure, started_us = 0, 0, None, self._now_us()
         for record in records:
             if self._stopping:
                 break
             try:
                 of_record = self._handled(producer, record)
             except Exception as error:
-                failure = self._judged(record, error)
+                failure = self._on_error_result(record, error)
                 if failure is not None:
                     break
-            except BaseException as error:  # an exit, a cancelled task: not the record's fault
+                skipped += 1
+            except BaseException as error:  # SystemExit or a cancellation: `on_error` does not apply
                 failure = error
                 break
             else:
                 if of_record is None:
-                    failure = _no_topic(record)  # the program's fault, not this record's: nothing to judge
+                    failure = _no_topic(record)  # a programming error: `on_error` does not apply
                     break
                 for topic, output in of_record:
                     outputs[topic].append(output)
             finished += 1
             consumer.note_alive()
+        handled_us, written = self._now_us(), sum(map(len, outputs.values()))
         for topic, some in outputs.items():
             producer.send_many(topic, some)
-        for record in reversed(records[finished:]):  # the first of each partition last
+        for record in reversed(records[finished:]):  # reversed, so the lowest offset wins
             consumer.seek((record.topic, record.partition), record.offset)
-        return failure
+        return _Processed(records[:finished], started_us, handled_us, skipped, written, failure)
 
     def _handled(self, producer: Producer, record: Record) -> list[tuple[str, Output]] | None:
-        """What a handler makes of a record, by topic, as bytes. None: some of it has no topic."""
+        """Call the handler and return (topic, serialized output) pairs, or None if an output has no topic."""
         result, key = self._handler(record), record.key
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
-            return [(str(self._to), (key, result))]  # nearly always
+            return [(str(self._to), (key, result))]  # fast path
         outputs = [self._checked(producer, record, one) for one in results_of(result)]
         named = [(topic, output) for topic, output in outputs if topic is not None]
         return named if len(named) == len(outputs) else None
 
     def _checked(self, producer: Producer, read: Record, result: Any) -> tuple[str | None, Output]:
-        """One output as bytes, and its topic (None: there is none). Raises what `send` would: nothing is batched yet."""
+        """Serialize and validate one output, and return it with its topic (None if it has none).
+
+        Raise the errors that `send` would raise, but before anything is added to a batch.
+        """
         named: Record | None = None
         key = read.key
         if isinstance(result, tuple) and not is_record_like(result):
@@ -270,7 +310,7 @@ class ProcessRun(GroupRun):
         buffer = backend_of(producer).buffer_of(topic)
         partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
         if partition in (None, NO_PARTITION) or _was_read(named):
-            partition = NO_PARTITION  # where it was read says nothing about where it goes
+            partition = NO_PARTITION  # the input partition does not determine the output partition
         else:
             buffer.checked_partition(partition)
         if timestamp in (None, NO_TIMESTAMP):
@@ -279,17 +319,17 @@ class ProcessRun(GroupRun):
             buffer.checked_timestamp(timestamp)
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
-    def _judged(self, record: Record, error: Exception) -> BaseException | None:
-        """None: go on behind the record."""
+    def _on_error_result(self, record: Record, error: Exception) -> BaseException | None:
+        """Apply `on_error`. Return the exception that ends the run, or None to skip the record."""
         try:
-            self._judge(record, error)
+            self._apply_on_error(record, error)
         except BaseException as final:
             return final
         return None
 
 
 def check_process(group: object, to: object, exactly_once: object) -> None:
-    """Raises ConfigError for arguments of `Cluster.process` that make no sense."""
+    """Raise ConfigError if an argument of `Cluster.process` is invalid."""
     for option, value, kind, allowed in (
         ("group", group, ConsumerGroup, 'a group: cluster.consumer_group("name", ["topic"])'),
         ("to", to, (str, type(None)), "the name of a topic, or None where each output names its own"),
@@ -297,12 +337,15 @@ def check_process(group: object, to: object, exactly_once: object) -> None:
     ):
         if not isinstance(value, kind):
             raise ConfigError(
-                f"{option}={value!r:.80}: allowed: {allowed}", option=option, value=value, allowed=allowed
+                f"invalid {option}={value!r:.80}: expected {allowed}",
+                option=option,
+                value=value,
+                allowed=allowed,
             )
 
 
 def results_of(result: object) -> list[Any]:
-    """What a handler's result means: None; a value; (key, value); something like a Record; or an iterable of those."""
+    """Convert a handler's result to a list of outputs: values, (key, value) tuples or record-like objects."""
     if result is None:
         return []
     if type(result) is bytes or not isinstance(result, Iterable) or is_record_like(result):
@@ -313,19 +356,22 @@ def results_of(result: object) -> list[Any]:
 
 
 def is_record_like(result: object) -> bool:
-    """Whether it has a topic, a key and a value, as a Record does. (`send_many` is told the topic, and asks for two.)"""
+    """Return whether `result` has a topic, key and value. `send_many` requires only the last two."""
     return isinstance(result, Record) or (
         hasattr(result, "topic") and hasattr(result, "key") and hasattr(result, "value")
     )
 
 
 def _was_read(record: Any) -> bool:
-    """Whether it came from a log, and was not made to be sent."""
+    """Return whether the record was read from a log, as opposed to being created for sending."""
     return getattr(record, "offset", NO_OFFSET) not in (None, NO_OFFSET)
 
 
 def _topic_of(named: Any, read: Record) -> str | None:
-    """The topic an output names. What is handed on as it was read names none: it would come back for ever."""
+    """Return the topic that an output names, or None.
+
+    A forwarded record's input topic is ignored, because writing to it would create an endless loop.
+    """
     if _was_read(named) and named.topic == read.topic:
         return None
     topic: str | None = named.topic or None
@@ -334,8 +380,8 @@ def _topic_of(named: Any, read: Record) -> str | None:
 
 def _no_topic(read: Record) -> ConfigError:
     return ConfigError(
-        f"the handler's output for {read!r} names no topic, and process() was given none: return "
-        'Record("topic", value=...), or say to="topic"',
+        f"the handler returned output without a topic for {read!r}, and process() has no default; return "
+        'Record("topic", value=...), or pass to="topic"',
         option="to",
         value=None,
         allowed="the name of a topic",

@@ -1,16 +1,16 @@
-"""The producer: its users' side, and how its records get to the brokers of this process. In brackets Kafka's names.
+"""The producer: its public API and the path that records take to the brokers in this process.
 
-    producer                   arguments, serializers (KafkaProducer)
-      outgoing, checks         records in columns, and whether they can be sent
-      partitioner              which partition a record goes to
-      topic_buffer             the open batches of a topic, and sorting records into them
-    backend                    what the producer needs of what is below it
-      accumulator              open batches (RecordAccumulator)
-      buffer_pool              room for more (BufferPool)
-      sender                   closed batches, until their fate is known (Sender)
-    producer_batch             a batch, and the futures of its records (ProducerBatch, FutureRecordMetadata)
-      callbacks, awaiting      who waits for them: delivery callbacks, event loops
-      failures                 what is told of records that were not written
+The corresponding Kafka classes are named in parentheses.
 
-Over a Kafka cluster `kafka.producer` takes the place of `accumulator` and `sender`.
+    producer                   public API, argument handling and serializers (KafkaProducer)
+      outgoing, checks         records in columnar form, and their validation
+      partitioner              chooses the partition of a record
+      topic_buffer             the open batches of one topic; groups records by partition
+    backend                    the interface between the producer and its implementations
+      gate                     the check for a full buffer
+    producer_batch             a batch and the futures of its records (ProducerBatch, FutureRecordMetadata)
+      callbacks, awaiting      delivery callbacks and asyncio support
+      failures                 error reporting for records that were not written
+
+The implementations are `backends.local.accumulator` and `backends.kafka.producer`.
 """

@@ -1,16 +1,17 @@
-"""Awaiting a batch in an event loop: what makes `await producer.send(...)` work, with any producer.
+"""Support for `await producer.send(...)`, with both the blocking and the asyncio producer.
 
-    await future --> Arrivals of (batch, loop): one asyncio future per awaiting task
-    batch settled --producer's thread--> one call into the loop --> all of them
+    await future --> BatchWaiters for (batch, loop): one asyncio future per awaiting task
+    batch completes --producer's thread--> one call into the loop --> all futures are resolved
 
 Invariants:
- 1. Awaiting runs no turn in the loop's thread: the producer's thread is asked to send the batch, and tells
-    when it is over.
- 2. However many tasks await records of one batch, its end costs one call into their loop.
- 3. A task that is cancelled only stops waiting: the record travels on, and flush still reports its failure.
- 4. Nobody waits longer than `delivery_timeout_ms` and a second; the delivery's own end, which tells why, comes first.
+ 1. Awaiting never runs a turn (a round of broker request processing) in the loop's thread. The producer's
+    thread sends the batch and notifies the loop when it completes.
+ 2. Completing a batch costs one call into the loop, however many tasks await its records.
+ 3. Cancelling a task only stops the wait. The record is still sent, and `flush` still reports its failure.
+ 4. No task waits longer than `delivery_timeout_ms` plus one second. The extra second lets the delivery
+    timeout, whose error gives the cause, fire first.
 
-asyncio is imported here only by those who run a loop already.
+asyncio is imported lazily, only by code that already runs in an event loop.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, NoReturn
 
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
-from streamlog.clock import monotonic_seconds
 from streamlog.errors import IllegalStateError, StreamlogTimeoutError, UnknownNameError
-from streamlog.wording import plural
+from streamlog.errors.wording import plural
+from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
     import asyncio
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import ProducerBatch
 
 
-class Arrivals:
-    """Who awaits one batch in one loop. Touched in the loop's thread only, but for `tell`."""
+class BatchWaiters:
+    """The tasks of one loop that await one batch. Only `notify` is called outside the loop's thread."""
 
     __slots__ = ("batch", "deadline", "futures", "loop", "timer")
 
@@ -42,12 +43,12 @@ class Arrivals:
         self.deadline = monotonic_seconds() + seconds
         self.timer = loop.call_later(seconds, self._expire)
 
-    def tell(self, _: object) -> None:
-        """The batch is settled. Called by the producer's thread."""
+    def notify(self, _: object) -> None:
+        """Notify the loop that the batch has completed. Called in the producer's thread."""
         try:
             self.loop.call_soon_threadsafe(self._resolve)
         except RuntimeError:
-            pass  # the loop is closed: nobody awaits any more
+            pass  # the loop is closed, so no task is waiting
 
     def _resolve(self) -> None:
         self.timer.cancel()
@@ -58,7 +59,7 @@ class Arrivals:
 
     def _expire(self) -> None:
         left = self.deadline - monotonic_seconds()
-        if left > 0:  # the loop's clock has jumped: somebody froze it
+        if left > 0:  # the loop's clock jumped, for example because a test froze time
             self.timer = self.loop.call_later(left, self._expire)
             return
         batch = self.batch
@@ -68,8 +69,8 @@ class Arrivals:
             if not future.done():
                 future.set_exception(
                     StreamlogTimeoutError(
-                        f"{plural(batch.record_count, 'record')} for {batch.topic}-{batch.partition} not written "
-                        f"within delivery_timeout_ms={timeout_ms}; they may still be",
+                        f"{plural(batch.record_count, 'record')} for {batch.topic}-{batch.partition} not "
+                        f"written within delivery_timeout_ms={timeout_ms}; the write may still succeed",
                         topic=batch.topic,
                         partition=batch.partition,
                         timeout_ms=timeout_ms,
@@ -78,7 +79,7 @@ class Arrivals:
 
 
 async def settled(batch: ProducerBatch) -> None:
-    """Wait until the fate of a batch is known. Raises StreamlogTimeoutError."""
+    """Wait until a batch is written or has failed. Raises StreamlogTimeoutError."""
     if batch.settle():
         return
     import asyncio
@@ -86,12 +87,12 @@ async def settled(batch: ProducerBatch) -> None:
     loop = asyncio.get_running_loop()
     arrivals = batch.arrivals
     if arrivals is None or arrivals.loop is not loop or not arrivals.futures:
-        # A second loop takes the place here; the first one's tasks are told all the same.
-        arrivals = batch.arrivals = Arrivals(loop, batch)
+        # This may replace another loop's `BatchWaiters`, whose tasks are still notified through its callback.
+        arrivals = batch.arrivals = BatchWaiters(loop, batch)
         future = loop.create_future()
         arrivals.futures.append(future)
         producer = batch.producer
-        producer.callbacks.add(batch, arrivals.tell)
+        producer.callbacks.add(batch, arrivals.notify)
         producer.end_linger(batch)
     else:
         future = loop.create_future()
@@ -100,7 +101,7 @@ async def settled(batch: ProducerBatch) -> None:
 
 
 async def all_settled(batches: Iterable[ProducerBatch]) -> None:
-    """Wait until the fate of every batch is known, however many there are."""
+    """Wait until every batch is written or has failed."""
     waiting = [batch for batch in dict.fromkeys(batches) if not batch.settle()]
     for batch in waiting:
         batch.producer.end_linger(batch)
@@ -109,7 +110,7 @@ async def all_settled(batches: Iterable[ProducerBatch]) -> None:
 
 
 class CallersLoop:
-    """The event loop a producer was made in. Nothing in its thread runs a turn, or waits."""
+    """The event loop in which a producer was created. Its thread must never block or do a broker's work."""
 
     def __init__(self) -> None:
         import asyncio
@@ -117,40 +118,40 @@ class CallersLoop:
         self._loop = asyncio.get_running_loop()
 
     def is_running(self) -> bool:
-        """Whether this is its thread."""
+        """Return whether the current thread is running this loop."""
         import asyncio
 
         try:
             return asyncio.get_running_loop() is self._loop
         except RuntimeError:
-            return False  # another thread, or the interpreter's exit, long after the loop
+            return False  # another thread, or interpreter shutdown after the loop has ended
 
     def refuse_waiting(self, batches: Iterable[ProducerBatch]) -> None:
-        """Raises IllegalStateError where somebody would wait for these in the loop."""
+        """Raise IllegalStateError if waiting for these batches would block the loop."""
         if self.is_running() and not all(batch.settle() for batch in batches):
-            refuse_blocking()
+            raise_would_block()
 
 
-def refuse_blocking() -> NoReturn:
-    """For who asks an unsettled future for its result in an event loop."""
+def raise_would_block() -> NoReturn:
+    """Raise the error for calling `result()` on a pending future in an event loop."""
     raise IllegalStateError(
-        "result() would block the event loop: await the future instead, or ask it once it is done()"
+        "result() would block the event loop; await the future instead, or call result() once done() is true"
     )
 
 
-def refuse_futures_wait(future: object) -> NoReturn:
-    """For `concurrent.futures.wait` and `as_completed`, which lock each future: those of a batch have no lock."""
+def reject_futures_wait(future: object) -> NoReturn:
+    """Reject `concurrent.futures.wait` and `as_completed`, which need a lock that these futures lack."""
     raise UnknownNameError(
-        f"{future!r} is no concurrent.futures.Future; to wait for several: `producer.flush()` or "
-        "`[future.result() for future in futures]`",
+        f"{future!r} is not a concurrent.futures.Future; to wait for several records, use "
+        "`producer.flush()` or `[future.result() for future in futures]`",
         suggestion="result()",
     )
 
 
-def refuse_asyncio_wait(callback: Callable[..., object]) -> None:
-    """For `asyncio.wait`, whose callbacks must run in the loop's thread: it would wait for ever."""
+def reject_asyncio_wait(callback: Callable[..., object]) -> None:
+    """Reject `asyncio.wait`, which would hang because its callbacks must run in the loop's thread."""
     if getattr(callback, "__module__", None) == "asyncio.tasks":
         raise TypeError(
-            "asyncio.wait takes Tasks, and what `send` returns is none; write `await asyncio.gather(*futures)`, or "
-            "make Tasks of them with asyncio.ensure_future(future)"
+            "asyncio.wait() requires tasks, but send() does not return a task; use `await "
+            "asyncio.gather(*futures)`, or wrap each future with asyncio.ensure_future(future)"
         )

@@ -1,10 +1,12 @@
-"""What a producer needs of what is below it: the one list of what a backend does.
+"""The interface between `Producer` and the backends that send its records.
 
-    Producer --records, checked--> ProducerBackend     `accumulator`, `sender`: brokers in this process
-                                        |              `kafka.producer`: librdkafka, and an Apache Kafka cluster
-    SendFuture --await_batch, end_linger-'
+    Producer --validated records--> ProducerBackend <--await_batch, end_linger-- SendFuture
 
-`Producer` deals with arguments, serializers and partitioners; what is sent here is bytes, with its place and its size.
+The implementations are `backends.local.accumulator`, for brokers in this process, and
+`backends.kafka.producer`, for Apache Kafka through librdkafka.
+
+`Producer` handles arguments, serializers and partitioners. A backend receives serialized records together
+with their partition and size.
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ if TYPE_CHECKING:
 
 
 class ProducerBackend(Protocol):
-    """Sends the records of one producer. Used by several threads at once."""
+    """Backend that sends the records of one producer. Must be thread-safe."""
 
     topics: dict[str, TopicBuffer]
-    """Where `Producer.send` looks for an open batch before it asks `append`."""
+    """Buffers by topic. `Producer.send` looks here for an open batch before it calls `append`."""
     callbacks: DeliveryCallbacks
     timestamp_ms_min: int
-    """The earliest timestamp a record can be sent with."""
+    """The earliest timestamp that a record may have."""
     is_closed: bool
 
     @property
@@ -37,29 +39,30 @@ class ProducerBackend(Protocol):
 
     @property
     def transactions(self) -> TransactionBackend | None:
-        """Where there is a `transactional_id`."""
+        """The transaction backend, or None if the producer has no `transactional_id`."""
 
     @property
     def is_foreign(self) -> bool:
-        """Whether it belongs to the parent of this process: nothing of it is ended here."""
+        """Whether this is a forked child's copy, which must not shut down the parent's resources."""
 
     @property
     def pending_records(self) -> int: ...
 
     @property
     def records_failed(self) -> int:
-        """So far."""
+        """The number of records that have failed so far."""
 
     def check_open(self) -> None:
-        """Raises ClosedError."""
+        """Raise ClosedError if the producer or its cluster is closed."""
 
     def partition_count(self, topic: str) -> int:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return the topic's number of partitions. Raises UnknownTopicOrPartitionError."""
 
     def buffer_of(self, topic: str) -> TopicBuffer:
-        """What says where a record of a topic goes, and whether it fits.
+        """Return the topic's buffer, which holds its partitioner and size limits.
 
-        Raises   UnknownTopicOrPartitionError, InvalidTopicError, and whatever else stands against sending there.
+        Raises UnknownTopicOrPartitionError, InvalidTopicError or any other error that prevents sending to the
+        topic.
         """
 
     def append(
@@ -72,48 +75,58 @@ class ProducerBackend(Protocol):
         timestamp: int,
         size_bytes: int,
     ) -> SendFuture:
-        """Send a record, soon. Raises RecordTooLargeError, BufferExhaustedError, ...: it was not taken."""
+        """Queue a record for sending.
+
+        If this raises (RecordTooLargeError or BufferExhaustedError, for example), the record was not
+        accepted.
+        """
 
     def append_columns(self, topic: str, records: Outgoing, partition: int | None) -> SentMany:
-        """Send many, soon. partition: of all; None = the partitioner decides."""
+        """Queue many records for sending, all to `partition` or, if it is None, through the partitioner."""
 
     def end_linger(self, batch: Any) -> None:
-        """Have a batch sent at once, by a thread of the producer's."""
+        """Ask the producer's background thread to send a batch without waiting for `linger_ms`."""
 
     def await_batch(self, batch: Any, timeout: float | None) -> None:
-        """Send a batch at once and wait until its fate is known. Raises StreamlogTimeoutError."""
+        """Send a batch immediately and wait for its delivery result. Raises StreamlogTimeoutError."""
 
     def await_batches(self, batches: Sequence[Any], timeout: float | None) -> None:
-        """The same for several."""
+        """Send several batches immediately and wait for their delivery results."""
 
     def flush(self, timeout_ms: int) -> None:
-        """Send all, and wait until their fate is known. Raises DeliveryError for failures that nobody was told of."""
+        """Send all records and wait for their results. Raises DeliveryError for unreported failures."""
 
     def after_own_step(self, call: Callable[[], None]) -> bool:
-        """Where this very thread is in a step of the backend, or in a turn, as a signal's handler may find it: have
-        `call` called once that is over; by the thread, or as its program ends. False: it is not, and nothing will be
-        called.
+        """Defer `call` if the current thread must not block, for example in a signal handler.
+
+        A thread must not block inside a step (an operation that holds the producer's lock) or a broker's turn
+        (a round of request processing). It then runs `call` when the step or turn ends, or at program exit.
+        If it holds some other lock, `call` runs in a new thread. Return False, without scheduling anything,
+        if the thread may block.
         """
 
     def close(self, timeout_ms: int) -> None:
-        """`flush`, and end, also where that raises a StreamlogError. Interrupted, it goes on at the next call."""
+        """Flush and shut down, even if flushing raises a StreamlogError.
+
+        If the call is interrupted, calling it again resumes closing.
+        """
 
 
 class LoopBackend(ProducerBackend, Protocol):
-    """A backend that was made in an event loop: `append` waits for nothing there, so who sends looks first."""
+    """A backend created in an event loop. `append` never blocks there, so callers check for space first."""
 
     @property
     def is_full(self) -> bool:
-        """Whether another record must wait for room."""
+        """Whether the next record must wait for buffer space."""
 
     def oldest(self) -> Any:
-        """The batch that makes room next."""
+        """Return the batch that will free buffer space next."""
 
     def check_sending(self) -> None:
-        """Raises what `append` would, for a record that has to wait before it is sent."""
+        """Raise the errors that `append` would raise, for a record whose sending is deferred."""
 
     def needs_topic(self, topic: str) -> bool:
-        """Whether `look_up` has to come first."""
+        """Return whether `look_up` must be called before sending to the topic."""
 
     def look_up(self, topic: str) -> None:
-        """Find the topic, or make it. In a thread."""
+        """Look up the topic, creating it if necessary. Must be called outside the loop's thread."""

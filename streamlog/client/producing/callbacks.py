@@ -1,12 +1,13 @@
-"""Delivery callbacks: run in one thread, the producer's own, in order per partition, outside of every lock.
+"""Delivery callbacks, which run in the producer's thread, in order per partition, with no lock held.
 
 Invariants:
- 1. The callbacks of a partition run in the order of its batches, within a batch in the order they were added.
- 2. What a callback raises is logged and stops nothing. In the main thread, after `close`, it may be a signal's (Ctrl-C):
-    that is for the caller, once the other callbacks have run.
- 3. `flush` comes back when the callbacks of what it has waited for have run, as Kafka's clients do.
- 4. A callback added to a record whose fate is known still runs in the producer's thread; after `close` in the caller's.
-    Those of records that were still on their way then run in a thread of their own.
+ 1. The callbacks of a partition run in batch order and, within a batch, in the order they were added.
+ 2. An exception from a callback is logged and does not stop other callbacks. After `close`, callbacks may run
+    in the main thread. An exception there may come from a signal handler (Ctrl-C), so it is re-raised once
+    the other callbacks have run.
+ 3. As in Kafka's clients, `flush` returns only after the callbacks of the flushed records have run.
+ 4. A callback added to a completed record still runs in the producer's thread, or in the caller's thread
+    after `close`. Callbacks of records that were still in flight at `close` run in a new thread.
 """
 
 from __future__ import annotations
@@ -22,17 +23,17 @@ from streamlog.runtime import ERROR, Logger, Runtime, Service, Waiter, may_be_in
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-Callback = Callable[[Any], object]  # gets the SendFuture it was added to
+Callback = Callable[[Any], object]  # receives the SendFuture it was added to
 
 
 class DeliveryCallbacks:
-    """The batches of one producer somebody waits for with a callback."""
+    """The batches of one producer that have pending delivery callbacks."""
 
     def __init__(self, lock: AbstractContextManager[Any], service: Service, runtime: Runtime) -> None:
         self._lock = lock
         self._runtime = runtime
-        self._runs_in: int | None = None  # the thread
-        self._begun = self._ended = 0  # rounds of `run`
+        self._runs_in: int | None = None  # the thread that is running callbacks
+        self._begun = self._ended = 0  # number of `run` calls started and finished
         self._flushing: list[Waiter] = []
         self._service = service
         self._batches: deque[ProducerBatch] = deque()
@@ -43,9 +44,9 @@ class DeliveryCallbacks:
         return bool(self._batches)
 
     def add(self, batch: ProducerBatch, callback: Callback, future: SendFuture | None = None) -> None:
-        """Have `callback` called once the fate of the batch is known.
+        """Schedule `callback` to run when the batch is written or has failed.
 
-        future: what to call it with: the very object somebody holds.
+        The callback receives `future`, which must be the same object that the user holds.
         """
         with self._lock:
             if batch.callbacks is None:
@@ -62,15 +63,16 @@ class DeliveryCallbacks:
     def wake(self, pending: Pending) -> None:
         if not self._closed:
             return self._service.wake()
-        # `close` did not wait for this one. Whoever learns its fate may hold what a callback would wait for.
+        # `close` did not wait for this batch. Use a new thread, because the one that completes the request
+        # may hold a lock that a callback needs.
         try:
             self._runtime.spawn("streamlog-producer", self.run)
-        except RuntimeError:  # the interpreter exits, and starts no thread
+        except RuntimeError:  # threads cannot be started during interpreter shutdown
             self.run()
         return None
 
     def run(self) -> None:
-        """Run the callbacks of settled batches, in order per partition."""
+        """Run the callbacks of completed batches, in order per partition."""
         self._begun += 1
         self._runs_in = self._runtime.caller()
         try:
@@ -85,9 +87,9 @@ class DeliveryCallbacks:
         waiting: set[tuple[str, int]] = set()
         interrupt: BaseException | None = None
         for batch in tuple(self._batches):
-            place = (batch.topic, batch.partition)
-            if place in waiting or not batch.settle():
-                waiting.add(place)
+            tp = (batch.topic, batch.partition)
+            if tp in waiting or not batch.settle():
+                waiting.add(tp)
                 continue
             with self._lock:
                 callbacks, batch.callbacks = batch.callbacks or [], None
@@ -101,10 +103,14 @@ class DeliveryCallbacks:
             raise interrupt
 
     def wait_run(self, deadline_ms: int) -> None:
-        """Wait until the callbacks of what is settled now have run; for a callback that asks, they never would."""
+        """Wait until the callbacks of all batches completed so far have run.
+
+        Return immediately when called from a callback, which would otherwise wait for itself.
+        """
         if not (self._batches or self._runs_in) or self._runs_in == self._runtime.caller():
             return
-        round_after = self._begun + 1  # the one under way may have passed by what was settled since
+        # Wait for the next `run`: one in progress may miss batches that completed after it began.
+        round_after = self._begun + 1
         waiter = self._runtime.waiter()
         self._flushing.append(waiter)
         try:
@@ -121,13 +127,13 @@ class DeliveryCallbacks:
             waiter.wait(left_ms)
 
     def close(self) -> None:
-        """The producer's thread has ended: run what is left in this one."""
+        """Run the remaining callbacks in the calling thread, after the producer's thread has stopped."""
         self._closed = True
         self.run()
 
 
 def _run(callback: Callback, future: SendFuture | None) -> BaseException | None:
-    """Returns what is for the caller."""
+    """Run a callback. Return an exception that may come from a signal handler, and log any other."""
     try:
         callback(future)
     except BaseException as error:

@@ -1,4 +1,4 @@
-"""Whether what was given can be sent: sizes, headers, items, columns. Errors say what is wrong, and what is allowed."""
+"""Validate record sizes, headers and the arguments of `send_many` and `send_columns`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
 
+from streamlog._native import speedups
 from streamlog.client.producing.outgoing import Outgoing, of_each
 from streamlog.client.serde import only_bytes, to_bytes
 from streamlog.errors import ConfigError, RecordTooLargeError, SerializationError
 from streamlog.record import Headers
-from streamlog.speedups import speedups
 
 if TYPE_CHECKING:
     from streamlog.client.producing.topic_buffer import TopicBuffer
@@ -20,21 +20,23 @@ _FEW_RECORDS: Final = 100
 
 
 class _Kind(NamedTuple):
-    """What a column may hold."""
+    """The element types that a column may contain."""
 
     of_type: Any
     plain: frozenset[type]
-    """The types of its elements, as they usually are."""
+    """The exact element types that the fast path accepts."""
     allowed: str
 
 
 _BYTES: Final = _Kind(list[bytes | None], frozenset({bytes, type(None)}), "bytes or None")
-_INTS: Final = _Kind(list[int], frozenset({int}), "ms since the epoch, an int")
+_INTS: Final = _Kind(list[int], frozenset({int}), "milliseconds since the epoch, as an integer")
 
 
 def split_items(items: list[Any]) -> tuple[list[Any], list[Any], bool] | None:
-    """The columns of (key, value) pairs, and whether it was seen that they hold bytes and None only; None if there is
-    anything else among the items.
+    """Split `(key, value)` pairs into a key column and a value column.
+
+    The third result is True if both columns are known to contain only bytes and None. Return None if any
+    item is not a plain tuple, such as a `Record`. Raise SerializationError for an invalid item.
     """
     if not items:
         return [], [], True
@@ -46,24 +48,24 @@ def split_items(items: list[Any]) -> tuple[list[Any], list[Any], bool] | None:
         try:
             return [key for key, _ in items], [value for _, value in items], False
         except ValueError:
-            pass  # told below, with the item at fault
+            pass  # reported below, with the offending item
     for item in items:
         if isinstance(item, tuple):
             if len(item) != 2:
                 raise SerializationError(
-                    f"send_many takes (key, value) pairs, not a tuple of {len(item)}: {item!r:.80}",
+                    f"send_many() expects (key, value) pairs, not a tuple of length {len(item)}: {item!r:.80}",
                     given=item,
                 )
         elif not (hasattr(item, "key") and hasattr(item, "value")):
             raise SerializationError(
-                f"send_many takes (key, value) pairs or Records, not {type(item).__name__} {item!r:.80}",
+                f"send_many() expects (key, value) pairs or Records, not {type(item).__name__} {item!r:.80}",
                 given=item,
             )
     return None
 
 
 def checked_columns(keys: list[Any], values: list[Any]) -> tuple[list[bytes | None], list[bytes | None]]:
-    """The columns as bytes and None only. Raises SerializationError."""
+    """Convert both columns so that they contain only bytes and None. Raises SerializationError."""
     if not only_bytes(keys):
         keys = [to_bytes(key, "key_serializer") for key in keys]
     if not only_bytes(values):
@@ -78,12 +80,15 @@ def checked_outgoing(
     timestamps: object = None,
     headers: object = None,
 ) -> Outgoing:
-    """What `send_columns` was given, whole and right. Raises SerializationError, InvalidTimestampError, ConfigError."""
-    right_values = _checked_column("values", values, _BYTES)
-    count = len(right_values)
-    right_keys: list[bytes | None] = [None] * count
+    """Validate the arguments of `send_columns`.
+
+    Raises SerializationError, InvalidTimestampError or ConfigError.
+    """
+    checked_values = _checked_column("values", values, _BYTES)
+    count = len(checked_values)
+    checked_keys: list[bytes | None] = [None] * count
     if keys is not None:
-        right_keys = _checked_column("keys", keys, _BYTES)
+        checked_keys = _checked_column("keys", keys, _BYTES)
     times: int | list[int]
     if timestamps is None:
         times = buffer.wall_ns() // 1_000_000
@@ -97,27 +102,31 @@ def checked_outgoing(
     if headers is not None:
         if not isinstance(headers, Iterable):
             raise SerializationError(
-                f"headers={headers!r:.80}: allowed: the headers of each record", given=headers
+                f"invalid headers={headers!r:.80}: expected a list with the headers of each record",
+                given=headers,
             )
         all_headers = list(of_each(lambda one: check_headers(one) if one else (), headers))
-    for name, column in (("keys", right_keys), ("timestamps", times), ("headers", all_headers)):
+    for name, column in (("keys", checked_keys), ("timestamps", times), ("headers", all_headers)):
         if isinstance(column, list) and len(column) != count:
             raise ConfigError(
-                f"send_columns was given {count} values and {len(column)} {name}: one each",
+                f"send_columns() got {count} values and {len(column)} {name}; all columns must have the same length",
                 option=name,
                 value=len(column),
                 allowed=f"{count} {name}",
             )
-    return Outgoing(right_keys, right_values, times, all_headers)
+    return Outgoing(checked_keys, checked_values, times, all_headers)
 
 
 def _checked_column(name: str, column: Any, kind: _Kind) -> list[Any]:
-    """A copy, checked in one step that costs a third of looking at the types. Raises SerializationError."""
+    """Return a validated copy of a column. Raises SerializationError.
+
+    One `msgspec.convert` call takes a third of the time of checking each element's type.
+    """
     if type(column) is list:
         if speedups is not None and kind is _BYTES and speedups.column_bytes(column) is not None:
             return column.copy()
         if len(column) <= _FEW_RECORDS and kind.plain.issuperset(map(type, column)):
-            return column.copy()  # where there are few, that step costs more than all others
+            return column.copy()  # for short columns, the overhead of `convert` would dominate
     of_type, _, allowed = kind
     if not isinstance(column, (str, bytes)) and isinstance(column, Iterable):
         column = column if isinstance(column, (list, tuple)) else list(column)
@@ -129,18 +138,20 @@ def _checked_column(name: str, column: Any, kind: _Kind) -> list[Any]:
                     convert([item], of_type, builtin_types=(bytes,))
                 except ValidationError:
                     raise SerializationError(
-                        f"{name}[{index}] is {type(item).__name__} {item!r:.80}; allowed: {allowed}",
+                        f"invalid {name}[{index}]: expected {allowed}, got {type(item).__name__} {item!r:.80}",
                         given=item,
                     ) from None
-    raise SerializationError(f"{name}={column!r:.80}: allowed: a list, one element a record", given=column)
+    raise SerializationError(
+        f"invalid {name}={column!r:.80}: expected a list with one element per record", given=column
+    )
 
 
 def check_size(size: int, allowed: int, topic: str) -> None:
     if size <= allowed:
         return
     raise RecordTooLargeError(
-        f"a record of {size} bytes for topic {topic!r} is larger than max_request_size={allowed}; raise it and the "
-        "topic's max.message.bytes, or send smaller records",
+        f"a record of {size} bytes for topic {topic!r} is larger than max_request_size={allowed}; increase "
+        "that option and the topic's max.message.bytes, or send smaller records",
         topic=topic,
         size_bytes=size,
         allowed_bytes=allowed,
@@ -148,24 +159,26 @@ def check_size(size: int, allowed: int, topic: str) -> None:
 
 
 def check_headers(headers: Iterable[tuple[str, bytes | None]]) -> Headers:
-    """Headers as a tuple of pairs. Raises SerializationError naming the wrong one."""
+    """Return the headers as a tuple of pairs. Raises SerializationError, naming the invalid header."""
     given: object = headers
     if isinstance(given, dict):
         headers = given.items()
     elif isinstance(given, (str, bytes)) or not hasattr(given, "__iter__"):
-        raise SerializationError(f"headers are pairs (str, bytes or None), not {given!r:.80}", given=given)
+        raise SerializationError(
+            f"headers must be (str, bytes or None) pairs, not {given!r:.80}", given=given
+        )
     checked: list[tuple[str, bytes | None]] = []
     for header in headers:
         if not isinstance(header, (tuple, list)) or len(header) != 2:
             raise SerializationError(
-                f"a header is a pair (str, bytes or None), not {header!r:.80}", given=header
+                f"a header must be a (str, bytes or None) pair, not {header!r:.80}", given=header
             )
         name, data = header
         if not isinstance(name, str) or not (
             data is None or isinstance(data, (bytes, bytearray, memoryview))
         ):
             raise SerializationError(
-                f"a header is a pair (str, bytes or None), not ({type(name).__name__}, "
+                f"a header must be a (str, bytes or None) pair, not ({type(name).__name__}, "
                 f"{type(data).__name__}): {header!r:.80}",
                 given=header,
             )
@@ -173,7 +186,7 @@ def check_headers(headers: Iterable[tuple[str, bytes | None]]) -> Headers:
             name.encode()
         except UnicodeEncodeError as error:
             raise SerializationError(
-                f"header name {name!r:.80} is no UTF-8 text: {error}", given=header
+                f"header name {name!r:.80} cannot be encoded as UTF-8: {error}", given=header
             ) from error
         checked.append((name, None if data is None else bytes(data)))
     return tuple(checked)

@@ -1,9 +1,9 @@
-"""How a producer tells of failures: of one record, of those nobody asked about, and of what went wrong while cleaning up.
+"""Report failed sends through their futures, or through `flush` and `close` if the futures go unchecked.
 
-    batch refused --fate_of--> the record at fault: why; its neighbours: whose fault
-    batch failed, futures unread --flush, close--> DeliveryError
+    batch rejected --error_for_record--> invalid record: the error; other records: an error that refers to it
+    batch failed, futures never checked --flush, close--> DeliveryError
 
-Source: KIP-467 (which records of a refused batch were at fault).
+Source: KIP-467 (identifying the invalid records of a rejected batch).
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.broker.turns.kept_errors import fresh_copy
 from streamlog.errors import (
     BufferExhaustedError,
     DeliveryError,
@@ -21,23 +20,24 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
-from streamlog.wording import plural
+from streamlog.errors.kept_errors import fresh_copy
+from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import ProducerBatch
     from streamlog.config import ProducerConfig
     from streamlog.record import Record
 
-FAILED_BATCHES_LOOK: Final = 64
+FAILED_BATCHES_PRUNE_THRESHOLD: Final = 64
 
 
 def attach(exception: BaseException, error: BaseException) -> None:
-    """Hang `error`, raised while cleaning up after `exception`, at the end of what `exception` tells of its past."""
+    """Append `error`, raised during cleanup after `exception`, to the end of that exception's chain."""
     if error is exception:
         return
     seen = {id(error)}
     link: BaseException | None = error
-    while link is not None:  # python has made `exception` the context of `error`, or of its causes
+    while link is not None:  # Python made `exception` the context of `error` or of its causes
         if link.__context__ is exception:
             link.__context__ = None
         seen.add(id(link))
@@ -50,19 +50,19 @@ def attach(exception: BaseException, error: BaseException) -> None:
         last = past
     last.__context__ = error
     if hasattr(exception, "add_note"):
-        exception.add_note(f"and {type(error).__name__}: {error}")
+        exception.add_note(f"cleanup also raised {type(error).__name__}: {error}")
 
 
-def fate_of(batch: ProducerBatch, index: int) -> BaseException:
-    """What record `index` of a failed batch is told."""
+def error_for_record(batch: ProducerBatch, index: int) -> BaseException:
+    """Return the exception to raise for record `index` of a failed batch."""
     error = batch.error
     assert error is not None, batch
     at_fault = error.record_indexes if isinstance(error, (InvalidRecordError, InvalidTimestampError)) else ()
     if not at_fault or index in at_fault or batch.starts is not None:
         return fresh_copy(error)
     neighbour = InvalidRecordError(
-        f"nothing is wrong with this record for {batch.topic}-{batch.partition}, but with another of its batch, so "
-        f"none was written; send it again. The other: {error}",
+        f"this record for {batch.topic}-{batch.partition} was not written because another record in its "
+        f"batch is invalid; send it again (the other record's error: {error})",
         topic=batch.topic,
         partition=batch.partition,
         record_indexes=at_fault,
@@ -72,16 +72,17 @@ def fate_of(batch: ProducerBatch, index: int) -> BaseException:
 
 
 class FailedBatches:
-    """The failed batches of one producer, until somebody was told of each of their records. Used by any thread: each step
-    is one to the others.
+    """The failed batches of one producer, kept until the failure of every record has been reported.
+
+    Any thread may use this class: each update is atomic.
     """
 
-    __slots__ = ("_batches", "_telling")
+    __slots__ = ("_batches", "_reporting")
 
     def __init__(self) -> None:
         self._batches: dict[Any, None] = {}
-        self._telling: dict[Any, None] = {}
-        """Those that somebody is about to be told of."""
+        self._reporting: dict[Any, None] = {}
+        """Batches whose failures are about to be reported."""
 
     def __len__(self) -> int:
         return len(self._batches)
@@ -90,10 +91,10 @@ class FailedBatches:
         return iter(tuple(self._batches))
 
     def add(self, batch: Any) -> bool:
-        """Remember an ProducerBatch, or a Delivery. Returns whether it is a new one."""
-        if len(self._batches) >= FAILED_BATCHES_LOOK:
+        """Remember a ProducerBatch or a Delivery, and return whether it is new."""
+        if len(self._batches) >= FAILED_BATCHES_PRUNE_THRESHOLD:
             for failed in self:
-                if not failed.has_unknown_failures:
+                if not failed.has_unreported_failures:
                     self._batches.pop(failed, None)
         if batch in self._batches:
             return False
@@ -101,28 +102,29 @@ class FailedBatches:
         return True
 
     def forget(self) -> None:
-        """Nobody is to be told of those up to now."""
-        self._batches, self._telling = {}, {}
+        """Discard all recorded failures without reporting them."""
+        self._batches, self._reporting = {}, {}
 
-    def raise_unknown(self) -> None:
-        """Raise a DeliveryError if there are failed records nobody has been told about; then somebody has."""
-        self._telling, self._batches = {**self._telling, **self._batches}, {}
-        error = _unknown(list(self._telling))
-        # These lines call nothing: after an interrupt before them, who asks next is told.
-        self._telling = {}
+    def raise_unreported(self) -> None:
+        """Raise DeliveryError for any failed records not yet reported, and mark them as reported."""
+        self._reporting, self._batches = {**self._reporting, **self._batches}, {}
+        error = _delivery_error(list(self._reporting))
+        # These lines make no calls, so a signal handler cannot interrupt them. If the call is interrupted
+        # before this point, the next call reports the failures.
+        self._reporting = {}
         if error is not None:
             raise error
 
 
-def _unknown(failed: list[Any]) -> DeliveryError | None:
-    unread = [(batch, batch.unknown_failures()) for batch in failed]
+def _delivery_error(failed: list[Any]) -> DeliveryError | None:
+    unread = [(batch, batch.unreported_failures()) for batch in failed]
     records: list[Record] = [record for _, some in unread for record in some]
     if not records:
         return None
     first = next(batch for batch, some in unread if some)
     error = DeliveryError(
-        f"{plural(len(records), 'record')} could not be written; the first, for {first.topic}-{first.partition}: "
-        f"{first.error}",
+        f"{plural(len(records), 'record')} could not be written; first error, for "
+        f"{first.topic}-{first.partition}: {first.error}",
         count=len(records),
         failed=records,
     )
@@ -131,21 +133,25 @@ def _unknown(failed: list[Any]) -> DeliveryError | None:
 
 
 def buffer_exhausted(buffered_bytes: int, config: ProducerConfig) -> BufferExhaustedError:
-    """What a sender is told where there was no room in time."""
+    """Return the error for a send that timed out waiting for buffer space."""
     return BufferExhaustedError(
-        f"{buffered_bytes} bytes wait to be written, more than buffer_memory={config.buffer_memory}, and not enough were "
-        f"within max_block_ms={config.max_block_ms}",
+        f"the producer's buffer is full: {buffered_bytes} bytes are waiting to be written, more than "
+        f"buffer_memory={config.buffer_memory}, and no space became available within "
+        f"max_block_ms={config.max_block_ms}",
         buffered_bytes=buffered_bytes,
         allowed_bytes=config.buffer_memory,
     )
 
 
-_REFUSALS: Final = (InvalidRecordError, InvalidTimestampError, RecordTooLargeError)
-"""A topic does not take such a record: it comes to the same however often it is sent."""
+_REJECTIONS: Final = (InvalidRecordError, InvalidTimestampError, RecordTooLargeError)
+"""Errors with which a topic rejects a record permanently, so that retrying cannot help."""
 
 
-def refusal_of(error: BaseException) -> StreamlogError | None:
-    """Why a record was refused, also where that made a flush or a commit fail; None for any other error."""
+def rejection_of(error: BaseException) -> StreamlogError | None:
+    """Return the permanent rejection of a record that caused `error`, or None.
+
+    This is `error` itself or, after a failed flush or commit, an error that it wraps.
+    """
     if isinstance(error, (DeliveryError, TransactionAbortableError)):
-        return None if error.__cause__ is None else refusal_of(error.__cause__)
-    return error if isinstance(error, _REFUSALS) else None
+        return None if error.__cause__ is None else rejection_of(error.__cause__)
+    return error if isinstance(error, _REJECTIONS) else None

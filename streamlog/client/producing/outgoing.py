@@ -1,4 +1,4 @@
-"""Records on their way into batches, in columns: what is counted and cut there is paid for by call, not by record."""
+"""Outgoing records in columnar form, so that computing sizes and slicing take one call per column."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from itertools import accumulate, repeat
 from operator import add
 from typing import Any, Final, NamedTuple, TypeVar
 
+from streamlog._native import speedups
 from streamlog.record import Headers
-from streamlog.speedups import speedups
 
 ResultT = TypeVar("ResultT")
 RECORD_OVERHEAD_BYTES: Final = 8
-"""What a record costs in a columnar batch beside its key and value, as the size of a batch is estimated."""
+"""Estimated size of a record in a columnar batch, excluding its key and value."""
 
 _JOINED_BYTES_MAX: Final = 256
-"""Where values are longer, copying them costs more than asking each for its length."""
+"""Value length above which joining the values is slower than summing their lengths."""
 
 
 class Outgoing(NamedTuple):
-    """Records on their way, in columns of equal length."""
+    """Records to be sent, as columns of equal length."""
 
     keys: list[bytes | None]
     values: list[bytes | None]
     timestamps: int | list[int]
-    """One for all, or one each."""
+    """One timestamp for all records, or one per record."""
     headers: list[Headers] | None = None
 
     def between(self, start: int, end: int) -> Outgoing:
@@ -47,31 +47,31 @@ class Outgoing(NamedTuple):
         )
 
     def sizes(self) -> list[int]:
-        """What each record takes of a batch, as its size is estimated."""
+        """Return the estimated size of each record in a batch."""
         sizes = record_sizes(self.keys, self.values)
         if self.headers is None:
             return sizes
         return list(map(add, sizes, of_each(headers_bytes, self.headers)))
 
     def size_bytes(self) -> int:
-        """The sum of `sizes`, for less."""
+        """Return the sum of `sizes()`, computed more cheaply."""
         size_bytes = (
             column_bytes(self.keys) + column_bytes(self.values) + RECORD_OVERHEAD_BYTES * len(self.values)
         )
         return size_bytes + (0 if self.headers is None else sum(of_each(headers_bytes, self.headers)))
 
-    def pieces(self, size_bytes: int, room_bytes: int) -> Iterator[tuple[Outgoing, int]]:
-        """In pieces of `room_bytes` at most, or of one record, each with its size.
+    def pieces(self, size_bytes: int, capacity_bytes: int) -> Iterator[tuple[Outgoing, int]]:
+        """Yield `(piece, size)` pairs. Each piece is at most `capacity_bytes` in size or is a single record.
 
-        size_bytes: of all of them; where they fit as they are, no record is measured.
+        `size_bytes` is the total size. If it fits, individual records are not measured.
         """
-        if size_bytes <= room_bytes:
+        if size_bytes <= capacity_bytes:
             yield self, size_bytes
             return
         ends = list(accumulate(self.sizes()))
         start, taken = 0, 0
         while start < len(ends):
-            end = max(bisect_right(ends, taken + room_bytes, start), start + 1)
+            end = max(bisect_right(ends, taken + capacity_bytes, start), start + 1)
             yield self.between(start, end), ends[end - 1] - taken
             start, taken = end, ends[end - 1]
 
@@ -82,20 +82,21 @@ def _chosen(column: list[ResultT], indexes: list[int]) -> list[ResultT]:
 
 
 def column_bytes(column: list[bytes | None]) -> int:
-    """How many bytes a column of keys or values holds."""
+    """Return the total number of bytes in a column of keys or values."""
     if speedups is not None:
-        size_bytes: int = speedups.column_bytes(column)
-        return size_bytes
+        size_bytes: int | None = speedups.column_bytes(column)
+        if size_bytes is not None:
+            return size_bytes
     try:
         if len(column[0]) <= _JOINED_BYTES_MAX:  # type: ignore[arg-type]
-            return len(b"".join(column))  # type: ignore[arg-type]  # half the cost of asking each
+            return len(b"".join(column))  # type: ignore[arg-type]  # twice as fast as summing the lengths
         return sum(map(len, column))  # type: ignore[arg-type]
-    except TypeError:  # some are None: found out by failing, since looking first costs as much
+    except TypeError:  # some are None; checking beforehand would cost as much as failing
         return sum(map(len, filter(None, column)))
 
 
 def record_sizes(keys: list[bytes | None], values: list[bytes | None]) -> list[int]:
-    """What each record takes of a batch, as its size is estimated."""
+    """Return the estimated size of each record in a batch."""
     try:
         contents = map(add, map(len, keys), map(len, values))  # type: ignore[arg-type]
         return list(map(add, contents, repeat(RECORD_OVERHEAD_BYTES)))
@@ -107,7 +108,10 @@ def record_sizes(keys: list[bytes | None], values: list[bytes | None]) -> list[i
 
 
 def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Iterator[ResultT]:
-    """A function of each record's headers. Neighbours that have the very same, as lines of a file, cost one call."""
+    """Apply `function` to each record's headers.
+
+    Consecutive records that share one headers object, such as the lines of a file, need only one call.
+    """
     last: object = function
     for one in headers:
         if one is not last:
@@ -116,5 +120,5 @@ def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Itera
 
 
 def headers_bytes(headers: Headers) -> int:
-    """About what headers add to a batch."""
+    """Estimate the number of bytes that headers add to a batch."""
     return sum(len(name) + (0 if data is None else len(data)) + 4 for name, data in headers)

@@ -1,32 +1,35 @@
-"""Partitioners: which partition a record goes to when its sender did not say.
+"""Partitioners, which choose the partition of a record that is sent without one.
 
-    partitioner=      record with a key                     record without (key is None)
-    "crc32"           crc32(key) % partitions               sticky     (the default; as librdkafka)
-    "murmur2"         (murmur2(key) & 0x7fffffff) % parts   sticky     (as the Java client)
+    partitioner=      record with a key                     record whose key is None
+    "crc32"           crc32(key) % partitions               sticky     (the default; like librdkafka)
+    "murmur2"         (murmur2(key) & 0x7fffffff) % parts   sticky     (like the Java client)
     "sticky"          sticky                                sticky     (Java: partitioner.ignore.keys)
     "round_robin"     next partition                        next partition
     callable          callable(topic, key, value, partition_count) -> int, for every record
 
-Sticky: all records go to one partition until the producer says that this partition's batch was closed; then
-another is drawn. Batches grow full instead of being spread thin (KIP-480).
+Sticky partitioning sends all records to one partition until that partition's batch is closed, and then picks
+another at random. This produces a few full batches instead of many small ones (KIP-480).
 
-A partitioner belongs to one topic of one producer, so a topic's stickiness is its own. The producer's hot
-path hands over a whole list of keys: `assign(keys, partition_count)`. Give it about one batch's worth at a
-time: sticky does not move inside a call.
+Each producer has one partitioner per topic, so each topic has its own sticky partition. The producer's hot
+path passes a list of keys to `assign(keys, partition_count)`. Pass about one batch of records at a time,
+because the sticky partition does not change during a call.
 
 Invariants:
- 1. 0 <= partition < partition_count, for a user's callable too: anything else is a ConfigError.
- 2. A key's partition depends on its bytes and the partition count only; the empty key is hashed, only None is
-    keyless.
- 3. For a key all partitions count, also those that have no leader right now: keyed placement never moves
-    because of a failure. Records that may go anywhere go where there is a leader.
+ 1. 0 <= partition < partition_count. A user's callable that returns anything else causes a ConfigError.
+ 2. The partition of a key depends only on its bytes and the partition count. An empty key is hashed; only
+    None counts as no key.
+ 3. Keys are hashed over all partitions, including leaderless ones, so a failure never moves a key. Records
+    that may go to any partition go to one that has a leader.
 
-Threads: state is one int that calls may race on; a race costs evenness, never a bound of invariant 1.
+Thread safety: the state is a single int. A race on it can make the distribution less even, but cannot violate
+invariant 1.
+
 Sources: KIP-480, KIP-794; Java DefaultPartitioner, Utils.murmur2, RoundRobinPartitioner,
-StickyPartitionCache; librdkafka rd_kafka_msg_partitioner_consistent_random. Deviation: librdkafka draws a
-random partition for an empty key also.
-Not implemented: adaptive partitioning by queue length (KIP-794) - in process there is no queue per broker to
-measure.
+StickyPartitionCache; librdkafka rd_kafka_msg_partitioner_consistent_random. Deviation: librdkafka also picks
+a random partition for an empty key.
+
+Not implemented: adaptive partitioning by queue length (KIP-794), because an in-process cluster has no
+per-broker queue to measure.
 """
 
 from __future__ import annotations
@@ -43,27 +46,36 @@ from streamlog.errors import ConfigError
 if TYPE_CHECKING:
     from typing import Protocol
 else:
-    Protocol = object  # real ones cost import time, and nobody asks isinstance of them
+    Protocol = object  # real protocols slow down the import, and no code uses isinstance on these
 
 PartitionFunction = Callable[[str, "bytes | None", "bytes | None", int], int]
-"""The user's: (topic, key, value, partition_count) -> partition; key and value as serialized, or None."""
+"""A custom partitioner: `(topic, key, value, partition_count) -> partition`, given serialized data."""
 
 MURMUR2_SEED = 0x9747B28C
 MURMUR2_CACHE_KEYS_MAX = 16_384
-"""Pure Python needs about 2 us a key, a cached key 0.1 us; a topic's hot keys repeat."""
+"""Size of the hash cache. Hashing in pure Python takes about 2 us per key, and a cache hit 0.1 us."""
 
 
-class Chance(Protocol):
-    """The part of `random.Random` that partitioners need; injected, so that a seed fixes every choice."""
+class RandomSource(Protocol):
+    """The part of `random.Random` that partitioners use. It is injected so that runs can be reproduced."""
 
     def randrange(self, stop: int, /) -> int: ...
 
 
 class Partitioner:
-    """Places the records of one topic of one producer."""
+    """Base class of partitioners. An instance serves one topic of one producer."""
 
     def one(self, key: bytes | None, partition_count: int, value: bytes | None = None) -> int:
-        """The partition of one record."""
+        """Choose the partition for one record.
+
+        Args:
+            key: The serialized key, or None.
+            partition_count: The number of partitions in the topic.
+            value: The serialized value, or None. Only custom partitioners use it.
+
+        Returns:
+            A partition number from 0 to `partition_count - 1`.
+        """
         raise NotImplementedError
 
     def assign(
@@ -72,18 +84,31 @@ class Partitioner:
         partition_count: int,
         values: Sequence[bytes | None] | None = None,
     ) -> list[int]:
-        """The partitions of many records, in order. `values` matter to a user's callable only."""
+        """Choose the partitions for many records.
+
+        Args:
+            keys: The serialized key of each record, or None for a record without a key.
+            partition_count: The number of partitions in the topic.
+            values: The serialized value of each record. Only custom partitioners use them.
+
+        Returns:
+            One partition number per record, in the order of `keys`.
+        """
         one = self.one
         if values is None:
             return [one(key, partition_count) for key in keys]
         return [one(key, partition_count, value) for key, value in zip(keys, values, strict=True)]
 
     def on_batch_closed(self, partition: int) -> None:
-        """The producer has closed a batch of this partition: sticky partitioners move on."""
+        """Handle the closing of a batch, after which a sticky partitioner switches to another partition.
+
+        Args:
+            partition: The partition whose batch was closed.
+        """
 
 
 def murmur2(data: bytes) -> int:
-    """Kafka's 32-bit murmur2 as the Java client computes it: a signed int."""
+    """Compute Kafka's 32-bit murmur2 hash as a signed integer, like the Java client."""
     unsigned = _murmur2(data)
     return unsigned - (1 << 32) if unsigned >= 1 << 31 else unsigned
 
@@ -111,10 +136,10 @@ def _murmur2(data: bytes) -> int:
 
 
 class StickyPartitioner(Partitioner):
-    """One partition for all records until its batch is closed."""
+    """Partitioner that ignores keys and uses one partition until that partition's batch is closed."""
 
-    def __init__(self, chance: Chance, leaderless: Collection[int] = ()) -> None:
-        self._chance = chance
+    def __init__(self, rng: RandomSource, leaderless: Collection[int] = ()) -> None:
+        self._rng = rng
         self._leaderless = leaderless
         self._partition = -1
         self._partition_count = 0
@@ -135,30 +160,30 @@ class StickyPartitioner(Partitioner):
         partition = self._partition
         if 0 <= partition < partition_count:
             return partition
-        # No choice yet, or a topic of this name came back smaller.
-        partition = self._partition = self._chance.randrange(partition_count)
+        # No partition has been chosen yet, or the topic was recreated with fewer partitions.
+        partition = self._partition = self._rng.randrange(partition_count)
         if partition in self._leaderless:
             self.on_batch_closed(partition)
         return self._partition
 
     def on_batch_closed(self, partition: int) -> None:
         if partition != self._partition:
-            return  # a keyed record filled it, or somebody else moved us on already
+            return  # keyed records filled that batch, or another thread has already switched
         if self._partition_count < 2:
             return
         if self._leaderless:
             led = [one for one in range(self._partition_count) if one not in self._leaderless]
             others = [one for one in led if one != partition] or led
             if others:
-                self._partition = others[self._chance.randrange(len(others))]
+                self._partition = others[self._rng.randrange(len(others))]
             return
-        # Draw among the others: the closed one would be a batch behind.
-        drawn = self._chance.randrange(self._partition_count - 1)
+        # Choose among the other partitions, because this one already has a batch waiting to be written.
+        drawn = self._rng.randrange(self._partition_count - 1)
         self._partition = drawn + 1 if drawn >= partition else drawn
 
 
 class KeyPartitioner(StickyPartitioner):
-    """Keys by their hash, the rest sticky."""
+    """Partitioner that hashes keys and uses sticky partitioning for records without a key."""
 
     hash: Callable[[bytes], int]
 
@@ -178,19 +203,19 @@ class KeyPartitioner(StickyPartitioner):
 
 
 class Crc32Partitioner(KeyPartitioner):
-    """As librdkafka places keys."""
+    """The default partitioner, which hashes keys with CRC-32 like librdkafka."""
 
     hash = staticmethod(crc32)
 
 
 class Murmur2Partitioner(KeyPartitioner):
-    """As the Java client places keys."""
+    """Partitioner that hashes keys with murmur2 like the Java client."""
 
     hash = staticmethod(_positive_murmur2)
 
 
 class RoundRobinPartitioner(Partitioner):
-    """Every record to the next partition, whatever its key."""
+    """Partitioner that ignores keys and sends each record to the next partition."""
 
     def __init__(self, leaderless: Collection[int] = ()) -> None:
         self._leaderless = leaderless
@@ -218,7 +243,7 @@ class RoundRobinPartitioner(Partitioner):
 
 
 class CallablePartitioner(Partitioner):
-    """The user's function, its results checked. What it raises reaches the sender as it is."""
+    """Partitioner that calls a user's function and validates the result. Its exceptions propagate."""
 
     def __init__(self, function: PartitionFunction, topic: str) -> None:
         self._function = function
@@ -242,31 +267,35 @@ class CallablePartitioner(Partitioner):
         )
 
 
-_BY_NAME: Mapping[str, Callable[[Chance, Collection[int]], Partitioner]] = {
+_BY_NAME: Mapping[str, Callable[[RandomSource, Collection[int]], Partitioner]] = {
     "crc32": Crc32Partitioner,
     "murmur2": Murmur2Partitioner,
     "sticky": StickyPartitioner,
-    "round_robin": lambda chance, leaderless: RoundRobinPartitioner(leaderless),
+    "round_robin": lambda rng, leaderless: RoundRobinPartitioner(leaderless),
 }
 _ALLOWED = ('"crc32"', '"murmur2"', '"round_robin"', '"sticky"', "a callable")
 
 
 def create_partitioner(
-    spec: object, topic: str, chance: Chance, leaderless: Collection[int] = ()
+    spec: object, topic: str, rng: RandomSource, leaderless: Collection[int] = ()
 ) -> Partitioner:
-    """The partitioner of one topic of one producer.
+    """Create the partitioner for one topic of one producer.
 
-    spec:    the producer's option `partitioner`.
-    chance:  a seeded `random.Random`; the only source of choice.
-    leaderless: partitions that nobody leads now.
-    Raises   ConfigError for anything that is neither a name nor a callable.
+    Args:
+        spec: The producer's `partitioner` option.
+        topic: The topic name, which is passed to a custom partitioner.
+        rng: A seeded `random.Random`, the only source of randomness.
+        leaderless: The partitions that currently have no leader.
+
+    Raises:
+        ConfigError: `spec` is neither the name of a partitioner nor a callable.
     """
     if isinstance(spec, str) and spec in _BY_NAME:
-        return _BY_NAME[spec](chance, leaderless)
+        return _BY_NAME[spec](rng, leaderless)
     if callable(spec):
         return CallablePartitioner(cast("PartitionFunction", spec), topic)
     raise ConfigError(
-        f"partitioner={spec!r}: allowed are {', '.join(_ALLOWED)}",
+        f"invalid partitioner={spec!r}: expected one of {', '.join(_ALLOWED)}",
         option="partitioner",
         value=repr(spec),
         allowed=", ".join(_ALLOWED),

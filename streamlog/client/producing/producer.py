@@ -1,12 +1,12 @@
-"""The producer, as users hold it: arguments, serializers, partitioners, and the way of a record into an open batch.
+"""The public `Producer` class, which validates, serializes and partitions records.
 
-    send --serialize, place--> open batch of its partition, or ProducerBackend.append
+    send --serialize, partition--> the partition's open batch, or ProducerBackend.append
 
-What becomes of records then is the backend's: `accumulator` and `sender` in this process, `kafka.producer` for an Apache
-Kafka cluster.
+A backend then delivers the records: `backends.local.accumulator` and `backends.local.sender` for brokers in
+this process, or `backends.kafka.producer` for an Apache Kafka cluster.
 
-Invariant: every record `send` returned a future for is either written or its failure can be learnt: from the future, or
-from `flush` and leaving `with`, which raise DeliveryError for failures nobody has read.
+Invariant: if `send` returns a future, the record is either written or its failure is reported. The future
+reports it; if the future is never read, `flush` or leaving the `with` block raises DeliveryError.
 
 Source: Kafka KafkaProducer.
 """
@@ -18,41 +18,58 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 from zlib import crc32
 
-from streamlog.client.producing.buffer_pool import Gate
+from streamlog._native import speedups
 from streamlog.client.producing.checks import check_headers, checked_columns, checked_outgoing, split_items
 from streamlog.client.producing.failures import attach
+from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany, joined
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.serde import resolve_serializer, to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
-from streamlog.clock import SystemClock
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import Headers
-from streamlog.speedups import speedups
+from streamlog.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.transactions.transaction import Transaction
 
 
 class Producer(SuggestsNames):
-    """Sends records. Safe to use from several threads. Make it with `cluster.producer(...)`; leaving `with`
-    flushes.
+    """A client that sends records to topics.
+
+    Create a producer with `cluster.producer(...)`. It is thread-safe. Records are collected in one batch per
+    partition, and a batch is sent when it reaches `batch_size`, when `linger_ms` expires, or when you call
+    `flush()` or wait for a result. Leaving the `with` block flushes and closes the producer.
+
+    Example:
+        ```python
+        with cluster.producer() as producer:
+            future = producer.send("orders", b"2 coffees", key=b"alice")
+            print(future.result().offset)
+        ```
     """
 
-    # The first two are needed for each record. `_newest` is the compiled part's: the buffer it used last.
+    # `_topics` and `_newest` are slots because they are read for every record. The C extension caches the
+    # most recently used buffer in `_newest`.
     __slots__ = ("_topics", "_newest", "__dict__", "__weakref__")
 
-    def __init__(self, backend: ProducerBackend, on_close: Callable[[Producer], object]) -> None:
+    def __init__(
+        self,
+        backend: ProducerBackend,
+        on_close: Callable[[Producer], object],
+        lifeline: Lifeline | None = None,
+    ) -> None:
         config = backend.config
+        self._lifeline = lifeline
         self._backend = backend
-        self._topics = (
-            backend.topics
-        )  # `send` looks here first; empty where the backend wants to see each record
+        # `send` looks for a topic's buffer here first. It is empty if every record must go to the backend.
+        self._topics = backend.topics
         self._on_close = on_close
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
@@ -71,7 +88,7 @@ class Producer(SuggestsNames):
         except Exception as error:
             if exception is None:
                 raise
-            attach(exception, error)  # the user's own exception is the news; ours goes along with it
+            attach(exception, error)  # keep the user's exception as the primary one
 
     # -- sending ---------------------------------------------------------------------------------------------
 
@@ -85,13 +102,42 @@ class Producer(SuggestsNames):
         timestamp: int | None = None,
         on_delivery: None = None,
     ) -> SendFuture:
-        """Put one record into its partition's open batch; it travels when that is full, lingered or asked for.
+        """Send a record asynchronously and return a future for its result.
 
-        key, value:  bytes or None (None value = tombstone), or what the serializers take.
-        headers:     pairs of a str and bytes or None.
-        partition:   None = the partitioner decides.     timestamp:  ms since the epoch; None = now.
-        on_delivery: of other clients; here it is `send(...).add_done_callback(f)`.
-        Raises   UnknownTopicOrPartitionError, RecordTooLargeError, BufferExhaustedError, ...: nothing was sent.
+        The record is added to its partition's current batch. The batch is sent when it is full, when
+        `linger_ms` expires, or when you call `flush()` or wait for the future. If `buffer_memory` is used up,
+        the call blocks for up to `max_block_ms`.
+
+        If this method raises one of the errors below, the record was not sent. Later failures are reported by
+        the future or, if you never read it, by `flush()` and `close()`.
+
+        Args:
+            topic: The name of the topic.
+            value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
+            key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
+            headers: `(name, value)` pairs, where each name is a `str` and each value is bytes or None.
+            partition: The partition to write to. By default the partitioner chooses.
+            timestamp: The record's timestamp in milliseconds since the epoch. Defaults to the current time.
+            on_delivery: Not supported; any value but None raises an error. Use
+                `send(...).add_done_callback(callback)` instead.
+
+        Returns:
+            A future that resolves to the record's `RecordMetadata`.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic or partition does not exist.
+            SerializationError: The key, value or headers cannot be serialized.
+            InvalidTimestampError: The timestamp is invalid or outside the range that the topic accepts.
+            RecordTooLargeError: The record is larger than `max_request_size`.
+            BufferExhaustedError: The buffer was still full after `max_block_ms`.
+            IllegalStateError: The producer has a `transactional_id` and no transaction is open.
+            ClosedError: The producer or the cluster is closed.
+
+        Example:
+            ```python
+            future = producer.send("orders", b"2 coffees", key=b"alice", headers=[("source", b"web")])
+            metadata = future.result()  # blocks until the record is written
+            ```
         """
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
@@ -114,7 +160,7 @@ class Producer(SuggestsNames):
         if partition is not None:
             partition = buffer.checked_partition(partition)
         elif buffer.hashes and key is not None:
-            partition = crc32(key) % buffer.count  # written out: two Python calls cost more than the hash
+            partition = crc32(key) % buffer.count  # inlined: two Python calls would cost more than the hash
         else:
             partition = buffer.place(key, value)
         checked: Headers = ()
@@ -122,7 +168,7 @@ class Producer(SuggestsNames):
             checked = check_headers(headers)
             size += headers_bytes(checked)
         if timestamp is None:
-            wall_ns = buffer.wall_ns  # a name of its own: called as a method it costs twice as much
+            wall_ns = buffer.wall_ns  # calling a local is twice as fast as using method syntax
             timestamp = wall_ns() // 1_000_000
         else:
             timestamp = buffer.checked_timestamp(timestamp)
@@ -133,7 +179,8 @@ class Producer(SuggestsNames):
                 if checked:
                     batch.has_headers = True
                 future = SendFuture(batch, len(batch.tail), key, value, timestamp, checked)
-                # `append` returns None. Nobody closes the batch between the look and the append, see `producer_batch`.
+                # Append unless the batch is closed (`append` returns None). No other thread can close it
+                # between the check and the append; see `producer_batch`.
                 if (batch.is_closed or batch.tail.append(future)) is None:  # type: ignore[func-returns-value]
                     return future
         return self._backend.append(buffer, partition, key, value, checked, timestamp, size)
@@ -146,11 +193,24 @@ class Producer(SuggestsNames):
         return key, value
 
     def send_many(self, topic: str, items: Iterable[Any]) -> SentMany:
-        """Send many records at once, several times faster than one by one.
+        """Send many records in one call, which is several times faster than calling `send()` for each.
 
-        items:   (key, value) pairs, or Records (their key, value, headers, timestamp and partition count).
-        Returns a sequence of futures, in the order of `items`; its `result()` waits for all of them.
-        Raises   as `send`. Records before the one at fault may have been sent.
+        This method raises the same errors as `send()`. If it does, records before the offending one may
+        already have been sent.
+
+        Args:
+            topic: The name of the topic.
+            items: `(key, value)` pairs or `Record` objects. A `Record` supplies its key, value, headers,
+                timestamp and partition.
+
+        Returns:
+            A sequence of futures in the order of `items`. Its `result()` method waits for all of them.
+
+        Example:
+            ```python
+            sent = producer.send_many("orders", [(b"alice", b"2 coffees"), (b"bob", b"1 tea")])
+            offsets = [metadata.offset for metadata in sent.result()]
+            ```
         """
         written = None
         if speedups is not None and (found := speedups.write_pairs(self, topic, items)) is not None:
@@ -184,16 +244,32 @@ class Producer(SuggestsNames):
         headers: Sequence[Headers] | None = None,
         partition: int | None = None,
     ) -> SentMany:
-        """Send many records at once, given as columns: at a fraction of the cost of `send_many`.
+        """Send many records given as columns, which is much faster than `send_many()`.
 
-            producer.send_columns("sums", [b"%d" % total for total in sums.values()], list(sums))
+        Serializers are not applied. The columns are validated first, so nothing is sent if one of the errors
+        below is raised for them. Other errors behave as in `send_many()`.
 
-        values, keys: lists of bytes or None, of equal length; serializers are not applied. No keys: no record has one.
-        timestamps:   ms since the epoch, one for all or one each; None = now.
-        headers:      of each record, pairs of a str and bytes or None.
-        partition:    where all of them go; None = the partitioner decides.
-        Returns a sequence of futures, in the order of `values`; its `result()` waits for all of them.
-        Raises        SerializationError, ConfigError, InvalidTimestampError: nothing was sent; else as `send_many`.
+        Args:
+            topic: The name of the topic.
+            values: The value of each record, as bytes or None.
+            keys: The key of each record, as bytes or None. By default no record has a key.
+            timestamps: Milliseconds since the epoch, as one value for all records or one per record. Defaults
+                to the current time.
+            headers: The headers of each record, as `(name, value)` pairs of a `str` and bytes or None.
+            partition: The partition for all records. By default the partitioner chooses for each record.
+
+        Returns:
+            A sequence of futures in the order of `values`. Its `result()` method waits for all of them.
+
+        Raises:
+            SerializationError: A column or one of its elements has the wrong type.
+            ConfigError: The columns differ in length.
+            InvalidTimestampError: A timestamp is invalid or outside the range that the topic accepts.
+
+        Example:
+            ```python
+            producer.send_columns("totals", values=[b"12", b"7"], keys=[b"alice", b"bob"])
+            ```
         """
         backend = self._backend
         records = checked_outgoing(backend.buffer_of(topic), values, keys, timestamps, headers)
@@ -219,10 +295,15 @@ class Producer(SuggestsNames):
         return SentMany([(future.batch, 0, 1) for future in futures], None, futures)
 
     def flush(self, timeout: float | None = None, **others: NoReturn) -> None:
-        """Send everything so far and wait until its fate is known.
+        """Send all buffered records and block until each one is written or has failed.
 
-        timeout: seconds; None = until it is, at most `delivery_timeout_ms` and a second.
-        Raises   DeliveryError if records failed whose futures nobody read; StreamlogTimeoutError.
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Raises:
+            DeliveryError: Some records failed, and their errors were not retrieved from their futures.
+            StreamlogTimeoutError: Some records were not written in time. They may still be written.
+            ClosedError: The producer or the cluster is closed.
         """
         if others:
             raise unknown_argument(self.flush, others)
@@ -230,18 +311,27 @@ class Producer(SuggestsNames):
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
 
     def close(self, timeout: float | None = None, **others: NoReturn) -> None:
-        """Flush and end; what is open of a transaction is aborted. Raises as `flush`, and is closed then, too. Closing
-        twice is harmless; after an interrupt (Ctrl-C) it goes on. In a signal handler that struck the producer at work it
-        closes once that is done.
+        """Abort any open transaction, flush buffered records and close the producer.
+
+        The producer is closed even if one of the errors below is raised. Closing it again has no effect,
+        unless the first call was interrupted (by Ctrl-C, for example), in which case closing resumes. If a
+        signal handler calls this method while the same thread is inside a producer operation, the producer
+        closes when that operation finishes.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Raises:
+            DeliveryError: Some records failed, and their errors were not retrieved from their futures.
+            StreamlogTimeoutError: Some records were not written in time.
         """
         if others:
             raise unknown_argument(self.close, others)
         backend = self._backend
         timeout_ms = milliseconds("close", timeout, self._default_timeout_ms)
         if backend.is_foreign:
-            backend.is_closed = (
-                True  # a forked child: without the lock, which a thread of the parent may hold
-            )
+            # In a forked child, skip the lock, which a thread of the parent may have held.
+            backend.is_closed = True
         if backend.is_closed or backend.after_own_step(partial(self.close, timeout)):
             return
         try:
@@ -257,55 +347,85 @@ class Producer(SuggestsNames):
                 self._on_close(self)
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
-        """A transaction, for a `with`: committed at its end, aborted on an exception. Needs a `transactional_id`.
+        """Create a transaction for use in a `with` statement.
 
+        The transaction begins when the block is entered. It is committed when the block ends and aborted if
+        the block raises an exception. The producer must have a `transactional_id`.
+
+        Args:
+            consumer: A consumer whose offsets are committed atomically with the records, for exactly-once
+                processing. If the transaction is aborted, the consumer rewinds so that it returns its
+                uncommitted records again. It must belong to a group and have `enable_auto_commit=False`.
+
+        Returns:
+            A transaction that has not begun yet.
+
+        Raises:
+            IllegalStateError: The producer has no `transactional_id` or, on entering the block, another
+                transaction is open.
+            ConfigError: The consumer has no group or has auto-commit enabled.
+            ProducerFencedError: On entering the block, a newer producer has the same `transactional_id`.
+
+        Example:
+            ```python
             with cluster.producer(transactional_id="t-1") as producer:
-                with producer.transaction(consumer) as transaction:
-                    producer.send(...)
-
-        consumer:  its positions are committed with the transaction; after an abort it stands again before everything it
-                   has handed out and not committed. It must be of a group, with `enable_auto_commit=False`.
-        Raises     IllegalStateError inside of another one or without an id, ProducerFencedError, ConfigError.
+                with producer.transaction(consumer):
+                    for record in consumer.poll():
+                        producer.send("shouted", record.value.upper())
+            ```
         """
         transactions = self._backend.transactions
         if transactions is None:
             raise IllegalStateError(
-                'this producer has no transactional_id; make it with `cluster.producer(transactional_id="t-1")`'
+                'this producer has no transactional_id; create one with `cluster.producer(transactional_id="t-1")`'
             )
-        return transactions.transaction(consumer)
+        return transactions.transaction(consumer, self._lifeline)
 
     @property
     def config(self) -> ProducerConfig:
-        """Its options."""
+        """The producer's configuration."""
         return self._backend.config
 
     @property
     def pending_records(self) -> int:
-        """Records taken whose fate is not known yet."""
+        """The number of accepted records that are not yet known to be written or to have failed."""
         return self._backend.pending_records
 
     def partitions_for(self, topic: str) -> list[int]:
-        """The partition numbers of a topic."""
+        """Return the partition numbers of a topic.
+
+        Args:
+            topic: The name of the topic.
+
+        Returns:
+            The partition numbers in ascending order.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic does not exist.
+        """
         return list(range(self._backend.partition_count(topic)))
 
 
 def backend_of(producer: Producer) -> ProducerBackend:
-    """What is below a producer, for other parts of the library."""
+    """Return a producer's backend, for use by other parts of the library."""
     return producer._backend
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:
-    """Whether a signal handler, or `__del__`, has struck one of them at work; then `close` is called after that."""
+    """Defer `close` if a signal handler or finalizer has interrupted one of the producers.
+
+    Return whether it was deferred. If so, it runs when the interrupted operation ends.
+    """
     return any(producer._backend.after_own_step(close) for producer in producers)
 
 
-def leave_to_parent(producer: Producer) -> None:
-    """In a forked child: what the parent has batched is the parent's."""
+def detach_after_fork(producer: Producer) -> None:
+    """Detach a forked child's producer from the open batches, which belong to the parent."""
     producer._topics = {}
 
 
 if speedups is not None:
-    # A record that joins an open batch; all others go the way of the method above.
+    # The C version handles a record that joins an open batch, and calls the Python method for all others.
     Producer.send = speedups.sender(  # type: ignore[method-assign]
         Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, SystemClock.wall_ns
     )

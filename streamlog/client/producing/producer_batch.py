@@ -1,18 +1,20 @@
-"""What a producer is batching, has sent, and has promised: batches and the futures of their records.
+"""Producer batches and the futures of their records.
 
     send() --append, no lock--> tail --take, under the lock--> columns --encode--> Batch --Produce--> Pending
                  SendFuture                                                                              |
-                     ^--------------------------- result() asks its batch <------------------------------+
+                     ^--------------------------- result() reads its batch <-----------------------------+
 
-The future *is* the record: `send` makes one object and appends it to one list. Whether the batch is still open is looked
-at in the same step of the interpreter, so no lock is needed: CPython lets neither another thread nor a signal in between
-(it looks for both behind calls and jumps back only).
+The tail is a list of the futures whose records have not been moved into the batch's columns yet.
+
+The future also stores the record, so `send` creates one object and appends it to one list. It needs no lock,
+because no other thread or signal handler can run between checking that the batch is open and appending:
+CPython switches only after calls and at backward jumps.
 
 Invariants:
- 1. A closed batch gains no record, and is sent once.
- 2. The columns are of equal length at any moment, and each record is in them or in the tail.
- 3. Once sent, a batch holds no futures: they are invisible to the garbage collector, a cycle would stay.
- 4. A failed batch remembers which of its records somebody has learnt about; flush reports the others.
+ 1. A closed batch accepts no more records and is sent once.
+ 2. The columns always have equal length, and each record is either in the columns or in the tail.
+ 3. A sent batch holds no futures, so there is no reference cycle for the garbage collector to find.
+ 4. A failed batch tracks which records' failures have been reported. `flush` reports the others.
 """
 
 from __future__ import annotations
@@ -24,38 +26,38 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.broker.requests import api
-from streamlog.broker.turns.kept_errors import drop_frames
 from streamlog.broker.turns.turn import Pending
-from streamlog.client.producing.awaiting import all_settled, refuse_asyncio_wait, refuse_futures_wait, settled
-from streamlog.client.producing.failures import fate_of
+from streamlog.client.producing.awaiting import all_settled, reject_asyncio_wait, reject_futures_wait, settled
+from streamlog.client.producing.failures import error_for_record
 from streamlog.errors import StreamlogTimeoutError
+from streamlog.errors.kept_errors import drop_frames
+from streamlog.errors.wording import plural
 from streamlog.format.batch import Batch, seal_columnar, seal_one
 from streamlog.format.batch_header import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, SEQUENCE_MASK
 from streamlog.format.compression import Codec
 from streamlog.record import Headers, Record, RecordMetadata
-from streamlog.speedups import speedups
-from streamlog.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.client.producing.awaiting import Arrivals
+    from streamlog.client.producing.awaiting import BatchWaiters
     from streamlog.client.producing.outgoing import Outgoing
 
 NO_OFFSET = -1
 
 
 class ProducerBatch(msgspec.Struct, eq=False):
-    """The records of one partition that travel together."""
+    """The records of one partition that are sent together."""
 
     producer: Any  # a ProducerBackend
     topic: str
     partition: int
     linger_until_ms: int
     size_limit: int
-    """At this size it is closed; 0 = with its first record."""
+    """The size at which the batch is closed. With 0, it is closed after its first record."""
     bytes_max: int = 0
-    """What the topic allows; 0 = not known."""
+    """The topic's `max.message.bytes`, or 0 if unknown."""
     tail: list[SendFuture] = []
     is_closed: bool = False
     keys: list[bytes | None] = []
@@ -65,9 +67,10 @@ class ProducerBatch(msgspec.Struct, eq=False):
     has_headers: bool = False
     """Set before a record with headers is appended."""
     size_bytes: int = 0
-    """An estimate, and counted without the lock."""
+    """The estimated size, updated without the lock."""
     is_sent: bool = False
-    # The request, which of its entries is ours, or the first of several that begin at `starts`.
+    # The request and the index of this batch's entry in it. If the batch was split, `entry` is the index of
+    # the first part and `starts` holds the index of each part's first record.
     pending: Pending | None = None
     entry: int = 0
     starts: list[int] | None = None
@@ -75,10 +78,10 @@ class ProducerBatch(msgspec.Struct, eq=False):
     produced: Sequence[api.Produced] = ()
     error: BaseException | None = None
     callbacks: list[tuple[SendFuture | None, Callable[[Any], object]]] | None = None
-    known_failures: set[int] | None = None
+    reported_failures: set[int] | None = None
     settled: bool = False
-    arrivals: Arrivals | None = None
-    """Who awaits it in an event loop."""
+    arrivals: BatchWaiters | None = None
+    """The asyncio tasks that await this batch."""
 
     def __repr__(self) -> str:
         state = "failed" if self.error else "done" if self.settled else "sent" if self.is_sent else "open"
@@ -88,7 +91,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
     def record_count(self) -> int:
         return len(self.values) + len(self.tail)
 
-    # -- batching: all but `Producer.send`'s own append is called with the producer's lock held ---------------
+    # -- batching: requires the producer's lock, except for the append in `Producer.send` ------------------
 
     def put(self, key: bytes | None, value: bytes | None, headers: Headers, timestamp: int) -> SendFuture:
         """Append one record."""
@@ -99,23 +102,23 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return future
 
     def take(self) -> None:
-        """Move what the tail has gained into the columns, and number it."""
+        """Move the records from the tail into the columns and set the final index of their futures."""
         tail, first = self.tail, len(self.values)
         count = len(tail)
-        if count == 1 and not first:  # as where each record is waited for: the same in a third of the steps
+        if count == 1 and not first:  # fast path for synchronous sends; does a third of the work
             alone = tail[0]
             alone.index = 0
             self.headers = {0: alone.headers} if alone.headers else None
             self.keys, self.values, self.timestamps = [alone.key], [alone.value], [alone.timestamp]
             del tail[0]
         elif count:
-            fresh = tail[:count]  # others may append meanwhile
+            fresh = tail[:count]  # other threads may append meanwhile
             keys, values, timestamps = _columns_of(fresh, first)
             headers = self.headers
             if self.has_headers:
                 found = {future.index: future.headers for future in fresh if future.headers}
                 headers = {**(headers or {}), **found}
-            # These lines call nothing, so neither a signal nor another thread comes between them.
+            # These lines make no calls, so no signal handler or other thread can run between them.
             if first:
                 self.keys += keys
                 self.values += values
@@ -126,9 +129,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
             del tail[:count]
 
     def extend(self, records: Outgoing) -> int:
-        """Append whole columns behind what there is; the lists are the batch's from now on. Returns the number of their
-        first record.
-        """
+        """Append columns, taking ownership of their lists, and return the index of their first record."""
         self.take()
         first = len(self.values)
         keys, values, timestamps, headers = records
@@ -141,7 +142,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
         if not first:
             self.keys, self.values, self.timestamps, self.headers = keys, values, times, numbered
             return 0
-        # As in `take`: one step.
+        # As in `take`, these lines are atomic.
         self.keys += keys
         self.values += values
         self.timestamps += times
@@ -154,13 +155,14 @@ class ProducerBatch(msgspec.Struct, eq=False):
         level: int | None,
         identity: ProducerIdentity | None = None,
     ) -> list[Batch]:
-        """What was taken, in bytes. In several parts, should it be more than the topic allows: sizes are counted
-        without the lock, and a thread stopped in the middle of counting undoes what others counted.
+        """Encode the columns, splitting them into several batches if they exceed the topic's size limit.
 
-        identity: of an idempotent producer; the sequences are those it will have if nothing before it fails.
+        The limit can be exceeded because `size_bytes` is updated without the lock, so updates can be lost.
+        For an idempotent producer, `identity` supplies sequence numbers on the assumption that no earlier
+        batch fails.
         """
         values = self.values
-        if identity is None and codec is Codec.NONE and len(values) == 1:  # nothing to divide
+        if identity is None and codec is Codec.NONE and len(values) == 1:  # a single record cannot be split
             headers = None if self.headers is None else self.header_column()
             return [seal_one(self.keys[0], values[0], headers, self.timestamps[0])]
         stamp = (NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE, False)
@@ -200,10 +202,10 @@ class ProducerBatch(msgspec.Struct, eq=False):
             ]
         return [encoded]
 
-    # -- what became of it -----------------------------------------------------------------------------------
+    # -- delivery results ----------------------------------------------------------------------------------
 
     def fail(self, error: BaseException) -> None:
-        """Its records have failed, whatever else becomes of them."""
+        """Mark the records as failed, regardless of any later response."""
         self.take()
         drop_frames(error)
         self.error = error
@@ -216,7 +218,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return [get(index, ()) for index in range(len(self.values))]
 
     def settle(self) -> bool:
-        """Take over the answer, if there is one. Returns whether the fate of the records is known."""
+        """Apply the broker's response if it has arrived. Return whether the delivery result is known."""
         if self.settled:
             return True
         pending = self.pending
@@ -237,25 +239,26 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return True
 
     def not_written_within(self, timeout_ms: int) -> StreamlogTimeoutError:
-        """What is told to who has waited for so long."""
+        """Return the error for a caller whose wait timed out after `timeout_ms`."""
         return StreamlogTimeoutError(
-            f"{plural(self.record_count, 'record')} for {self.topic}-{self.partition} not written within {timeout_ms} "
-            "ms; they may still be",
+            f"{plural(self.record_count, 'record')} for {self.topic}-{self.partition} not written within "
+            f"{timeout_ms} ms; the write may still succeed",
             topic=self.topic,
             partition=self.partition,
             timeout_ms=timeout_ms,
         )
 
     def metadata(self, index: int) -> RecordMetadata:
-        """Where record `index` is; raises what kept it from being written."""
+        """Return the metadata of record `index`, or raise the error that prevented it from being written."""
         if self.error is not None:
-            fate, known = fate_of(self, index), self.known_failures
-            # These lines call nothing: whoever is struck before them has not been told.
+            failure, known = error_for_record(self, index), self.reported_failures
+            # These lines make no calls, so a signal handler cannot interrupt them. If the call is interrupted
+            # before this point, the failure still counts as unreported.
             if known is None:
-                self.known_failures = {index}
+                self.reported_failures = {index}
             else:
                 known |= {index}
-            raise fate
+            raise failure
         if self.starts is None:
             start, produced = 0, self.produced[0]
         else:
@@ -267,7 +270,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return RecordMetadata(self.topic, self.partition, produced.base_offset + index - start, timestamp)
 
     def metadata_of(self, start: int, count: int) -> Iterator[RecordMetadata]:
-        """Where `count` records from `start` on are; the batch was written."""
+        """Return the metadata of `count` records from index `start`. The batch must have been written."""
         if self.starts is not None:
             return map(self.metadata, range(start, start + count))
         produced = self.produced[0]
@@ -279,14 +282,14 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return map(RecordMetadata, repeat(self.topic, count), repeat(self.partition), offsets, timestamps)
 
     @property
-    def has_unknown_failures(self) -> bool:
-        return self.error is not None and len(self.known_failures or ()) < len(self.values)
+    def has_unreported_failures(self) -> bool:
+        return self.error is not None and len(self.reported_failures or ()) < len(self.values)
 
-    def unknown_failures(self) -> list[Record]:
-        """The records of a failed batch nobody has been told about."""
+    def unreported_failures(self) -> list[Record]:
+        """Return the records whose failure has not been reported yet."""
         if self.error is None:
             return []
-        known = self.known_failures or ()
+        known = self.reported_failures or ()
         return [
             Record(
                 self.topic,
@@ -305,12 +308,16 @@ class ProducerBatch(msgspec.Struct, eq=False):
 def _columns_of(
     futures: list[SendFuture], first: int
 ) -> tuple[list[bytes | None], list[bytes | None], list[int]]:
-    """The records of futures in columns, and the futures numbered from `first` on: each only knew how many were before
-    it when it looked, and other threads may have come in between.
+    """Return the futures' records as columns, and renumber the futures starting at `first`.
+
+    A future's initial index may be wrong, because another thread may have appended after it was computed.
     """
     if speedups is not None:
-        columns: tuple[list[bytes | None], list[bytes | None], list[int]] = speedups.take(futures, first)
-        return columns
+        columns: tuple[list[bytes | None], list[bytes | None], list[int]] | None = speedups.take(
+            futures, first
+        )
+        if columns is not None:
+            return columns
     if [future.index for future in futures] != list(range(first, first + len(futures))):
         for index, future in enumerate(futures, first):
             future.index = index
@@ -321,17 +328,29 @@ def _columns_of(
     )
 
 
-class SendFuture(msgspec.Struct, eq=False, gc=False):
-    """The promise of `send`: where the record will be. Awaitable.
+class SendFuture(msgspec.Struct, eq=False):
+    """The pending result of `Producer.send()`.
 
-    It is one of many of a batch, so no `concurrent.futures.Future`: it cannot be cancelled, and `wait`,
-    `as_completed` and `asyncio.wrap_future` do not take it. To wait for several, `producer.flush()` or
-    `[future.result() for future in futures]`; in an event loop `await future` or `asyncio.gather(*futures)`.
+    Call `result()` to block until the record is written, or use `await future` in an event loop.
+
+    This is not a `concurrent.futures.Future`, because all records of a batch share their state. It cannot be
+    cancelled or passed to `concurrent.futures.wait`, `as_completed` or `asyncio.wrap_future`. To wait for
+    several records, call `producer.flush()` or call `result()` on each future. In an event loop, use
+    `asyncio.gather(*futures)`.
+
+    Attributes:
+        batch: The batch that contains the record. For internal use.
+        index: The record's position in the batch, which is final once the batch is sent.
+        key: The serialized key. Like the attributes below, it may be left at its default for futures from
+            `send_many()` and `send_columns()`.
+        value: The serialized value.
+        timestamp: The timestamp the record was sent with, in milliseconds since the epoch.
+        headers: The record's headers.
     """
 
     batch: Any
-    index: int  # in the batch; sure once that is sealed
-    # The record on its way into the batch. Futures of `send_many` go without.
+    index: int  # position in the batch; final once the batch is sealed
+    # The record, until it is moved into the batch's columns. Futures of `send_many` leave these unset.
     key: bytes | None = None
     value: bytes | None = None
     timestamp: int = 0
@@ -343,15 +362,30 @@ class SendFuture(msgspec.Struct, eq=False, gc=False):
         return f"<SendFuture {batch.topic}-{batch.partition} {state}>"
 
     def done(self) -> bool:
-        """Whether the record was written or has failed."""
+        """Check, without blocking, whether the result is available.
+
+        Returns:
+            True if the record was written or has failed.
+        """
         settled: bool = self.batch.settle()
         return settled
 
     def result(self, timeout: float | None = None) -> RecordMetadata:
-        """Where the record is. Sends it at once if it still lingers, and waits.
+        """Block until the record is written and return its metadata.
 
-        timeout: seconds; None = until its fate is known, at most `delivery_timeout_ms` and a second.
-        Raises   what kept the record from being written; StreamlogTimeoutError when the time is over.
+        If the record's batch is still waiting for `linger_ms`, it is sent immediately.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Returns:
+            The record's topic, partition, offset and timestamp.
+
+        Raises:
+            StreamlogTimeoutError: The record was not written in time. It may still be written.
+            IllegalStateError: The record of an asyncio producer is pending, and waiting would block its event
+                loop. Await the future instead.
+            StreamlogError: The record failed. The subclass gives the cause.
         """
         batch: ProducerBatch = self.batch
         if speedups is not None and speedups.write_open(batch):
@@ -364,7 +398,19 @@ class SendFuture(msgspec.Struct, eq=False, gc=False):
         return batch.metadata(self.index)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """The error `result` would raise, or None. Counts as having been told."""
+        """Wait like `result()`, but return the record's error instead of raising it.
+
+        A failure that is retrieved this way is not reported again by `flush()` or `close()`.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Returns:
+            The error, or None if the record was written.
+
+        Raises:
+            StreamlogTimeoutError: The result was not available in time.
+        """
         batch: ProducerBatch = self.batch
         if not batch.settle():
             batch.producer.await_batch(batch, timeout)
@@ -375,18 +421,30 @@ class SendFuture(msgspec.Struct, eq=False, gc=False):
         return None
 
     def add_done_callback(self, callback: Callable[[SendFuture], object]) -> None:
-        """Call `callback(future)` in the producer's thread once the fate of the record is known.
+        """Register a delivery callback that runs when the record is written or has failed.
 
-        Callbacks of one partition run in order; what they raise is logged.
+        Callbacks run in the producer's background thread, in order for each partition. An exception raised by
+        a callback is logged and does not affect the others.
+
+        Args:
+            callback: A function that takes this future as its only argument.
+
+        Example:
+            ```python
+            def report(future):
+                print(future.exception() or future.result().offset)
+
+            producer.send("orders", b"2 coffees").add_done_callback(report)
+            ```
         """
-        refuse_asyncio_wait(callback)
+        reject_asyncio_wait(callback)
         self.batch.producer.callbacks.add(self.batch, callback, self)
 
     if not TYPE_CHECKING:
 
         @property
         def _condition(self) -> NoReturn:
-            refuse_futures_wait(self)
+            reject_futures_wait(self)
 
     def __await__(self) -> Generator[Any, None, RecordMetadata]:
         batch: ProducerBatch = self.batch
@@ -396,9 +454,13 @@ class SendFuture(msgspec.Struct, eq=False, gc=False):
 
 
 class SentMany(Sequence[SendFuture]):
-    """The promises of one `send_many`, made when looked at."""
+    """The futures from one call of `send_many()` or `send_columns()`, in the order of the records.
 
-    __slots__ = ("_segments", "_order", "_futures", "_was_each")
+    This is a sequence of `SendFuture` objects, which are created on first access. Call `result()` to wait for
+    all records, or await the sequence in an event loop.
+    """
+
+    __slots__ = ("_segments", "_order", "_futures", "_sent_individually")
 
     def __init__(
         self,
@@ -406,13 +468,17 @@ class SentMany(Sequence[SendFuture]):
         order: list[int] | None,
         futures: list[SendFuture] | None = None,
     ) -> None:
-        """segments: (batch, first index, count), in the order the records were batched, partition by partition.
-        order: for each batched record, which item of the call it was; None if that is the same.
-        futures: of records sent one by one, whose indexes are not known yet."""
+        """Create the sequence. Applications get instances from the producer instead.
+
+        Args:
+            segments: `(batch, first index, count)` tuples in batching order, partition by partition.
+            order: The input position of each batched record, or None if the order is unchanged.
+            futures: The futures of records that were sent individually, whose indexes are not final yet.
+        """
         self._segments = segments
         self._order = order
         self._futures = futures
-        self._was_each = futures is not None
+        self._sent_individually = futures is not None
 
     def __repr__(self) -> str:
         return f"<SentMany {len(self)} records>"
@@ -425,11 +491,11 @@ class SentMany(Sequence[SendFuture]):
 
     def __getitem__(self, index: Any) -> Any:
         if self._futures is None and self._order is None and isinstance(index, int):
-            place = range(len(self))[index]
+            position = range(len(self))[index]
             for batch, start, count in self._segments:
-                if place < count:
-                    return SendFuture(batch, start + place)
-                place -= count
+                if position < count:
+                    return SendFuture(batch, start + position)
+                position -= count
         return self._all()[index]
 
     def _all(self) -> list[SendFuture]:
@@ -447,13 +513,24 @@ class SentMany(Sequence[SendFuture]):
         return self._futures
 
     def result(self, timeout: float | None = None) -> list[RecordMetadata]:
-        """Where the records are, in the order given. Sends at once what still lingers. Raises the first
-        error there is.
+        """Block until all records are written and return their metadata.
+
+        Batches that are still waiting for `linger_ms` are sent immediately.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
+
+        Returns:
+            The metadata of each record, in the order in which the records were given.
+
+        Raises:
+            StreamlogTimeoutError: Some records were not written in time. They may still be written.
+            StreamlogError: A record failed. The error of the first failed record is raised.
         """
         batches = [batch for batch, _, _ in self._segments]
         if batches and not all(batch.settle() for batch in batches):
             batches[0].producer.await_batches(batches, timeout)
-        if self._was_each or any(batch.error is not None for batch in batches):
+        if self._sent_individually or any(batch.error is not None for batch in batches):
             return [future.result(timeout) for future in self._all()]
         batched: list[RecordMetadata] = []
         for batch, start, count in self._segments:
@@ -470,16 +547,20 @@ class SentMany(Sequence[SendFuture]):
         return self.result()
 
     async def wait(self) -> None:
-        """In an event loop: until the fate of every record is known. Raises nothing of theirs."""
+        """Wait in an event loop until every record is written or has failed, without raising their errors.
+
+        Raises:
+            StreamlogTimeoutError: A result was not available within `delivery_timeout_ms` plus one second.
+        """
         await all_settled(batch for batch, _, _ in self._segments)
 
 
 def joined(portions: list[SentMany]) -> SentMany:
-    """The promises of one call whose records were sent in portions, in the order of its items."""
+    """Combine the futures of a call whose records were sent in portions, keeping the input order."""
     if len(portions) == 1:
         return portions[0]
     segments = [segment for portion in portions for segment in portion._segments]
-    if any(portion._was_each for portion in portions):
+    if any(portion._sent_individually for portion in portions):
         return SentMany(segments, None, [future for portion in portions for future in portion])
     if all(portion._order is None for portion in portions):
         return SentMany(segments, None)

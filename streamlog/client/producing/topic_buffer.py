@@ -1,8 +1,9 @@
-"""The open batches of a topic, and how records are sorted into them.
+"""The open batches of a topic, and the grouping of records by partition.
 
     columns --partitioner--> the records of each partition --> its open batch
 
-Everything here works on whole columns: the cost of a Python call is paid per call of `send_many`, not per record.
+The code works on whole columns, so Python's call overhead is paid once per `send_many` call and not once per
+record.
 """
 
 from __future__ import annotations
@@ -10,24 +11,24 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
+from streamlog._native import speedups
 from streamlog.client.producing.outgoing import Outgoing
 from streamlog.client.producing.partitioner import Crc32Partitioner, create_partitioner
 from streamlog.config import ProducerConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import TopicImage
-from streamlog.core.replica.timestamps import timestamp_refusal
+from streamlog.core.replica.timestamps import timestamp_rejection_reason
 from streamlog.errors import ConfigError, InvalidTimestampError, UnknownTopicOrPartitionError
-from streamlog.runtime import Chance
-from streamlog.speedups import speedups
+from streamlog.runtime import RandomSource
 
 if TYPE_CHECKING:
-    from streamlog.client.producing.buffer_pool import Gate
+    from streamlog.client.producing.gate import Gate
     from streamlog.client.producing.producer_batch import ProducerBatch
 
 
 class TopicBuffer:
-    """The open batches of one topic, one per partition, and its partitioner. Belongs to one image of the topic.
+    """A topic's partitioner and open batches (one per partition). Replaced when its metadata changes.
 
-    `send` finds all it needs here, in slots.
+    Everything that `send` needs is stored here, in `__slots__`.
     """
 
     __slots__ = (
@@ -41,12 +42,14 @@ class TopicBuffer:
         images: Mapping[str, TopicImage],
         config: ProducerConfig,
         topic_config: TopicConfig,
-        chance: Chance,
+        rng: RandomSource,
         gate: Gate,
         wall_ns: Callable[[], int],
     ) -> None:
-        """topic_config: sizes here are estimates, so batches stay well below its max.message.bytes.
-        images: of all topics, as they are now. gate: the producer's."""
+        """Create the buffer. `images` maps topic names to current metadata, and `gate` applies backpressure.
+
+        Batch sizes are estimates, so batches are kept well below the topic's `max.message.bytes`.
+        """
         self.image = image
         self.images = images
         self.gate = gate
@@ -55,13 +58,13 @@ class TopicBuffer:
         self.message_bytes_max = message_bytes_max = topic_config.max_message_bytes
         self.topic_config = topic_config
         self.batch_bytes = min(config.batch_size, message_bytes_max // 2)
-        # A larger record than this could lift an open batch over the topic's limit: it begins a new one.
+        # A larger record could push an open batch over the topic's limit, so it starts a new batch.
         self.large_bytes = message_bytes_max // 6
         self.count = len(image.partitions)
         self.batches: list[ProducerBatch | None] = [None] * self.count
         spec = "sticky" if config.partitioner_ignore_keys else config.partitioner
         leaderless = [number for number, one in enumerate(image.partitions) if one.leader < 0]
-        self.partitioner = create_partitioner(spec, image.name, chance, leaderless)
+        self.partitioner = create_partitioner(spec, image.name, rng, leaderless)
         one, count = self.partitioner.one, self.count
         self.hashes = isinstance(self.partitioner, Crc32Partitioner)
         self.place: Callable[[bytes | None, bytes | None], int] = lambda key, value: one(key, count, value)
@@ -72,27 +75,28 @@ class TopicBuffer:
         return [batch for batch in self.batches if batch is not None]
 
     def checked_timestamp(self, timestamp: object) -> int:
-        """A time the caller chose, ms. Raises InvalidTimestampError here and not for a whole batch later."""
+        """Validate a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch."""
         if isinstance(timestamp, bool) or not isinstance(timestamp, int) or not 0 <= timestamp < 2**63:
             raise InvalidTimestampError(
-                f"timestamp={timestamp!r}: allowed: ms since the epoch, an int from 0 to 2**63-1, or None for now",
+                f"invalid timestamp={timestamp!r}: expected milliseconds since the epoch, as an integer "
+                "from 0 to 2**63-1, or None for the current time",
                 timestamp=timestamp,
             )
         config = self.topic_config
         if config.message_timestamp_type == "CreateTime":
-            refusal = timestamp_refusal(timestamp, self.wall_ns() // 1_000_000, config)
-            if refusal is not None:
+            problem = timestamp_rejection_reason(timestamp, self.wall_ns() // 1_000_000, config)
+            if problem is not None:
                 raise InvalidTimestampError(
-                    f"topic {self.image.name!r}: {refusal}", topic=self.image.name, timestamp=timestamp
+                    f"topic {self.image.name!r}: {problem}", topic=self.image.name, timestamp=timestamp
                 )
         return timestamp
 
     def checked_partition(self, partition: object) -> int:
-        """A partition the caller chose. Raises UnknownTopicOrPartitionError, ConfigError."""
+        """Validate an explicit partition. Raises UnknownTopicOrPartitionError or ConfigError."""
         if type(partition) is not int:
             raise ConfigError(
-                f"partition={partition!r:.80}: allowed: an int from 0 to {self.count - 1}, or "
-                "None for the partitioner's choice",
+                f"invalid partition={partition!r:.80}: expected an integer from 0 to {self.count - 1}, or "
+                "None to let the partitioner choose",
                 option="partition",
                 value=partition,
                 allowed=f"0 to {self.count - 1}, or None",
@@ -100,7 +104,7 @@ class TopicBuffer:
         if 0 <= partition < self.count:
             return partition
         raise UnknownTopicOrPartitionError(
-            f"topic {self.image.name!r} has no partition {partition!r}; allowed: 0 to {self.count - 1}, or None",
+            f"topic {self.image.name!r} has no partition {partition!r}; expected 0 to {self.count - 1}, or None",
             topic=self.image.name,
             partition=partition,
         )
@@ -109,25 +113,28 @@ class TopicBuffer:
 def by_partition(
     buffer: TopicBuffer, records: Outgoing
 ) -> tuple[list[tuple[int, Outgoing]], list[int] | None]:
-    """The records of each partition, and which of those given each is, in the order of the parts; None: the same."""
+    """Group records by partition.
+
+    Also return the input index of each record in the grouped order, or None if the order is unchanged.
+    """
     count, total = buffer.count, len(records.keys)
     is_dense, partitioner = count <= 4 * total, buffer.partitioner
     if speedups is not None and is_dense and count > 1 and isinstance(partitioner, Crc32Partitioner):
         found: list[list[int]] | None = speedups.by_partition(records.keys, count, partitioner.current(count))
         if found is not None:
             return _parts_of(records, [(number, indexes) for number, indexes in enumerate(found) if indexes])
-    placed = partitioner.assign(records.keys, count, records.values)
-    first = placed[0]
-    if placed.count(first) == total:
+    partitions = partitioner.assign(records.keys, count, records.values)
+    first = partitions[0]
+    if partitions.count(first) == total:
         return [(first, records)], None
     if is_dense:
         indexes_of: list[list[int]] = [[] for _ in range(count)]
-        for index, partition in enumerate(placed):
+        for index, partition in enumerate(partitions):
             indexes_of[partition].append(index)
         numbered = [(partition, indexes) for partition, indexes in enumerate(indexes_of) if indexes]
     else:
         sparse: dict[int, list[int]] = {}
-        for index, partition in enumerate(placed):
+        for index, partition in enumerate(partitions):
             sparse.setdefault(partition, []).append(index)
         numbered = sorted(sparse.items())
     return _parts_of(records, numbered)

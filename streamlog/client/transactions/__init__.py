@@ -1,9 +1,7 @@
-"""Transactions of a producer.
+"""Producer transactions.
 
-    transaction                what users hold: `with producer.transaction(consumer)`
-    backend                    what it needs of what is below it, and what is alike there
-      transaction_manager      over the coordinators of this process (Kafka's TransactionManager)
-      transactional_identity   the producer id, and an epoch for each transaction
+    transaction                the public API: `with producer.transaction(consumer)`
+    backend                    the backend interface, and the logic that all backends share
 
-Over a Kafka cluster `kafka.transactions` takes the place of `transaction_manager`.
+The implementations are `backends.local.transaction_manager` and `backends.kafka.transactions`.
 """

@@ -1,18 +1,19 @@
-"""What a transaction needs of what is below it: begin, commit, abort or find out, once each.
+"""The base class of transaction backends, which begin, commit and abort transactions.
 
-    Transaction --begin, commit, decide--> TransactionBackend     `transaction_manager`: coordinators in this process
-                                                                  `kafka.transactions`: librdkafka
+    Transaction --begin, commit, decide--> TransactionBackend
+
+The subclasses are in `backends.local.transaction_manager`, for in-process coordinators, and
+`backends.kafka.transactions`, for librdkafka.
 
 Invariants:
- 1. At most one transaction of a producer is open; outside of one it sends nothing.
- 2. One whose end is not known is `in_doubt`: the next begins only once it is decided.
+ 1. A producer has at most one open transaction, and a transactional producer sends nothing outside it.
+ 2. A transaction whose outcome is unknown is `in_doubt`. The next one begins only after it is resolved.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.broker.turns.kept_errors import fresh_copy
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.client.transactions.transaction import FATAL, Ongoing, Transaction
 from streamlog.errors import (
@@ -22,12 +23,14 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.errors.kept_errors import fresh_copy
+from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.clock import Clock
     from streamlog.config import ProducerConfig
+    from streamlog.runtime.clock import Clock
 
 
 class TransactionBackend:
@@ -35,85 +38,102 @@ class TransactionBackend:
 
     current: Ongoing | None = None
     in_doubt: Ongoing | None = None
-    """The last one, while it is not known how it ended: it may be open."""
+    """The last transaction, while its outcome is unknown. It may still be open at the coordinator."""
     fatal: StreamlogError | None = None
-    """What has finished this producer."""
+    """The fatal error that made this producer unusable, if any."""
     _close_by_ms: int | None = None
 
     config: ProducerConfig
     clock: Clock
     producer: ProducerBackend
-    """What sends its records."""
+    """The backend that sends the transactions' records."""
     is_in_loop = False
-    """Made in an event loop: begun and ended in threads, and each consumer is told of a commit in a call of its own."""
+    """Whether the producer was created in an event loop.
+
+    Transactions then begin and end in worker threads. A commit updates only the transaction's own consumer,
+    and any others are updated afterwards through `Transaction.tell`.
+    """
 
     @property
     def is_foreign(self) -> bool:
-        """Whether it belongs to the parent of this process."""
+        """Whether this is a forked child's copy of the parent's backend."""
         raise NotImplementedError
 
-    # -- what a backend says ---------------------------------------------------------------------------------
+    # -- implemented by each backend -----------------------------------------------------------------------
 
     def take_over(self) -> None:
-        """Have the transactional id, if it is not ours yet. Raises ProducerFencedError."""
+        """Acquire the transactional ID unless this producer already holds it. Raises ProducerFencedError."""
         raise NotImplementedError
 
     def begin(self, ongoing: Ongoing) -> None:
-        """Decide the one before, and open this one. Raises IllegalStateError inside of another, ProducerFencedError."""
+        """Resolve the previous transaction and open this one.
+
+        Raises IllegalStateError if another transaction is open, or ProducerFencedError.
+        """
         raise NotImplementedError
 
     def commit(self, ongoing: Ongoing) -> None:
-        """Write what was sent, and end it with its offsets. Raises what kept it from that: then it is to be aborted."""
+        """Flush the records and commit them with the offsets. If this raises, the caller must abort."""
         raise NotImplementedError
 
     def decide(self, ongoing: Ongoing) -> None:
-        """Abort it, or find out that it was committed: `is_committed` says so then. Cut short, it is done again."""
+        """Abort the transaction or discover that it was committed, and set `is_committed` accordingly.
+
+        If the call is interrupted, it is repeated later.
+        """
         raise NotImplementedError
 
     def check_consumer(self, consumer: Consumer) -> None:
-        """Raises ConfigError for one whose offsets a transaction cannot commit."""
+        """Raise ConfigError if this backend cannot commit the consumer's offsets in a transaction."""
 
     def explained(self, error: BaseException) -> BaseException:
-        """What to raise where a commit has failed with this, once that is aborted."""
+        """Return the exception to raise for a commit that failed with `error`. Called after the abort."""
         return error
 
-    # -- what is alike ---------------------------------------------------------------------------------------
+    # -- shared logic --------------------------------------------------------------------------------------
 
-    def transaction(self, consumer: Consumer | None) -> Transaction:
-        """A new one, not begun. Raises ConfigError."""
-        return Transaction(self, consumer)
+    def transaction(self, consumer: Consumer | None, lifeline: object = None) -> Transaction:
+        """Create a transaction without beginning it. Raises ConfigError.
+
+        The transaction references the producer's `lifeline` (see `client.lifeline`), so that the producer is
+        not closed as unreferenced while the transaction exists.
+        """
+        return Transaction(self, consumer, lifeline)
 
     @property
     def state(self) -> str:
         return "fenced" if self.fatal else "in a transaction" if self.current else "idle"
 
     def check_may_send(self) -> None:
-        """Raises IllegalStateError outside of a transaction, or what has ended this producer."""
+        """If no transaction is open, raise the producer's fatal error, if any, or else IllegalStateError."""
         if self.current is None:
             if self.fatal is not None:
                 raise fresh_copy(self.fatal)
             raise IllegalStateError(
-                f"a producer with transactional_id={self.config.transactional_id!r} sends inside of a transaction only: "
-                "`with producer.transaction(): ...`"
+                f"a producer with transactional_id={self.config.transactional_id!r} can only send inside a "
+                "transaction; use `with producer.transaction(): ...`"
             )
 
     def check_may_begin(self) -> None:
-        """Raises IllegalStateError inside of another transaction, or what has ended this producer."""
+        """Raise the producer's fatal error, or IllegalStateError if a transaction is already open."""
         if self.fatal is not None:
             raise fresh_copy(self.fatal)
         if self.current is not None:
             raise IllegalStateError(
-                "a transaction of this producer is open already; end it first. Where an interrupt has kept it from being "
-                "ended, close the producer and make another"
+                "this producer already has an open transaction; commit or abort it first or, if an "
+                "interrupt prevented it from ending, close the producer and create a new one"
             )
 
     def abandon(self, ongoing: Ongoing) -> None:
-        """It is to be aborted: nothing more is sent in it, and the next one waits until that is done."""
+        """Mark a transaction for aborting. It accepts no more records and blocks the next transaction."""
         self.in_doubt = ongoing
         self.current = None
 
     def end_timeout_ms(self, ongoing: Ongoing | None = None) -> int:
-        """How long an end is waited for: not longer than the closing, or the poll that wants to know it."""
+        """Return the timeout for ending a transaction.
+
+        This is `max_block_ms`, or less if a waiting `close` or `poll` call has an earlier deadline.
+        """
         until_ms = [] if self._close_by_ms is None else [self._close_by_ms]
         if ongoing is not None and ongoing.commits is not None and ongoing.commits.deadline_ms is not None:
             until_ms.append(ongoing.commits.deadline_ms)
@@ -122,7 +142,7 @@ class TransactionBackend:
         return max(0, min(self.config.max_block_ms, min(until_ms) - self.clock.monotonic_ms()))
 
     def write_all(self, ongoing: Ongoing) -> None:
-        """Write what was sent in it. Raises ProducerFencedError, TransactionAbortableError."""
+        """Flush the transaction's records. Raises ProducerFencedError or TransactionAbortableError."""
         first: BaseException | None = None
         try:
             self.producer.flush(self.config.delivery_timeout_ms + DELIVERY_GRACE_MS)
@@ -133,14 +153,14 @@ class TransactionBackend:
             raise fresh_copy(first)
         failed = self.producer.records_failed - ongoing.failed_before
         if failed:
-            what = "" if first is None else f"; the first: {first}"
+            what = "" if first is None else f"; first error: {first}"
             raise TransactionAbortableError(
-                f"records of this transaction could not be written ({failed}), so it was aborted{what}",
+                f"the transaction was aborted because {plural(failed, 'record')} could not be written{what}",
                 count=failed,
             ) from first
 
     def end_all(self, timeout: float | None) -> None:
-        """Abort what is open. What ends a transaction does not wait longer than this from now on."""
+        """Abort any open transaction on close. `timeout` limits this and all later waits for an outcome."""
         self.close_within(timeout)
         try:
             if self.current is not None:
@@ -148,7 +168,7 @@ class TransactionBackend:
             elif self.in_doubt is not None:
                 self.decide(self.in_doubt)
         except (ClosedError, *FATAL):
-            pass  # the coordinator has done so, or will
+            pass  # the coordinator has aborted it, or will
 
     def close_within(self, timeout: float | None) -> None:
         self._close_by_ms = self.clock.monotonic_ms() + milliseconds(

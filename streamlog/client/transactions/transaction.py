@@ -1,17 +1,18 @@
-"""Transactions: many records, and the offsets of what they were made from, all or none.
+"""Transactions, which atomically write records and commit the offsets of their input records.
 
     with cluster.producer(transactional_id="t-1") as producer:
-        with producer.transaction(consumer) as transaction:     commit at the end, abort on an exception
+        with producer.transaction(consumer) as transaction:     commits at the end, aborts on an exception
             producer.send(...)
-        begin --send, send--> open --commit--> all of it is read             } at the broker: one commit,
-                                 +--abort---> nobody who reads committed     } with the consumer's offsets in it
-                                              records sees any of it
 
-A transaction that cannot be committed, because a record could not be written or its consumer lost its partitions, says so
-at the commit, and is aborted. A producer whose transactional id another one has taken is fenced: it can only be closed.
+    begin --send, send--> open --commit--> all records become visible, and the offsets are committed
+                               --abort---> `read_committed` consumers never see the records
 
-Invariant: leaving `with producer.transaction()` ends it: committed, or aborted, or (the end itself failed) with an error,
-and then the next one aborts it first.
+The broker commits the records and the consumer's offsets together. If a record could not be written or the
+consumer lost its partitions, the commit raises an error and the transaction is aborted. When another producer
+takes over the transactional ID, the old one is fenced and can only be closed.
+
+Invariant: leaving `with producer.transaction()` commits or aborts the transaction. If ending it fails, an
+error is raised, and the next transaction aborts it before beginning.
 
 Sources: Kafka KafkaProducer, TransactionManager; KIP-98, KIP-447, KIP-890.
 """
@@ -20,7 +21,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streamlog.broker.turns.kept_errors import fresh_copy
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.producing.failures import attach
@@ -31,6 +31,7 @@ from streamlog.errors import (
     ProducerFencedError,
     StreamlogError,
 )
+from streamlog.errors.kept_errors import fresh_copy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -41,11 +42,11 @@ if TYPE_CHECKING:
 
 
 FATAL = (ProducerFencedError, InvalidProducerIdMappingError)
-"""What ends a producer: another one has its transactional id."""
+"""Errors that make a producer unusable because another producer has taken its transactional ID."""
 
 
 class Ongoing:
-    """One transaction, as its backend sees it."""
+    """The state that a `Transaction` shares with its backend."""
 
     __slots__ = (
         "abort",
@@ -59,23 +60,29 @@ class Ongoing:
     )
 
     def __init__(self, abort: Callable[[], None], commits: Commits | None) -> None:
-        """abort: called by closing the producer. commits: of the consumer whose poll may wait for the end."""
+        """Create the state. `abort` is called if the producer is closed.
+
+        `commits` belongs to the transaction's consumer, whose poll may have to wait for the outcome.
+        """
         self.abort = abort
         self.commits = commits
         self.has_begun = False
         self.stamp = (-1, -1)
-        """Its producer id and epoch."""
+        """The transaction's producer ID and epoch."""
         self.failed_before = 0
-        """How many records of the producer had failed when it began."""
+        """The producer's count of failed records when the transaction began."""
         self.offsets: dict[str, Any] = {}
-        """Group -> what is committed for it."""
+        """The offset commit for each group ID."""
         self.committing: list[tuple[Consumer, dict[TopicPartition, Any]]] = []
         self.is_committed: bool | None = None
-        """None: nobody has said so yet."""
+        """The outcome, or None while it is unknown."""
 
     @property
     def is_stored(self) -> bool:
-        """Whether its groups hold what it was to commit, once no transaction is about to change that."""
+        """Whether a group's committed offsets match this transaction's, which shows that it was committed.
+
+        The result is reliable only once no open transaction can change those offsets.
+        """
         return any(
             not engine_of(consumer).is_closed
             and any(consumer.committed(tp) == where.offset for tp, where in positions.items())
@@ -84,19 +91,34 @@ class Ongoing:
 
 
 class Transaction:
-    """One transaction of a producer. Ends once."""
+    """A producer transaction, whose records and consumer offsets are committed atomically.
 
-    def __init__(self, backend: TransactionBackend, consumer: Consumer | None) -> None:
+    Create one with `producer.transaction()` and use it in a `with` statement. It is committed when the block
+    ends and aborted if the block raises an exception. You can also end it earlier by calling `commit()` or
+    `abort()`. A transaction can be used only once.
+
+    Example:
+        ```python
+        with producer.transaction():
+            producer.send("debits", b"10", key=b"alice")
+            producer.send("credits", b"10", key=b"bob")
+        ```
+    """
+
+    def __init__(
+        self, backend: TransactionBackend, consumer: Consumer | None, lifeline: object = None
+    ) -> None:
         if consumer is not None:
             check_consumer(consumer)
         self._backend = backend
         self._consumer = consumer
+        self._lifeline = lifeline  # keeps the producer from being garbage-collected and closed
         self._ongoing = Ongoing(self.abort, None if consumer is None else engine_of(consumer).commits)
         self._has_ended = False
-        self._refusal: StreamlogError | None = None
-        """Why offsets could not be taken in: without them its records must not be committed."""
+        self._offsets_error: StreamlogError | None = None
+        """The error from a failed `commit_offsets`. The records must not be committed without the offsets."""
         self._has_chosen_offsets = False
-        """Somebody has said which offsets of `consumer` to commit."""
+        """Whether the application passed explicit offsets for the transaction's own consumer."""
 
     def __repr__(self) -> str:
         state = "ended" if self._has_ended else "open" if self._ongoing.has_begun else "not begun"
@@ -104,7 +126,9 @@ class Transaction:
 
     def __enter__(self) -> Transaction:
         if self._ongoing.has_begun:
-            raise IllegalStateError("a transaction is begun once; ask the producer for another")
+            raise IllegalStateError(
+                "a transaction can be used only once; call producer.transaction() to create a new one"
+            )
         self._backend.check_may_begin()
         try:
             if self._consumer is not None:
@@ -116,31 +140,36 @@ class Transaction:
         return self
 
     def _undo_begin(self) -> None:
-        """It could not begin, or was struck as it had. What its consumer has handed out before is given again: the next
-        transaction would commit it as if it had been processed.
+        """Clean up after a failed or interrupted attempt to begin the transaction.
+
+        The consumer rewinds to its uncommitted records. Otherwise the next transaction would commit their
+        offsets as if they had been processed.
         """
         if self._ongoing.has_begun:
-            self._abort_surely()
+            self._abort_with_retry()
         elif self._consumer is not None and engine_of(self._consumer).commits.undecided is None:
-            engine_of(self._consumer).commits.go_back()
+            engine_of(self._consumer).commits.rewind()
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
-        if self._has_ended or self._backend.is_foreign:  # a forked child leaves it to its parent
+        if self._has_ended or self._backend.is_foreign:  # a forked child leaves it to the parent
             return
         try:
             if exception is None:
                 return self.commit()
         except BaseException:
-            if not self._has_ended:  # struck before it had begun
-                self._abort_surely()
+            if not self._has_ended:  # interrupted before the commit started
+                self._abort_with_retry()
             raise
         try:
-            self._abort_surely()
+            self._abort_with_retry()
         except Exception as error:
-            attach(exception, error)  # the user's own exception is the news
+            attach(exception, error)  # keep the user's exception as the primary one
 
-    def _abort_surely(self) -> None:
-        """Abort, also if something strikes the first steps of that: the consumer would go on behind what is lost."""
+    def _abort_with_retry(self) -> None:
+        """Abort, and retry once if the attempt was interrupted before it took effect.
+
+        Without the retry, the consumer would not rewind and would skip the transaction's input records.
+        """
         try:
             self.abort()
         except BaseException:
@@ -149,11 +178,23 @@ class Transaction:
             raise
 
     def commit_offsets(self, consumer: Consumer, offsets: Mapping[TopicPartition, Any] | None = None) -> None:
-        """Commit a consumer's positions with this transaction: of everything it has handed out up to now.
+        """Add a consumer's offsets to this transaction.
 
-        offsets: partition -> next offset (int or OffsetAndMetadata), to commit these instead. Several calls add up.
-        Raises   ConfigError for a consumer that commits by itself or has no group; IllegalStateError after the end, and
-                 for a second member of a group.
+        The offsets are committed only if the transaction commits. Offsets from several calls are combined.
+        For the consumer passed to `producer.transaction()`, you need this method only to commit offsets other
+        than its current positions.
+
+        Args:
+            consumer: A consumer that belongs to a group and has `enable_auto_commit=False`.
+            offsets: The next offset to read for each partition, as an `int` or an `OffsetAndMetadata`.
+                Defaults to the position after the last record that the consumer has returned from each
+                partition.
+
+        Raises:
+            ConfigError: The consumer has no group or has auto-commit enabled.
+            IllegalStateError: The transaction is not open, or it already has offsets from another member of
+                the same group.
+            CommitFailedError: The consumer lost partitions while their records were being processed.
         """
         self._check_open()
         check_consumer(consumer)
@@ -163,8 +204,8 @@ class Transaction:
         committing = self._ongoing.committing
         if any(other is not consumer and other.config.group_id == group_id for other, _ in committing):
             raise IllegalStateError(
-                f"this transaction commits the offsets of another member of group {group_id!r} already; one transaction, "
-                "one member"
+                f"this transaction already has offsets from another member of group {group_id!r}; a "
+                "transaction can commit offsets for only one member of each group"
             )
         try:
             commits = engine_of(consumer).commits
@@ -177,89 +218,115 @@ class Transaction:
                 self._ongoing.offsets[group_id] = commits.offset_commit(positions)
                 committing.append((consumer, positions))
         except StreamlogError as error:
-            self._refusal = fresh_copy(error)
+            self._offsets_error = fresh_copy(error)
             raise
 
     def commit(self) -> None:
-        """End it: everything that was sent is read from now on, and the offsets are committed.
+        """Commit the transaction's records and offsets.
 
-        Raises   TransactionAbortableError: a record could not be written; CommitFailedError: the consumer has lost its
-                 partitions; ProducerFencedError. Nothing of the transaction is read then: it is aborted.
+        The records become visible to `read_committed` consumers. If the commit fails with one of the first
+        three errors below, the transaction is aborted.
+
+        Raises:
+            TransactionAbortableError: A record could not be written.
+            CommitFailedError: The consumer lost its partitions.
+            ProducerFencedError: A newer producer has the same `transactional_id`.
+            IllegalStateError: The transaction is not open.
         """
         self._check_open()
         try:
-            if self._refusal is not None:
-                raise fresh_copy(self._refusal)
+            if self._offsets_error is not None:
+                raise fresh_copy(self._offsets_error)
             if self._consumer is not None and not self._has_chosen_offsets:
                 self.commit_offsets(self._consumer)
             self._backend.commit(self._ongoing)
             self._ongoing.is_committed = True
-            self._tell_all()
+            self._notify_consumers()
         except BaseException as error:
             try:
-                self._abort_surely()
+                self._abort_with_retry()
             except Exception as another:
                 attach(error, another)
-            told = self._backend.explained(error)
-            if told is not error:
-                raise told from error
+            translated = self._backend.explained(error)
+            if translated is not error:
+                raise translated from error
             raise
         self._has_ended = True
 
     def abort(self) -> None:
-        """End it: nobody who reads committed records sees any of it, and `consumer` gives again what it gave."""
+        """Abort the transaction.
+
+        Its records are never visible to `read_committed` consumers. The consumer passed to
+        `producer.transaction()` rewinds so that it returns its uncommitted records again.
+
+        Raises:
+            IllegalStateError: The transaction is not open.
+        """
         self._check_open()
         self._backend.abandon(self._ongoing)
         if self._consumer is not None:
-            engine_of(self._consumer).commits.undecided = self  # it hands out nothing more until it knows
+            # The consumer returns no records until the outcome is known.
+            engine_of(self._consumer).commits.undecided = self
         self._has_ended = True
         self._settle()
 
     def learn(self) -> None:
-        """Its consumer is about to go on: where from? Raises what is retriable, and then the consumer stays."""
+        """Resolve the outcome before the consumer continues. For internal use.
+
+        If this raises a retriable error, the consumer's positions are unchanged.
+        """
         try:
             self._settle()
         except FATAL:
-            pass  # its producer says so itself
+            pass  # the producer reports this error itself
 
     def _settle(self) -> None:
-        """Have its consumer stand where its outcome puts it. Cut short, the consumer's next look does it again."""
+        """Resolve the outcome and apply it to the consumer's positions.
+
+        If this is interrupted, the consumer's next call repeats it through `learn`.
+        """
         consumer = self._consumer
         try:
             self._backend.decide(self._ongoing)
         finally:
             if self._ongoing.is_committed is not None:
                 if self._ongoing.is_committed:
-                    self._tell_all()
+                    self._notify_consumers()
                 elif consumer is not None:
-                    engine_of(consumer).commits.go_back()
+                    engine_of(consumer).commits.rewind()
                 if consumer is not None and engine_of(consumer).commits.undecided is self:
                     engine_of(consumer).commits.undecided = None
 
-    def _tell_all(self) -> None:
+    def _notify_consumers(self) -> None:
         for consumer, _ in self._ongoing.committing:
             if consumer is self._consumer or not self._backend.is_in_loop:
                 self.tell(consumer)
 
     def tell(self, consumer: Consumer) -> None:
-        """Tell a consumer what was committed for it, if anything was. In an event loop that is a call of its own."""
+        """Notify a consumer of the offsets that were committed for it, if any. For internal use.
+
+        With asyncio, this runs as a separate call on that consumer.
+
+        Args:
+            consumer: The consumer to notify.
+        """
         if self._ongoing.is_committed:
             for committed_for, positions in self._ongoing.committing:
                 if committed_for is consumer:
                     engine_of(committed_for).commits.stored(positions)
 
     def forget_consumer(self) -> None:
-        """Nothing was handed out in it: an abort leads nowhere."""
+        """Detach the consumer so that an abort does not rewind it. For internal use."""
         self._consumer = None
 
     @property
     def patience_ms(self) -> int:
-        """How long its end is waited for."""
+        """The maximum time to wait for the transaction to end, in milliseconds."""
         return self._backend.end_timeout_ms(self._ongoing)
 
     @property
     def is_open(self) -> bool:
-        """Whether it has begun, and not ended."""
+        """Whether the transaction has begun and has not ended."""
         return self._ongoing.has_begun and not self._has_ended
 
     def _check_open(self) -> None:
@@ -267,30 +334,36 @@ class Transaction:
             raise IllegalStateError(
                 "this transaction has ended"
                 if self._has_ended
-                else "this transaction has not begun: use `with`"
+                else "this transaction has not begun; use it in a `with` statement"
             )
 
 
 def check_consumer(consumer: Consumer) -> None:
-    """Raises ConfigError for one whose offsets no transaction can commit."""
+    """Raise ConfigError if the consumer's offsets cannot be committed in a transaction."""
     if not isinstance(consumer, Consumer):
         raise ConfigError(
-            f"consumer={consumer!r:.80}: allowed: a consumer of a group",
+            f"invalid consumer={consumer!r:.80}: expected a consumer that belongs to a group",
             option="consumer",
             value=consumer,
             allowed="a consumer of a group",
         )
     if consumer.config.group_id is None:
         raise ConfigError(
-            "a transaction commits the offsets of a group; this consumer has none: cluster.consumer_group(...)",
+            "a transaction cannot commit offsets for a consumer that has no group; use cluster.consumer_group(...)",
             option="group_id",
             value=None,
             allowed="a group",
         )
     if consumer.config.enable_auto_commit:
         raise ConfigError(
-            "a consumer whose offsets a transaction commits must not commit them by itself: enable_auto_commit=False",
+            "a transaction cannot commit offsets for a consumer that has auto-commit enabled; pass "
+            "enable_auto_commit=False",
             option="enable_auto_commit",
             value=True,
             allowed="False",
         )
+
+
+def state_of(transaction: Transaction) -> tuple[TransactionBackend, Ongoing]:
+    """Return a transaction's backend and state, for use by the backends."""
+    return transaction._backend, transaction._ongoing

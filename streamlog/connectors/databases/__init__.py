@@ -1,1 +1,1 @@
-"""Databases in and out: queries, PostgreSQL's change log, tables kept equal to topics."""
+"""Database connectors: a polling query source, PostgreSQL change data capture and a SQL sink."""

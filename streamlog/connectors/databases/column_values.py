@@ -1,9 +1,10 @@
-"""What a JSON value is in a column of a database.
+"""Convert JSON values to the types of database columns.
 
-Invariant: a value is stored as what it is, or refused. Databases round 1.5 in a column of whole numbers, silently.
+Invariant: a value is either stored unchanged or rejected. The check is needed because databases silently
+round a value such as 1.5 in an integer column.
 
-The change log of PostgreSQL and `query` write values in such a way that the same columns take them back: bytes as base64,
-moments as ISO 8601, numbers with all their digits, those that JSON lacks as "NaN" and "Infinity".
+The `postgres` and `query` sources encode values so that they can be written back to the same columns: bytes
+as base64, timestamps as ISO 8601, numbers at full precision, and non-finite numbers as "NaN" and "Infinity".
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import msgspec
 Fit = Callable[[Any], Any]
 
 DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
-"""Reads numbers with all their digits."""
+"""A JSON decoder that preserves the full precision of numbers."""
 ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 
 NO_NUMBERS: Final = ("NaN", "Infinity", "-Infinity")
@@ -27,17 +28,20 @@ WHOLE_MAX: Final = 2**63
 
 
 def json_text(value: Any) -> str:
-    """A value as JSON."""
+    """Serialize a value as a JSON string."""
     return ENCODER.encode(value).decode()
 
 
 def is_exact(number: Decimal) -> bool:
-    """Whether a float holds it."""
+    """Return whether the number survives a round trip through `float`."""
     return Decimal(repr(float(number))) == number
 
 
 def fit_for(sa: Any, kind: Any, dialect: str) -> Fit:
-    """What makes a JSON value one of a column of this type. It raises ValueError for what does not fit."""
+    """Return a function that converts a JSON value for a column of type `kind`.
+
+    The function raises `ValueError` if the column cannot hold the value.
+    """
     if isinstance(kind, sa.JSON):
         return _same
     if isinstance(kind, sa.Enum):
@@ -57,9 +61,9 @@ def fit_for(sa: Any, kind: Any, dialect: str) -> Fit:
     if isinstance(kind, sa.ARRAY):
         item = fit_for(sa, kind.item_type, dialect)
         if item is _number:
-            item = _decimal  # psycopg takes lists of one type alone
+            item = _decimal  # psycopg requires all list items to have the same type
         return lambda value: _array(item, value)
-    if dialect == "sqlite":  # its moments are made of Python's; PostgreSQL reads texts, and more of them
+    if dialect == "sqlite":  # SQLite needs datetime objects; PostgreSQL parses more formats itself
         for of, parse in ((sa.DateTime, datetime), (sa.Date, date), (sa.Time, time)):
             if isinstance(kind, of):
                 return lambda value: _moment(parse, value)
@@ -121,7 +125,7 @@ def _array(item: Fit, value: Any) -> list[Any]:
 
 
 def _moment(parse: Any, value: Any) -> Any:
-    """Python 3.10 takes three or six digits behind the point, and no Z."""
+    """Parse ISO 8601 input. Python 3.10 requires three or six fractional digits and rejects `Z`."""
     if not isinstance(value, str):
         raise ValueError
     head, point, tail = value.replace("Z", "+00:00").partition(".")

@@ -1,6 +1,6 @@
-"""What the connectors to SQL databases share: an engine, the names of drivers, and errors that tell no secrets.
+"""Shared code for the SQL connectors: engine creation, driver names and errors with passwords redacted.
 
-Source: SQLAlchemy 2, which brings the dialects; psycopg 3 for PostgreSQL.
+SQLAlchemy 2 provides the dialects, and psycopg 3 is the PostgreSQL driver.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ _NO_WAY: Final = re.compile(
     '(role|database) "[^"]*" does not exist|permission denied for database|is not permitted to log in|'
     "must be superuser or replication role|permission denied to start WAL sender"
 )
-"""What PostgreSQL answers to those it will not let in. Who cannot connect gets no code, so its words have to do; in
-another language than English they are an error that may pass."""
+"""PostgreSQL's messages for a permanently rejected login.
+
+Connection failures carry no error code, so the message has to be matched. Messages in languages other than
+English do not match and are treated as transient errors.
+"""
 _SQLITE_PASSES: Final = re.compile("locked|busy|disk")
-"""All else that SQLite calls an operational error, such as a missing table or folder, stays."""
+"""Transient SQLite errors. Other operational errors, such as a missing table or directory, are permanent."""
 
 
 class Database:
-    """A database by its URL. Nothing is connected before it is used."""
+    """A database identified by a URL. Connections are opened on first use."""
 
     def __init__(self, url: str) -> None:
         self.sa = sqlalchemy = library(
@@ -39,7 +42,7 @@ class Database:
         try:
             parsed = sqlalchemy.engine.make_url(url)
             parsed = parsed.set(drivername=DRIVERS.get(parsed.drivername, parsed.drivername))
-            # No look whether a connection still lives: who finds it dead tries again.
+            # Connections are not pre-pinged: a caller that gets a dead one retries.
             self.engine: Any = sqlalchemy.create_engine(
                 parsed, hide_parameters=True, json_serializer=json_text
             )
@@ -59,15 +62,18 @@ class Database:
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
-        """A connection, and all done with it or nothing. Raises what `errors` does."""
+        """Yield a connection inside a transaction. Exceptions are translated as in `errors`."""
         with self.errors(), self.engine.begin() as connection:
             yield connection
 
     @contextmanager
     def errors(self) -> Iterator[None]:
-        """What the database raises, told by its kind.
+        """Translate SQLAlchemy and driver exceptions.
 
-        Raises   ConnectionError: it may pass; ConnectorError: it does not; ValueError: a row is refused.
+        Raises:
+            ConnectionError: The error is transient.
+            ConnectorError: The error is permanent.
+            ValueError: The database rejected a row.
         """
         errors, driver = self.sa.exc, self.engine.dialect.dbapi
         try:
@@ -88,7 +94,7 @@ class Database:
             raise ConnectorError(_said(error)) from None
 
     def quoted(self, name: str) -> str:
-        """A name as a statement has it that SQLAlchemy does not look into: else it doubles each `%`."""
+        """Quote an identifier for a raw statement, undoing SQLAlchemy's doubling of `%`."""
         found: str = self.engine.dialect.identifier_preparer.quote(name)
         return found if self.engine.dialect.name == "sqlite" else found.replace("%%", "%")
 
@@ -97,5 +103,5 @@ class Database:
 
 
 def _said(error: Any) -> str:
-    """What the database says, without the statement."""
+    """Return the database's error message without the statement or any passwords."""
     return without_passwords(str(getattr(error, "orig", None) or error))

@@ -1,16 +1,17 @@
-"""Messages of pgoutput made into records.
+"""Decode pgoutput messages into records.
 
-    B  a transaction begins                     I, U, D  a row is new, changed, gone
-    R  what a table is like from here on        T        tables were emptied
-    C  it is committed                          others   nothing for us
+    B  begin of a transaction                   I, U, D  insert, update, delete
+    R  table definition for later messages      T        truncate
+    C  commit                                   others   ignored
 
-    UPDATE, the key as before    key {"id":7}   the new row                      __op u
-    UPDATE, another key          key {"id":7}   a tombstone, __op d;  then key {"id":8}   the new row, __op c
+    UPDATE, same key       key {"id":7}   the new row, __op u
+    UPDATE, changed key    key {"id":7}   a tombstone, __op d;  then key {"id":8}   the new row, __op c
 
-An update does not say what large values are that it leaves as they were. They are read from the table when the batch is
-done: that is their newest value, and if it is newer than the update, the change that made it so is still to come.
+An update message omits large (TOAST) values that did not change. They are read from the table when the batch
+is complete. This returns their latest value; if that is newer than the update, the change that wrote it
+follows later in the log.
 
-Source: PostgreSQL's "Logical Replication Message Formats", version 1 of the protocol.
+Source: PostgreSQL's "Logical Replication Message Formats", protocol version 1.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ import msgspec
 from streamlog.record import Headers, Record
 
 CREATED, UPDATED, DELETED, READ, TRUNCATED = b"c", b"u", b"d", b"r", b"t"
-"""Debezium's letters."""
+"""Debezium's operation codes."""
 EPOCH_MS: Final = 946_684_800_000
-"""PostgreSQL counts from the year 2000."""
+"""PostgreSQL's epoch, 2000-01-01, as a Unix timestamp."""
 TABLE: Final = "__table"
 
 _BEGIN: Final = struct.Struct(">QqI")
@@ -36,13 +37,13 @@ _SHORT: Final = struct.Struct(">H")
 _VALUE, _NULL, _UNCHANGED = b"tnu"
 _NEW, _OLD = b"NO"
 _TELLS_NO_KEY: Final = b"fn"
-"""REPLICA IDENTITY FULL, where all columns are marked as the key, and NOTHING."""
+"""Replica identities that do not identify the key: FULL, which flags every column as key, and NOTHING."""
 
 Values = list[bytes | None]
 
 
 class Relation(msgspec.Struct, frozen=True):
-    """A table as the log knows it."""
+    """A table definition as it appears in the change log."""
 
     oid: int
     schema: str
@@ -50,15 +51,15 @@ class Relation(msgspec.Struct, frozen=True):
     columns: tuple[str, ...]
     types: tuple[int, ...]
     keys: tuple[int, ...]
-    """Which columns are its key."""
+    """The indexes of the key columns."""
     key_prefix: dict[str, str]
-    """Tells tables apart that share a topic."""
+    """Extra key fields that distinguish tables sharing a topic."""
     topic: str = ""
-    """Where its records belong, if each table has a topic."""
+    """The destination topic, if each table has its own."""
 
     @property
     def as_written(self) -> str:
-        """Its name, with the schema unless that is `public`."""
+        """The table name, qualified with its schema unless that is `public`."""
         return self.name if self.schema == "public" else f"{self.schema}.{self.name}"
 
 
@@ -66,7 +67,7 @@ Describe = Callable[[int, str, str, list[str], list[int], list[int]], Relation]
 
 
 class Transaction(msgspec.Struct):
-    """What is known of a transaction when it begins."""
+    """The metadata of the transaction being decoded."""
 
     commit_lsn: int
     timestamp: int
@@ -76,7 +77,7 @@ class Transaction(msgspec.Struct):
 
 
 class Incomplete(msgspec.Struct):
-    """A record whose row lacks values that an update has left as they were."""
+    """A record whose row lacks the unchanged values that an update message omitted."""
 
     place: int
     relation: Relation
@@ -85,7 +86,7 @@ class Incomplete(msgspec.Struct):
 
 
 class Rows:
-    """Makes records of rows."""
+    """A decoder for rows in PostgreSQL's text format."""
 
     def __init__(self, transformer: Any) -> None:
         self._load = transformer.load_sequence
@@ -93,7 +94,7 @@ class Rows:
         self._relation: Relation | None = None
 
     def values(self, relation: Relation, texts: Values) -> tuple[Any, ...]:
-        """The values of a row, as JSON takes them."""
+        """Return the values of a row as JSON-serializable objects."""
         if relation is not self._relation:
             self._types(relation.types, 0)
             self._relation = relation
@@ -102,7 +103,7 @@ class Rows:
 
 
 def key_of(relation: Relation, values: tuple[Any, ...]) -> bytes | None:
-    """The record key of a row."""
+    """Return the record key of a row, or `None` if the table has no key."""
     if not relation.keys:
         return None
     names = relation.columns
@@ -110,7 +111,7 @@ def key_of(relation: Relation, values: tuple[Any, ...]) -> bytes | None:
 
 
 def headers_of(relation: Relation, operation: bytes, transaction: int | None, timestamp: int) -> Headers:
-    """What has happened, by the names that Debezium's unwrapped records have."""
+    """Return the headers that describe a change, named as in Debezium's unwrapped records."""
     found = {
         "__op": operation,
         "__schema": relation.schema.encode(),
@@ -123,18 +124,24 @@ def headers_of(relation: Relation, operation: bytes, transaction: int | None, ti
 
 
 class Changes:
-    """Takes messages, and keeps the records they make until they are taken away."""
+    """A pgoutput decoder that buffers records until `take_away` is called."""
 
     def __init__(self, rows: Rows, describe: Describe) -> None:
-        """describe: what a table is like, from its number, names, columns, their types, and those that are its key."""
+        """Create a decoder.
+
+        Args:
+            rows: The decoder for row values.
+            describe: A function that builds a `Relation` from a table's OID, schema, name, column names,
+                column types and key column indexes.
+        """
         self.records: list[Record] = []
         self.incomplete: list[Incomplete] = []
         self.size_bytes = 0
         self.transaction: Transaction | None = None
         self.committed_to = 0
-        """The place behind the last transaction that is whole."""
+        """The LSN after the last completely received transaction."""
         self.already: tuple[int, int] = (0, 0)
-        """Of the transaction that is committed there, so many changes are stored."""
+        """The commit LSN of a partly stored transaction, and the number of its changes that are stored."""
         self._rows = rows
         self._describe = describe
         self._relations: dict[int, Relation] = {}
@@ -149,17 +156,17 @@ class Changes:
         }
 
     def take(self, message: bytes) -> None:
-        """Understand a message."""
+        """Decode one message."""
         take = self._takes.get(message[0])
         if take is not None:
             take(message)
 
     def take_away(self) -> list[Record]:
-        """The records there are, and begin anew."""
+        """Return the buffered records and clear the buffer."""
         records, self.records, self.incomplete, self.size_bytes = self.records, [], [], 0
         return records
 
-    # -- messages ------------------------------------------------------------------------------------------------------
+    # -- messages --------------------------------------------------------------------------------------------
 
     def _begin(self, message: bytes) -> None:
         commit_lsn, microseconds, number = _BEGIN.unpack_from(message, 1)
@@ -228,10 +235,10 @@ class Changes:
                     key = msgspec.json.encode(relation.key_prefix) if relation.keys else None
                     self._put(number, TRUNCATED, key, None)
 
-    # -- records -------------------------------------------------------------------------------------------------------
+    # -- records ---------------------------------------------------------------------------------------------
 
     def _counted(self, message: bytes) -> int | None:
-        """The table a change is in; None if the change is stored already."""
+        """Count a change and return its table's OID, or `None` if the change is already stored."""
         (number,) = _NUMBER.unpack_from(message, 1)
         return int(number) if self._is_new() else None
 
@@ -262,7 +269,7 @@ class Changes:
                 topic=self._relations[number].topic,
                 key=key,
                 value=value,
-                headers=headers,  # with the time: as the record's own it could be older than what the topic keeps
+                headers=headers,  # holds the commit time; as the timestamp it could be past retention
             )
         )
         self.size_bytes += len(value or b"")
@@ -274,7 +281,7 @@ def _text(message: bytes, at: int) -> tuple[str, int]:
 
 
 def _row(message: bytes, at: int) -> tuple[Values, list[int], int]:
-    """The texts of a row, which of them an update has left unchanged without saying them, and where the row ends."""
+    """Parse a row and return its values, the indexes of omitted unchanged values, and its end offset."""
     (count,) = _SHORT.unpack_from(message, at)
     at += 2
     texts: Values = []

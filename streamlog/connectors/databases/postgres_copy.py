@@ -1,10 +1,10 @@
-"""Many rows into PostgreSQL at once, by COPY: several times faster than INSERT.
+"""Bulk-load rows into PostgreSQL with COPY, which is several times faster than INSERT.
 
-    rows --COPY--> the table                                              rows that are only added
-    rows --COPY--> a temporary table --INSERT ... ON CONFLICT--> the table
+    append:  rows --COPY--> the table
+    upsert:  rows --COPY--> a temporary table --INSERT ... ON CONFLICT--> the table
 
-The temporary table lives as long as the connection: one for each batch would fill PostgreSQL's catalog. Needs psycopg 3;
-with another driver the rows are inserted.
+The temporary table lasts as long as the connection, because creating one per batch would bloat PostgreSQL's
+catalog. COPY requires psycopg 3; with other drivers the sink uses INSERT.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from zlib import crc32
 from streamlog.connectors.databases.databases import Database
 
 ROWS_MIN: Final = 50
-"""Fewer are inserted as fast."""
+"""The smallest batch to load with COPY. For fewer rows, INSERT is just as fast."""
 
 
 def copies(database: Database, count: int) -> bool:
-    """Whether so many rows are to go this way."""
+    """Return whether `count` rows should be loaded with COPY."""
     return count >= ROWS_MIN and database.engine.driver == "psycopg"
 
 
@@ -32,10 +32,15 @@ def copy_rows(
     rows: Iterable[Sequence[Any]],
     upsert: Any,
 ) -> None:
-    """Add rows to a table, within the connection's transaction.
+    """Load rows into a table within the connection's transaction.
 
-    names:  the columns of the values in each row.
-    upsert: the statement that replaces rows by their keys; None = they are only added.
+    Args:
+        database: The database that holds the table.
+        connection: A SQLAlchemy connection with an open transaction.
+        table: The SQLAlchemy table.
+        names: The column names, in the order of the values in each row.
+        rows: The rows to load.
+        upsert: The statement that replaces rows by key, or `None` to append only.
     """
     sa, target = database.sa, database.quoted(table.name)
     columns = ", ".join(map(database.quoted, names))
@@ -59,7 +64,7 @@ Encoders = list[tuple[int, Any]]
 
 
 def _encoders(database: Database, table: Any, names: list[str]) -> Encoders:
-    """What SQLAlchemy makes of values before psycopg gets them, by the places of their columns."""
+    """Return SQLAlchemy's bind processors for the columns, each with its column index."""
     dialect = database.engine.dialect
     found = (table.columns[name].type.dialect_impl(dialect).bind_processor(dialect) for name in names)
     return [(place, encode) for place, encode in enumerate(found) if encode is not None]

@@ -1,10 +1,10 @@
-"""PostgreSQL's change log as it is sent: a replication connection, by psycopg's own libpq.
+"""A PostgreSQL logical replication connection, built on psycopg's libpq wrapper.
 
-    CREATE_REPLICATION_SLOT  -->  where it begins, and the snapshot of exactly that moment
-    START_REPLICATION        -->  w: a message of pgoutput     k: how far the server has read
-                             <--  r: how far we are, for good: the server may forget what is before
+    CREATE_REPLICATION_SLOT  -->  the slot's start LSN, and a snapshot at exactly that point
+    START_REPLICATION        -->  w: a pgoutput message     k: keepalive with the server's read position
+                             <--  r: the durably stored position; the server may discard the log before it
 
-A log sequence number (LSN) is a place in the log: a number here, `16/B374D848` where people read it.
+A log sequence number (LSN) is a position in the log. It is an integer here and is displayed as `16/B374D848`.
 
 Source: PostgreSQL's "Streaming Replication Protocol" and "Logical Streaming Replication Parameters".
 """
@@ -21,8 +21,11 @@ from streamlog.connectors.databases.postgres_values import OPTIONS
 SESSION_OPTIONS: Final = (
     "-c wal_sender_timeout=0 -c tcp_keepalives_idle=30 -c tcp_keepalives_interval=10 -c lock_timeout=20s"
 )
-"""A paused connector says nothing for as long as it likes; whether it lives, TCP finds out. A slot waits for
-transactions that are open."""
+"""Settings for the replication session.
+
+A paused connector may stay silent indefinitely, so TCP keepalives replace the sender timeout. The lock
+timeout limits how long slot creation waits for open transactions.
+"""
 PLUGIN: Final = "proto_version '1', publication_names '{}'"
 
 _LSN: Final = re.compile(r"([0-9A-F]+)/([0-9A-F]+)")
@@ -33,19 +36,19 @@ _REPLY: Final = struct.Struct(">cQQQQ?")
 
 
 def lsn_of(text: str) -> int:
-    """16/B374D848 as a number."""
+    """Parse an LSN such as `16/B374D848` into an integer."""
     found = _LSN.fullmatch(text)
     assert found is not None, text
     return int(found[1], 16) << 32 | int(found[2], 16)
 
 
 def told_lsn(lsn: int) -> str:
-    """A number as 16/B374D848."""
+    """Format an integer LSN as a string such as `16/B374D848`."""
     return f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}"
 
 
 class ChangeLog:
-    """A replication connection."""
+    """A logical replication connection."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
         import psycopg
@@ -60,21 +63,25 @@ class ChangeLog:
         self._selector.register(self._connection.socket, selectors.EVENT_READ)
         self._confirmed = 0
         self.read_to = 0
-        """What was written to the log before is here, all of it."""
+        """The LSN up to which the log has been received completely."""
 
     def create_slot(self, slot: str) -> tuple[str, str]:
-        """Make a slot. Returns where it begins, and the name of a snapshot that lives until the next call."""
+        """Create a replication slot.
+
+        Returns:
+            The slot's start LSN and the name of a snapshot that is valid until the next command.
+        """
         result = self._execute(f'CREATE_REPLICATION_SLOT "{slot}" LOGICAL pgoutput EXPORT_SNAPSHOT')
         return result.get_value(0, 1).decode(), result.get_value(0, 2).decode()
 
     def start(self, slot: str, lsn: str, publications: list[str]) -> None:
-        """Have the transactions sent that are committed behind a place."""
+        """Start streaming the transactions that were committed after `lsn`."""
         names = ",".join('"' + name.replace('"', '""') + '"' for name in publications).replace("'", "''")
         self._execute(f'START_REPLICATION SLOT "{slot}" LOGICAL {lsn} ({PLUGIN.format(names)})')
         self._confirmed = self.read_to = lsn_of(lsn)
 
     def next(self) -> bytes | None:
-        """The next message of pgoutput; None = there is none at this moment."""
+        """Return the next pgoutput message, or `None` if none is available yet."""
         connection = self._connection
         size, data = connection.get_copy_data(1)
         if size == 0:
@@ -89,15 +96,15 @@ class ChangeLog:
         return bytes(data[_DATA_AT:]) if size else None
 
     def wait(self, seconds: float) -> bool:
-        """Wait until something has come. Returns whether it has."""
+        """Wait up to `seconds` for data, and return whether any arrived."""
         return bool(self._selector.select(seconds))
 
     def ask(self) -> None:
-        """Have the server say how far it has read."""
+        """Request a keepalive that reports the server's read position."""
         self._reply(True)
 
     def confirm(self, lsn: int) -> None:
-        """Let the server forget what is before."""
+        """Allow the server to discard the log before `lsn`."""
         if lsn > self._confirmed:
             self._confirmed = lsn
             self._reply(False)
@@ -115,7 +122,7 @@ class ChangeLog:
         return self._checked(self._connection.exec_(command.encode()))
 
     def _checked(self, result: Any) -> Any:
-        """A result, unless it is an error."""
+        """Return the result, or raise the matching psycopg exception if it is an error."""
         if result is None or result.status != self._psycopg.pq.ExecStatus.FATAL_ERROR:
             return result
         code = (result.error_field(self._psycopg.pq.DiagnosticField.SQLSTATE) or b"").decode()

@@ -1,13 +1,14 @@
-"""Reading tables as they are: the first time all of them, later what the log leaves out.
+"""Read rows directly from tables, for the initial snapshot and for values that the log omits.
 
-The first read sees the moment at which the log begins. If it is interrupted, the next one goes on in the same file behind
-the last row, and leaves out what was written since that moment: the log has it. So each row comes once.
+The initial snapshot sees the database as of the slot's start LSN. After an interruption, the scan resumes in
+the same data file after the last row. It skips rows written since the snapshot, because the log contains
+them. Each row is therefore delivered once.
 
-    snapshot "740:743:741"    740 and 742 were committed; 741, 743 and all behind were not
-    after [16385, "(7,12)"]   the table's number, and the place of the last row in its file
+    snapshot "740:743:741"    740 and 742 were committed; 741, 743 and all later transactions were not
+    after [16385, "(7,12)"]   the table's OID, and the ctid of the last row read
 
-Invariants: a file is read from its begin to its end; a table that has got another file since (ALTER TABLE, VACUUM FULL)
-is never read on.
+Invariants: a data file is scanned from start to end. A scan never resumes on a table that has since been
+rewritten to a new file (by ALTER TABLE or VACUUM FULL).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from streamlog.record import Record
 
 ROWS_MAX: Final = 5_000
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""A batch ends with the row that reaches one of them."""
+"""A batch ends with the row that reaches `ROWS_MAX` or `BYTES_MAX`."""
 
 COLUMNS_THERE: Final = (
     "SELECT attname FROM pg_attribute WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped"
@@ -35,13 +36,17 @@ _SINCE: Final = f"""
 {_DISTANCE} < pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {{first}}
 AND ({_DISTANCE} >= {{count}} OR {_DISTANCE} = ANY ('{{{{{{open}}}}}}'))
 """
-"""Transactions are counted with 32 bits in the rows, and in a circle."""
+"""The template for `_since`. The transaction IDs stored in rows have 32 bits and wrap around."""
 
 
 def first_read(connection: Any, tables: list[Table], position: dict[str, Any]) -> Iterator[Batch]:
-    """The rows of all tables, from a position on. The connection stands in a transaction.
+    """Yield the initial snapshot of all tables in batches.
 
-    position: with the fields `snapshot`, `files` and `after`. They are gone when all is read.
+    Args:
+        connection: A connection with an open transaction.
+        tables: The tables to read.
+        position: The position to resume from. Its fields `snapshot`, `files` and `after` are removed by the
+            caller once the snapshot is complete.
     """
     [(is_seen, now_ms)] = connection.execute(
         "SELECT pg_current_snapshot()::text = %s, (extract(epoch FROM now()) * 1000)::bigint",
@@ -61,7 +66,7 @@ def first_read(connection: Any, tables: list[Table], position: dict[str, Any]) -
 
 
 def _since(snapshot: str) -> str:
-    """The condition that a row was written by a transaction that this snapshot does not see."""
+    """Return a SQL condition that matches rows written by transactions not visible in `snapshot`."""
     first, end, others = snapshot.split(":")
     return _SINCE.format(
         first=int(first),
@@ -100,9 +105,9 @@ def _rows(
 
 
 def complete(connection: Any, records: list[Record], incomplete: list[Incomplete]) -> None:
-    """Give rows the large values that their updates have left as they were, from the tables.
+    """Fill in the unchanged large values that update messages omitted, by querying the tables.
 
-    A row that is gone meanwhile, or a column, lacks them: the log comes to that next.
+    If the row or column has since been deleted, the value is left out. That change follows later in the log.
     """
     groups: dict[tuple[int, tuple[str, ...]], list[Incomplete]] = {}
     for one in incomplete:
@@ -123,7 +128,7 @@ def complete(connection: Any, records: list[Record], incomplete: list[Incomplete
 
 
 def _values_there(connection: Any, some: list[Incomplete]) -> dict[bytes | None, dict[str, Any]]:
-    """The missing values of rows of one table, by their record keys."""
+    """Fetch the missing values for rows of one table, indexed by record key."""
     relation = some[0].relation
     keys = [relation.columns[place] for place in relation.keys]
     there = {name for (name,) in connection.execute(COLUMNS_THERE, [relation.oid])}
@@ -147,5 +152,5 @@ def _values_there(connection: Any, some: list[Incomplete]) -> dict[bytes | None,
 
 
 def _as_input(value: Any) -> Any:
-    """A value as PostgreSQL reads it from JSON."""
+    """Convert a value to the form that PostgreSQL accepts in JSON input."""
     return f"\\x{value.hex()}" if isinstance(value, bytes) else value

@@ -1,16 +1,16 @@
-"""Tables of PostgreSQL and all that changes in them, by the database's change log.
+"""Change data capture (CDC) for PostgreSQL tables, using logical replication.
 
-    make a slot --> read the tables as they are at that moment --> the log from there on: transaction by transaction
-                                                                     ^                            |
-                                                                     +-- confirm what is stored --+
+    create a slot --> snapshot the tables at its start --> stream transactions from the log
+                                                             ^                          |
+                                                             +-- confirm when stored ---+
 
-A slot has the database keep its log until this connector has read it. Its position is ours: after a crash the log is
-read again from there.
+The replication slot makes the database retain its log until the connector has read it. The slot follows the
+connector's position, and after a crash the log is read again from there.
 
-Invariants: the server is told to forget only what is stored. A slot that knows of more than that has been read by
-somebody else, or was made anew: changes are lost, and the connector stops and says so.
+Invariant: only stored changes are confirmed to the server. If the slot is ahead of the stored position, it
+was read by another client or recreated. Changes have then been lost, and the connector stops with an error.
 
-Source: PostgreSQL's logical replication does it in the same order; Debezium has the names of what a record says.
+Source: PostgreSQL's logical replication uses the same sequence of steps. Header names follow Debezium.
 """
 
 from __future__ import annotations
@@ -38,9 +38,12 @@ from streamlog.errors import ConfigError, ConnectorError
 from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
-"""A transaction of at most so many changes is never shared out among batches."""
+"""A transaction with at most this many changes is never split across batches."""
 LOG_BYTES_IDLE: Final = 16 * 1024 * 1024
-"""When others have written so much, the position moves on without a record: the server frees its log in such files."""
+"""After this much unrelated log, the position advances without a record.
+
+It is the size of the segments in which the server frees its log.
+"""
 SILENCE_SECONDS: Final = 0.05
 TIMEOUTS: Final = {
     "connect_timeout": 10,
@@ -48,9 +51,9 @@ TIMEOUTS: Final = {
     "keepalives_interval": 10,
     "keepalives_count": 3,
 }
-"""Seconds: a server that is gone without a word is noticed."""
+"""Connection timeouts in seconds and keepalive settings, which detect a server that fails silently."""
 DETAILS_MS: Final = 1_000
-"""What `details` tells is at most so old."""
+"""The time for which the result of `details` is cached."""
 SERVER_MIN: Final = 130_000
 
 _SLOT: Final = """
@@ -63,13 +66,19 @@ _FIRST_READ: Final = ("snapshot", "files", "after")
 def postgres(
     url: str, tables: str | Iterable[str], *, topic_per_table: bool = False, publication: str | None = None
 ) -> PostgresSource:
-    """A source of tables as they are, and of each change from then on.
+    """Create a source that reads a snapshot of PostgreSQL tables and then every change to them.
 
-    url:              postgresql://user:password@host/database. The user needs the right REPLICATION, the server
-                      wal_level = logical.
-    tables:           their names, with the schema where it is needed: "orders", "sales.orders".
-    topic_per_table:  with to="shop" the table `orders` has the topic `shop.orders`; False = all are in `shop`.
-    publication:      one that is there and has them all; None = one is made, for which the user must own the tables.
+    Args:
+        url: `postgresql://user:password@host/database`. The user needs the REPLICATION attribute, and the
+            server needs `wal_level = logical`.
+        tables: The table names, with a schema where needed, such as `"orders"` or `"sales.orders"`.
+        topic_per_table: Whether each table gets its own topic. With `to="shop"`, the table `orders` is then
+            written to `shop.orders`. By default all tables are written to `shop`.
+        publication: An existing publication that includes all the tables. By default one is created, which
+            requires the user to own the tables.
+
+    Raises:
+        ConfigError: `url` or `tables` is invalid, or a required package is not installed.
     """
     names = [tables] if isinstance(tables, str) else list(tables)
     if not names or not all(isinstance(name, str) and name for name in names) or len(set(names)) < len(names):
@@ -85,7 +94,7 @@ def postgres(
 
 
 class PostgresSource:
-    """Reads tables, and then the log."""
+    """A source that reads a snapshot of the tables and then streams the change log."""
 
     def __init__(
         self, database: Database, names: list[str], topic_per_table: bool, publication: str | None
@@ -101,13 +110,13 @@ class PostgresSource:
         self._looked_ms = 0
 
     def introduce(self, name: str, cluster: str, topic: str) -> None:
-        """Who reads, and what the topic is called. Each connector of each cluster has a slot of its own."""
+        """Set the topic and derive a slot name that is unique to this connector and cluster."""
         self._topic = topic
         words = re.sub(r"[^a-z0-9]+", "_", name.lower())[:30]
         self._slot = f"streamlog_{words}_{hashlib.sha256(f'{cluster} {name}'.encode()).hexdigest()[:12]}"
 
     def details(self) -> dict[str, Any]:
-        """The slot, and how much of its log the database keeps for it: also while nobody reads."""
+        """Return the slot name and the bytes of log retained for it, even while the source is not reading."""
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._looked_ms >= DETAILS_MS or self._details.get("slot") != self._slot:
             with self._database.errors(), self._connected(connect_timeout=2) as connection:
@@ -117,7 +126,7 @@ class PostgresSource:
         return self._details
 
     def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
-        """Read on behind a position, for ever."""
+        """Yield batches indefinitely, resuming after `position`."""
         with self._database.errors(), self._connected() as connection:
             self._check_server(connection)
             catalog = Catalog(connection, self._names, self._topic if self.names_topics else None)
@@ -135,10 +144,10 @@ class PostgresSource:
                 log.start(self._slot, position["lsn"], [*self._publications(tables)])
                 yield from self._changes(connection, catalog, log, position)
 
-    # -- the beginning -------------------------------------------------------------------------------------------------
+    # -- setup -----------------------------------------------------------------------------------------------
 
     def _arguments(self) -> dict[str, Any]:
-        """What psycopg connects with."""
+        """Return the connection arguments for psycopg."""
         engine = self._database.engine
         _, arguments = engine.dialect.create_connect_args(engine.url)
         arguments.pop("context", None)  # SQLAlchemy's own loaders
@@ -166,7 +175,7 @@ class PostgresSource:
     def _begin(
         self, connection: Any, catalog: Catalog, tables: list[Table]
     ) -> tuple[dict[str, Any], list[Table]]:
-        """Make the slot anew, and have the connection see the moment at which it begins, and the tables as they are."""
+        """Recreate the slot, open a transaction on its snapshot, and return the position and tables."""
         if self._publication is None:
             publish(connection, self._publications(tables))
         elif missing := unpublished(connection, self._publications(tables)):
@@ -182,7 +191,7 @@ class PostgresSource:
         [(seen, system)] = connection.execute(
             "SELECT pg_current_snapshot()::text, system_identifier::text FROM pg_control_system()"
         ).fetchall()
-        tables = catalog.tables()  # one may have a new partition
+        tables = catalog.tables()  # a table may have gained a partition
         position = {
             "database": system,
             "tables": _names_of(tables),
@@ -202,7 +211,12 @@ class PostgresSource:
             ) from None
 
     def _check(self, connection: Any, tables: list[Table], position: dict[str, Any]) -> None:
-        """Raises ConnectorError if changes are lost, ConfigError if other tables are wanted."""
+        """Verify that the source can resume from `position`.
+
+        Raises:
+            ConnectorError: Changes have been lost.
+            ConfigError: The configured tables differ from those in the position.
+        """
         if position["tables"] != _names_of(tables):
             raise ConfigError(
                 f"tables={_names_of(tables)}, but the position is that of {position['tables']}; copy others by another "
@@ -235,7 +249,7 @@ class PostgresSource:
             return {self._publication: tables}
         return publications_for(self._slot, tables)
 
-    # -- the log -------------------------------------------------------------------------------------------------------
+    # -- the log ---------------------------------------------------------------------------------------------
 
     def _changes(
         self, connection: Any, catalog: Catalog, log: ChangeLog, position: dict[str, Any]
@@ -260,7 +274,7 @@ class PostgresSource:
             log.confirm(lsn_of(position["lsn"]))
 
     def _receive(self, connection: Any, log: ChangeLog, changes: Changes) -> None:
-        """Take messages until a batch is full; or until all is here that was committed before this call."""
+        """Receive messages until the batch is full or all transactions committed so far have arrived."""
         end: int | None = None
         is_pushed = False
         while len(changes.records) < ROWS_MAX and changes.size_bytes < BYTES_MAX:
@@ -280,7 +294,7 @@ class PostgresSource:
                 changes.committed_to = max(changes.committed_to, log.read_to)
                 return
             elif not log.wait(SILENCE_SECONDS):
-                if not is_pushed:  # the last record may be there by half; one more brings the rest of it
+                if not is_pushed:  # the last WAL record may be partly flushed; a new one flushes it
                     is_pushed = True
                     end = _asked(connection, "SELECT pg_logical_emit_message(true, 'streamlog', '')::text")
                 log.ask()
@@ -296,6 +310,6 @@ def _names_of(tables: list[Table]) -> list[str]:
 
 
 def _is_rewritten(tables: list[Table], position: dict[str, Any]) -> bool:
-    """Whether a table that is not read yet has another file than at the beginning."""
+    """Return whether a table's data file has changed while the initial snapshot is incomplete."""
     files = {str(part): file for table in tables for part, file in table.parts.items()}
     return any(files.get(part, file) != file for part, file in position.get("files", {}).items())

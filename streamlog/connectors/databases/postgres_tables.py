@@ -1,7 +1,8 @@
-"""What PostgreSQL's catalog says of the tables that are copied, and the publications that name them.
+"""Look up captured tables in PostgreSQL's catalog and manage their publications.
 
-A table without a key can only be added to: publishing its updates would have PostgreSQL refuse them, whoever makes them.
-So there are two publications, one for all changes and one for new rows alone.
+A table without a key is captured as append-only, because publishing its updates would make PostgreSQL reject
+them for every client. There are therefore two publications: one for all changes, and one for inserts and
+truncations only.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 from streamlog.connectors.databases.postgres_changes import TABLE, Relation
 from streamlog.connectors.databases.postgres_values import learn
 from streamlog.errors import ConfigError
-from streamlog.options.option_rules import closest
+from streamlog.errors.wording import closest
 
 _NOT_IN_TOPICS: Final = re.compile(r"[^a-zA-Z0-9._-]")
 ALL_CHANGES: Final = "insert, update, delete, truncate"
@@ -48,38 +49,42 @@ WHERE oid = %(oid)s AND relkind = 'r' OR oid IN (SELECT relid FROM pg_partition_
 
 
 class Table(msgspec.Struct, frozen=True):
-    """A table that is copied."""
+    """A captured table."""
 
     oid: int
     relation: Relation
     takes_changes: bool
-    """Whether PostgreSQL can say which row has changed."""
+    """Whether PostgreSQL can identify the row that an update or delete affects."""
     parts: dict[int, int]
-    """Where its rows are: itself or its partitions, each with the number of its file."""
+    """The file node of the table, or of each of its partitions, by OID."""
 
 
 def quoted(*names: str) -> str:
-    """Names as SQL has them."""
+    """Return a quoted SQL identifier, joining the parts with dots."""
     return ".".join('"' + name.replace('"', '""') + '"' for name in names)
 
 
 class Catalog:
-    """Finds tables by the names that people give them."""
+    """A resolver for the table names that the user configured."""
 
     def __init__(self, connection: Any, names: list[str], topic: str | None) -> None:
-        """topic: what the topics of the tables begin with; None = they have one together."""
+        """Create a catalog. `topic` is the prefix for per-table topics, or `None` for one shared topic."""
         self._connection = connection
         self._names = names
         self._topic = topic
 
     def tables(self) -> list[Table]:
-        """The tables. Raises ConfigError."""
+        """Look up the configured tables.
+
+        Raises:
+            ConfigError: A table does not exist, or it shares a topic and has no primary key.
+        """
         return [self._table(name) for name in self._names]
 
     def relation(
         self, oid: int, schema: str, name: str, columns: list[str], types: list[int], keys: list[int]
     ) -> Relation:
-        """A table with such columns. keys: which are its key; empty = the primary key it has today."""
+        """Build a `Relation`. If `keys` has no column indexes, use the table's current primary key."""
         learn(self._connection, types)
         if not keys:
             found = {column for (column,) in self._connection.execute(_KEY, [oid])}
@@ -115,7 +120,7 @@ class Catalog:
 
 
 def publications_for(name: str, tables: list[Table]) -> dict[str, list[Table]]:
-    """What our publications are called, and which tables each is to have."""
+    """Return the tables for each of the connector's publications, by publication name."""
     both = {
         name: [table for table in tables if table.takes_changes],
         f"{name}{OF_NEW_ROWS}": [table for table in tables if not table.takes_changes],
@@ -124,7 +129,7 @@ def publications_for(name: str, tables: list[Table]) -> dict[str, list[Table]]:
 
 
 def publish(connection: Any, publications: dict[str, list[Table]]) -> None:
-    """Make publications anew."""
+    """Create the publications, replacing any that exist."""
     for name, tables in publications.items():
         names = ", ONLY ".join(quoted(table.relation.schema, table.relation.name) for table in tables)
         operations = NEW_ROWS if name.endswith(OF_NEW_ROWS) else ALL_CHANGES
@@ -136,7 +141,7 @@ def publish(connection: Any, publications: dict[str, list[Table]]) -> None:
 
 
 def unpublished(connection: Any, publications: dict[str, list[Table]]) -> str | None:
-    """Which tables are missing in which publication, for people."""
+    """Return a message that names the tables missing from a publication, or `None` if there are none."""
     for name, tables in publications.items():
         found = connection.execute(
             "SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = %s", [name]

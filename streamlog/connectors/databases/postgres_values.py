@@ -1,11 +1,11 @@
-"""What PostgreSQL's values are in JSON. Each stays exact: whoever writes it back gets the same.
+"""Map PostgreSQL values to JSON without loss, so that writing one back stores the same value.
 
-    smallint ... numeric, real    a number, with all its digits          json, jsonb    as it is
+    smallint ... numeric, real    a number at full precision             json, jsonb    unchanged
     NaN, Infinity                 "NaN", "Infinity"                      bytea          base64
     timestamp, timestamptz        "2026-01-02T03:04:05.6", "...Z"        arrays         arrays
-    boolean                       true, false                            all others     their text
+    boolean                       true, false                            all others     their text form
 
-Needs psycopg 3, whose loaders do the work; some are replaced here.
+The conversion uses the loaders of psycopg 3, some of which this module replaces.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ SETTINGS: Final = {
     "timezone": "UTC",
     "extra_float_digits": "1",
 }
-"""For each session whose values are read."""
+"""The settings required in every session that reads values."""
 OPTIONS: Final = " ".join(f"-c {name}={value}" for name, value in SETTINGS.items())
-"""The same for who connects."""
+"""`SETTINGS` as a libpq `options` string."""
 
 
 class _Loader:
-    """What psycopg asks for the value of a text."""
+    """The base class for psycopg loaders of text-format values."""
 
     format = TEXT_FORMAT
 
@@ -60,7 +60,7 @@ class _Moment(_Loader):
 
 
 def adapt(connection: Any) -> None:
-    """Have a connection's values, and those of Transformers that are made for it, be what JSON takes."""
+    """Make a connection, and Transformers created for it, return JSON-serializable values."""
     adapters = connection.adapters
     text = adapters.get_loader(TEXT, TEXT_FORMAT)
     own = {**dict.fromkeys(JSON, _Json), **dict.fromkeys(NUMBERS, _Number), **dict.fromkeys(MOMENTS, _Moment)}
@@ -70,14 +70,14 @@ def adapt(connection: Any) -> None:
 
 
 def learn(connection: Any, oids: Iterable[int]) -> None:
-    """Have a connection know types that a user has made, by their numbers."""
+    """Register loaders on a connection for the user-defined types with these OIDs."""
     for oid in oids:
         if connection.adapters.get_loader(oid, TEXT_FORMAT) is None:
             connection.adapters.register_loader(oid, _loader_of(connection, oid))
 
 
 def _loader_of(connection: Any, oid: int) -> Any:
-    """Domains are what they stand on, arrays are arrays, and all others texts."""
+    """Return a loader that reads domains as their base type, arrays as lists and other types as strings."""
     adapters = connection.adapters
     found = connection.execute(
         "SELECT t.typname, t.typbasetype, t.typelem, b.typarray FROM pg_type t "
@@ -85,7 +85,7 @@ def _loader_of(connection: Any, oid: int) -> Any:
         "WHERE t.oid = %s",
         [oid],
     ).fetchone()
-    name, base, element, array_of_base = found or ("", 0, 0, None)  # dropped since
+    name, base, element, array_of_base = found or ("", 0, 0, None)  # the type may have been dropped
     same_as = base or array_of_base
     if same_as:
         learn(connection, [same_as])

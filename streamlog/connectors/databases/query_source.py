@@ -1,10 +1,11 @@
-"""Rows of a database that are new, found by a column that grows.
+"""Poll a database for new rows, using an incrementing column.
 
     position {"after": 4711}  -->  SELECT ... WHERE id > 4711 AND id <= END ORDER BY id
 
-Whoever commits late has an older number than rows that are there already. So END is a number that was there `settle_ms`
-ago: what was given a number before it has been committed since, unless a transaction took longer. Rows of such a one are
-never read. Changed and deleted rows are not seen either, unless the column grows with each change.
+A transaction that commits late can add a row with a lower value than rows that are already visible. END is
+therefore the maximum that was visible `settle_ms` ago. All lower values have been committed since, unless a
+transaction took longer than that; the rows of such a transaction are never read. Updates and deletes are not
+detected either, unless the column increases with every change.
 """
 
 from __future__ import annotations
@@ -27,13 +28,17 @@ ROWS_MAX: Final = 2_000
 def query(
     url: str, select: str, *, column: str = "id", key: str | None = None, settle_ms: int = 1_000
 ) -> QuerySource:
-    """A source of rows, as JSON objects.
+    """Create a source that polls for new rows and emits them as JSON objects.
 
-    url:        as `sql` takes it.
-    select:     a table's name, or a SELECT.
-    column:     one that is larger for each new row, such as a serial number. No two rows may share a value.
-    key:        the column whose value becomes the record's key; None = `column`.
-    settle_ms:  how long a transaction that writes such rows may take.
+    Args:
+        url: A database URL, as for `sql`.
+        select: A table name or a SELECT statement.
+        column: A column that increases with every new row, such as a serial ID. Its values must be unique.
+        key: The column to use as the record key. Defaults to `column`.
+        settle_ms: The longest time that a transaction writing these rows may take, in milliseconds.
+
+    Raises:
+        ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
     """
     if not select.strip():
         raise ConfigError("select=''; allowed: a table's name, or a SELECT", option="select", value=select)
@@ -41,7 +46,7 @@ def query(
 
 
 class QuerySource:
-    """Reads rows in the order of a column."""
+    """A source that reads rows in the order of an incrementing column."""
 
     def __init__(self, database: Database, select: str, column: str, key: str, settle_ms: int) -> None:
         self._database = database
@@ -61,7 +66,7 @@ class QuerySource:
         )
 
     def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
-        """Read on behind a position, for ever."""
+        """Yield batches indefinitely, resuming after `position`."""
         after = position["after"] if position else None
         pause = ThreadedRuntime().waiter()
         try:
@@ -78,7 +83,7 @@ class QuerySource:
             self._database.close()
 
     def _end(self, after: Any) -> Any:
-        """The largest value there is behind `after`."""
+        """Return the column's maximum value, or `None` if no value is greater than `after`."""
         sa = self._database.sa
         column = sa.column(self._column)
         found = self._rows.with_only_columns(sa.func.max(column), maintain_column_froms=True)
@@ -94,7 +99,7 @@ class QuerySource:
             return [dict(row) for row in found.mappings()]
 
     def _bound(self, value: Any) -> Any:
-        """A value that has the type of what it is compared with: a moment is a text in a position."""
+        """Return an untyped literal that takes the column's type; positions store timestamps as strings."""
         return self._database.sa.literal(value, self._database.sa.types.NullType())
 
     def _record(self, row: dict[str, Any]) -> Record:
@@ -104,7 +109,7 @@ class QuerySource:
 
 
 def _field(row: dict[str, Any], name: str) -> Any:
-    """A column, which SQLite also knows in other letters. Raises ConnectorError."""
+    """Return a column's value, ignoring case as SQLite does. Raise `ConnectorError` if it is missing."""
     there = name if name in row else next((one for one in row if one.lower() == name.lower()), None)
     if there is None:
         raise ConnectorError(f"the rows have no column {name!r}; they have {', '.join(row)}")
@@ -112,7 +117,7 @@ def _field(row: dict[str, Any], name: str) -> Any:
 
 
 def _prepare(connection: Any, _: object) -> None:
-    """Have PostgreSQL's values be what the change log makes of them."""
+    """Configure a PostgreSQL connection to return values in the same form as the CDC source."""
     adapt(connection)
     for name, value in SETTINGS.items():
         connection.execute(f"SET {name} = '{value}'")
@@ -120,5 +125,5 @@ def _prepare(connection: Any, _: object) -> None:
 
 
 def _as_position(value: Any) -> Any:
-    """A value as a position keeps it: numbers with all their digits as a text."""
+    """Convert a value for storage in a position. Exact numbers become strings to keep their precision."""
     return bytes(value).decode() if isinstance(value, msgspec.Raw) else value

@@ -1,9 +1,10 @@
-"""JSON objects read as rows of a table, without a look at each field: several times faster.
+"""A fast path that decodes JSON objects directly into table rows.
 
-    {"id":1,"who":"ann"}  --msgspec, by the columns' types-->  (1, "ann")
+    {"id":1,"who":"ann"}  --msgspec, using the column types-->  (1, "ann")
 
-It takes what fits exactly. If one record of a batch does not, all of them go the long way (`tables.py`), which knows why.
-Of those with the same key the last one counts.
+This is several times faster than checking each field in Python, but it accepts only exact matches. If any
+record does not match, the whole batch falls back to `tables.py`, which can report the reason. Among records
+with the same key, the last one wins.
 """
 
 from __future__ import annotations
@@ -18,12 +19,18 @@ from streamlog.record import Record
 
 
 class Shape:
-    """What the records of one table look like."""
+    """A decoder for records that exactly match the columns of one table."""
 
     def __init__(
         self, columns: list[tuple[str, Any, bool]], places: tuple[str, ...], keys: list[str]
     ) -> None:
-        """columns: name, type, and whether a record may leave it out.   places: those for partition, offset and time."""
+        """Create a decoder.
+
+        Args:
+            columns: The name and type of each column, and whether a record may omit it.
+            places: The names of the partition, offset and timestamp columns, if the table has them.
+            keys: The names of the primary key columns.
+        """
         self.names = [*(name for name, *_ in columns), *places]
         fields: list[Any] = [
             (f"f{number}", kind, *([None] if is_optional else []))
@@ -42,7 +49,7 @@ class Shape:
         self._key = itemgetter(*map(self.names.index, keys)) if keys else None
 
     def rows(self, records: list[Record]) -> list[tuple[Any, ...]] | None:
-        """The records as rows; None if they are not all of this shape."""
+        """Decode records into rows, or return `None` if any record does not match."""
         try:
             found = map(self._decode, [record.value or b"" for record in records])
             rows = list(map(msgspec.structs.astuple, found))
@@ -57,9 +64,12 @@ class Shape:
 
 
 def shape_of(sa: Any, table: Any, places: tuple[str, ...]) -> Shape | None:
-    """The shape of a table's records; None if JSON has more than one thing for values of a column.
+    """Return the `Shape` for a table, or `None` if a column does not map to a single JSON type.
 
-    places: what columns for a record's partition, offset and time are called, if there are any.
+    Args:
+        sa: The `sqlalchemy` module.
+        table: The SQLAlchemy table.
+        places: The names of the partition, offset and timestamp columns. The table must have all or none.
     """
     there = tuple(name for name in places if name in table.columns)
     if there not in ((), places):

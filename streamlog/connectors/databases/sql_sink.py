@@ -1,15 +1,16 @@
-"""Topics into tables: a row for each key, kept equal to its last record; without keys, a row for each record.
+"""Write topics to database tables, upserting records that have a key and appending those that do not.
 
-    key b"7"   value {"name": "ann", "n": 1}     table orders:   key | name | n        a tombstone deletes the row
-    no key     value b"GET / 200"                table lines:    file | value | _partition | _offset | _timestamp
+    key b"7"   value {"name": "ann", "n": 1}    orders:  key | name | n     (a tombstone deletes the row)
+    no key     value b"GET / 200"               lines:   file | value | _partition | _offset | _timestamp
 
-The rows of a batch and the positions behind them are one database transaction, so each record counts once, also after a
-crash. Positions are in the table `streamlog_offsets`.
+The rows of a batch and its offsets are written in one database transaction, so each record is applied exactly
+once, even after a crash. Offsets are stored in the table `streamlog_offsets`.
 
-A table that is missing is made, with the fields of the first records as its columns. The primary key says what a row is
-known by; its value is the field of that name, or the record's key. A column that a record says nothing of becomes NULL.
+A missing table is created with the fields of the first records as its columns. Rows are identified by the
+primary key, whose value comes from the field of the same name or else from the record key. A column that a
+record omits is set to NULL.
 
-Source: the JDBC sink of Kafka Connect (upsert, delete on null, auto.evolve).
+Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 """
 
 from __future__ import annotations
@@ -28,12 +29,18 @@ OFFSETS: Final = "streamlog_offsets"
 
 
 def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evolve: bool = False) -> SqlSink:
-    """A sink into SQLite or PostgreSQL.
+    """Create a sink that writes to SQLite or PostgreSQL.
 
-    url:          sqlite:///report.db, postgresql://user:password@host/database.
-    table:        None = one for each topic, with its name.
-    key:          the primary key of a table that is made here; None = "key", if records have keys.
-    auto_evolve:  add columns for new fields. Otherwise the connector stops, and says which statement adds them.
+    Args:
+        url: `sqlite:///report.db` or `postgresql://user:password@host/database`.
+        table: The destination table. By default each topic is written to a table of the same name.
+        key: The primary key column for a table that the sink creates. Defaults to `"key"` if records have
+            keys.
+        auto_evolve: Whether to add columns for new fields. Otherwise the connector stops with an error that
+            contains the statement for adding them.
+
+    Raises:
+        ConfigError: `url` or `table` is invalid, or a required package is not installed.
     """
     if table in (OFFSETS, ""):
         raise ConfigError(f"table={table!r}; allowed: another name", option="table", value=table)
@@ -41,7 +48,7 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
 
 
 class SqlSink:
-    """Writes records as rows."""
+    """A sink that writes records as table rows."""
 
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
         self._database = database
@@ -64,11 +71,11 @@ class SqlSink:
         )
 
     def close(self) -> None:
-        """Close the connections; they are opened again when they are needed."""
+        """Close the connections. They are reopened on demand."""
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
-        """The next offset of each place."""
+        """Return the next offset for each partition."""
         self._tables = {}
         with self._database.transaction() as connection:
             self._offsets.create(connection, checkfirst=True)
@@ -76,13 +83,17 @@ class SqlSink:
         return self._known
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write rows and positions. Raises Refused before anything is written."""
+        """Write rows and offsets in one transaction.
+
+        Raises:
+            Refused: Some records were rejected. No rows have been written.
+        """
         if not self._write_at_once(records, positions):
             self._write_singly(records, positions)
         self._known = {**self._known, **positions}
 
     def _write_at_once(self, records: list[Record], positions: Mapping[str, int]) -> bool:
-        """Write rows that all look like their table. Returns False, and has written nothing, if they do not."""
+        """Bulk-load the records if all match their table. Otherwise write nothing and return `False`."""
         names = {self._table or table_of(record) for record in records}
         target = self._tables.get(min(names, default=""))
         shape = None if target is None or len(names) > 1 else target.shape
@@ -96,7 +107,7 @@ class SqlSink:
             with self._database.transaction() as connection:
                 self._move(connection, positions)
                 copy_rows(self._database, connection, target.table, shape.names, rows, upsert)
-        except ValueError:  # the database refuses one
+        except ValueError:  # the database rejected a row
             return False
         return True
 
@@ -121,7 +132,7 @@ class SqlSink:
                 for change in changes:
                     change.apply(connection)
         except ValueError as error:
-            self._database.close()  # what the connection knows of the table may be old
+            self._database.close()  # the connection's cached table definition may be stale
             refused = [refusal for change in changes for refusal in change.refused_by_database()]
             raise (Refused(refused) if refused else ConnectionError(str(error))) from None
 
@@ -134,7 +145,7 @@ class SqlSink:
         return _Change(self._database, target, entries)
 
     def _move(self, connection: Any, positions: Mapping[str, int]) -> None:
-        """Store the positions, unless somebody has moved them: one who was thought dead must write nothing."""
+        """Store the offsets unless another worker has changed them. This fences off zombie workers."""
         if not positions:
             return
         rows = [
@@ -147,22 +158,22 @@ class SqlSink:
 
 
 _Row = tuple[Record, Fields, bool]
-"""Record, row, and whether it is there afterwards."""
+"""A record, its row, and whether the row exists afterwards (`False` for a delete)."""
 
 
 class _Undone(Exception):
-    """Takes back what was only tried."""
+    """Raised to roll back a trial transaction."""
 
 
 class _Change:
-    """What records change in one table."""
+    """The changes that a batch makes to one table."""
 
     def __init__(self, database: Database, target: Target | None, entries: list[Entry]) -> None:
         self.refused: list[Refusal] = []
         self._database = database
         self._empties = False
         self._rows: dict[object, _Row] = {}
-        """The last one of each key."""
+        """The last row for each key."""
         if target is None:
             return
         self._target = target
@@ -186,18 +197,18 @@ class _Change:
             )
 
     def apply(self, connection: Any) -> None:
-        """Carry it out."""
+        """Execute the changes on `connection`."""
         if self._empties:
             connection.execute(self._database.sa.delete(self._table))
         self._apply(connection, list(self._rows.values()))
 
     def refused_by_database(self) -> list[Refusal]:
-        """The records that the database refuses beside the others. Nothing stays written."""
+        """Find the records that the database rejects within this batch, then roll back."""
         refused: list[Refusal] = []
         try:
             with self._database.transaction() as connection:
                 if self._database.engine.dialect.name == "sqlite":
-                    connection.exec_driver_sql("BEGIN")  # Python's driver does not before a savepoint
+                    connection.exec_driver_sql("BEGIN")  # sqlite3 does not send BEGIN before a savepoint
                 refused = self._refused_among(connection, list(self._rows.values()))
                 raise _Undone
         except _Undone:
@@ -237,7 +248,7 @@ class _Change:
                 connection.execute(statement, [{name: row.get(name) for name in names} for row in some])
 
     def _written(self, rows: list[Fields]) -> list[str]:
-        """The columns that a statement sets: those that are spoken of, and those that can be NULL."""
+        """Return the columns to write: those present in the rows, and those that default to NULL."""
         spoken_of = set().union(*rows)
         return [
             column.name
@@ -253,7 +264,7 @@ class _Change:
 
 
 def _upsert(database: Database, table: Any, names: list[str], where: Any = None) -> Any:
-    """The statement that adds a row, or changes the one of the same key. where: only if this is true of that one."""
+    """Build an upsert statement. If `where` is given, an existing row is updated only if it matches."""
     if database.engine.dialect.name == "sqlite":
         from sqlalchemy.dialects.sqlite import insert
     else:

@@ -1,4 +1,4 @@
-"""Tables as records need them: what records say, by columns, and tables made and widened for that."""
+"""Map records to table rows, and create or extend tables to hold them."""
 
 from __future__ import annotations
 
@@ -18,33 +18,33 @@ from streamlog.record import Record
 
 KEY: Final = "key"
 PLACE: Final = ("_partition", "_offset", "_timestamp")
-"""Where a record without a key comes from: columns of the tables that are made for such records."""
+"""The columns that record the origin of each row in tables created for records without keys."""
 OPERATION: Final = ("__op", TRUNCATED)
-"""The header of a record that says that a table was emptied."""
+"""The header that marks a record as a table truncation."""
 
 Fields = dict[str, Any]
 _PLAIN: Final = msgspec.json.Decoder()
 
 
 class Entry(msgspec.Struct):
-    """What a record says of a row."""
+    """The row change that a record describes."""
 
     record: Record
     fields: Fields | None
-    """By columns. None: the row is gone, or all rows."""
+    """The values by column name, or `None` for a delete or truncation."""
     key: Fields | str | None
-    """The primary key by its columns, or its text."""
+    """The primary key, as values by column name or as a string."""
     table: str
-    """The table that its key names, or its topic."""
+    """The table named in the record key, or else the topic name."""
 
     @property
     def empties(self) -> bool:
-        """Whether all rows are gone. An empty text is the key of one."""
+        """Whether the entry truncates the table. An empty string is a valid key and deletes only one row."""
         return self.fields is None and self.key in (None, {})
 
 
 def fields_of(record: Record, decoder: Any = _PLAIN) -> Fields:
-    """What a record says, by columns: the fields of a JSON object, or its text and its headers."""
+    """Return a record's columns: the fields of a JSON object, or else its headers and its value as text."""
     fields = _object(record.value or b"", decoder)
     if fields is not None:
         return fields
@@ -53,19 +53,19 @@ def fields_of(record: Record, decoder: Any = _PLAIN) -> Fields:
 
 
 def key_of(record: Record) -> str | None:
-    """A record's key as a text."""
+    """Return a record's key as a string."""
     return None if record.key is None else record.key.decode("utf-8", "replace")
 
 
 def table_of(record: Record) -> str:
-    """The table that a record's key names, or its topic."""
+    """Return the table named in a record's key, or else the topic name."""
     if record.key is None or TABLE.encode() not in record.key:
         return record.topic
     return entry_of(record).table
 
 
 def entry_of(record: Record) -> Entry:
-    """What a record says of a row."""
+    """Parse a record into an `Entry`."""
     key: Fields | str | None = key_of(record)
     table = record.topic
     if record.key is not None and (fields := _object(record.key, DECODER)) is not None:
@@ -88,7 +88,7 @@ def _object(text: bytes, decoder: Any) -> Fields | None:
 
 
 class Target:
-    """A table there is, and what its columns take."""
+    """An existing table, with a value converter for each column."""
 
     def __init__(self, database: Database, table: Any) -> None:
         self.table = table
@@ -101,14 +101,14 @@ class Target:
             for column in table.columns
         }
         self.generated = {column.name for column in table.columns if column.computed is not None}
-        """The database says what is in them."""
+        """The columns whose values the database computes."""
         self.shape = shape_of(database.sa, table, PLACE) if self._is_postgresql else None
         self._places = [(name, at) for at, name in enumerate(PLACE) if name in self._fits]
         self._as_they_are: set[tuple[Any, ...]] = set()
-        """Names and types of fields that PostgreSQL takes unchanged, or refuses."""
+        """Combinations of field names and types that need no conversion; PostgreSQL validates them."""
 
     def has(self, entries: Iterable[Entry]) -> bool:
-        """Whether there is a column for each field."""
+        """Return whether the table has a column for every non-null field."""
         known = self._fits.keys()
         return not any(
             value is not None and name not in known
@@ -118,7 +118,7 @@ class Target:
         )
 
     def fitted(self, fields: Fields) -> Fields:
-        """The fields that have a column, as that takes them. Raises ValueError."""
+        """Convert the fields that have a column. Raise `ValueError` if a value does not fit."""
         signature = (*fields, *map(type, fields.values()))
         if signature in self._as_they_are:
             return fields
@@ -142,7 +142,7 @@ class Target:
         return found
 
     def row_of(self, entry: Entry) -> Fields:
-        """The row of an entry, with its key. Raises ValueError."""
+        """Return an entry's row, including its key. Raise `ValueError` if the entry does not fit."""
         row = self.fitted(entry.fields or {})
         key = entry.key
         if self._places:
@@ -162,7 +162,7 @@ class Target:
         return row
 
     def place_of(self, row: Fields) -> object | None:
-        """What the row is known by: its primary key, if it has all of it."""
+        """Return the row's primary key, or `None` if any part of it is missing."""
         if len(self.keys) == 1:
             return row.get(self.keys[0])
         values = tuple(map(row.get, self.keys))
@@ -172,10 +172,21 @@ class Target:
 def table_for(
     database: Database, name: str, key: str | None, entries: list[Entry], evolves: bool
 ) -> Target | None:
-    """The table, with a column for each field of these entries.
+    """Return a table that has a column for every field of `entries`, creating it if necessary.
 
-    key:     what its primary key is called if it is made.   evolves: add columns for new fields.
-    Raises   ConnectorError, with the statement that adds what is missing.
+    Args:
+        database: The database that holds the table.
+        name: The table name.
+        key: The name of the primary key column if the table is created.
+        entries: The entries to be written.
+        evolves: Whether to add columns for new fields.
+
+    Returns:
+        The table, or `None` if it does not exist and the entries need no columns.
+
+    Raises:
+        ConnectorError: Columns are missing and `evolves` is false. The message contains the statements that
+            add them.
     """
     sa = database.sa
     wanted = _columns(sa, entries)
@@ -204,16 +215,16 @@ def table_for(
 
 
 def _there(sa: Any, name: str, connection: Any) -> Any:
-    """A table as the database has it."""
+    """Reflect a table from the database."""
     table = sa.Table(name, sa.MetaData(), autoload_with=connection)
     for column in table.columns:
         if isinstance(column.type, sa.JSON):
-            column.type.none_as_null = True  # a field that is not there is no JSON null
+            column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
     return table
 
 
 def _columns(sa: Any, entries: Iterable[Entry]) -> dict[str, Any]:
-    """The columns that fields need. One that is always null needs none, unless it is part of the key."""
+    """Infer column types from the entries. An always-null field gets no column unless it is in the key."""
     kinds: dict[str, set[type]] = {}
     for entry in entries:
         for name, value in (entry.fields or {}).items():
@@ -236,7 +247,7 @@ def _type(sa: Any, kinds: set[type]) -> Any:
 
 
 def _made(sa: Any, wanted: Mapping[str, Any], key: str | None, entries: list[Entry]) -> list[Any]:
-    """The columns of a new table."""
+    """Return the columns for a new table."""
     keys = [key] if key is not None else []
     if key is None:
         given = next((entry.key for entry in entries if entry.key is not None), None)
@@ -257,6 +268,6 @@ def _made(sa: Any, wanted: Mapping[str, Any], key: str | None, entries: list[Ent
 
 
 def _addition(database: Database, table: Any, column: Any) -> str:
-    """The statement that adds a column."""
+    """Return the statement that adds a column."""
     kind = column.type.compile(dialect=database.engine.dialect)
     return f"ALTER TABLE {database.quoted(table.name)} ADD COLUMN {database.quoted(column.name)} {kind}"

@@ -1,1 +1,1 @@
-"""Files in and out: logs, CSV, JSON Lines, Parquet; in folders and object stores."""
+"""File connectors for logs, CSV, JSON Lines and Parquet, in directories and object stores."""

@@ -1,13 +1,13 @@
-"""Rows of CSV as records: a JSON object each, with the names that the header has.
+"""Convert CSV rows to records, each a JSON object keyed by the column names in the header.
 
-    Orders of May                a title above the header is left out, as empty rows are
-    id;city;price                between columns stands , or ; or | or a tab, whatever makes rows of one width
+    Orders of May                a title above the header is skipped, as are empty rows
+    id;city;price                the delimiter is , ; | or a tab, whichever gives rows of equal width
     007;Oulu;1.234,50            {"id":"007","city":"Oulu","price":"1.234,50"}
 
-Values stay the texts that they are: 007 is no number, and nobody knows what 1.234 is. An empty one is null. The header is
-looked for once, and stays with the position of its file.
+Values remain strings, because 007 is not a number and 1.234 depends on the locale. Empty values become null.
+The header is detected once and stored with the file's position.
 
-Sources: RFC 4180 (CSV); the line `sep=;` as Excel writes it.
+Sources: RFC 4180 (CSV); Excel's `sep=;` line.
 """
 
 from __future__ import annotations
@@ -25,29 +25,34 @@ from streamlog.errors import ConfigError
 from streamlog.record import Headers, Record
 
 SEPARATORS: Final = "\t;|,"
-"""Of equal ones the first: a comma often stands in numbers."""
+"""Candidate delimiters. The first wins a tie; the comma is last because it often appears in numbers."""
 HEAD_ROWS: Final = 1_000
-"""So many show how a file is written."""
+"""The number of rows sampled to detect the layout."""
 WESTERN: Final = "cp1252"
-"""What is no UTF-8 in the west: latin-1, and the signs that Windows has added."""
+"""The fallback encoding for input that is not UTF-8: Latin-1 plus the characters that Windows added."""
 _BLANK: Final = f'{SEPARATORS} \r"'
 _LETTER: Final = re.compile(r"[^\W\d_]")
 _OLD_MAC: Final = re.compile(rb"[^\r\n]*\r(?!\n|\Z)")
-"""A first line that ends so."""
+"""Matches a first line that ends in a bare carriage return."""
 _SAID: Final = re.compile(r"sep=(.)\s*", re.IGNORECASE)
 
 
 class Layout(NamedTuple):
-    """How a file is written, as its position keeps it."""
+    """The layout of a CSV file, as stored in its position."""
 
     separator: str
     columns: list[str]
     is_of_old_mac: bool = False
-    """Whether rows end with \\r alone."""
+    """Whether rows end in a bare carriage return."""
 
 
 def check_encoding(encoding: str, format: str | None) -> None:
-    """Raises ConfigError for what is none, or one in which a newline or a comma is more than a byte."""
+    """Validate the `encoding` option.
+
+    Raises:
+        ConfigError: The format is not CSV, the encoding is unknown, or it uses more than one byte for ASCII
+            characters such as a newline or comma.
+    """
     if format != "csv":
         raise ConfigError(
             f"encoding={encoding!r}; allowed: with format='csv'", option="encoding", value=encoding
@@ -66,12 +71,15 @@ def check_encoding(encoding: str, format: str | None) -> None:
 
 
 class CsvRecords:
-    """Splits the content of one file into records, as `file_records` has it."""
+    """A `file_records.Split` that converts the content of one CSV file to records."""
 
     def __init__(self, log: dict[str, Any], encoding: str | None, tell: Callable[[str], object]) -> None:
-        """log: what is remembered of the file; `layout` in it is ours.
+        """Create a splitter.
 
-        encoding: of what is no UTF-8.   tell: what its reader may wonder about.
+        Args:
+            log: The stored state of the file. This class owns its `layout` entry.
+            encoding: The encoding of input that is not UTF-8.
+            tell: A callback for warnings about the file.
         """
         self._log, self._encoding, self._tell = log, encoding, tell
 
@@ -87,7 +95,7 @@ class CsvRecords:
         if layout is None:
             head = texts[:HEAD_ROWS]
             if sum(bool(text.strip(_BLANK)) for text in head) < (1 if takes_record else 2):
-                return [], 0  # what is there may be a title, and more may come
+                return [], 0  # this may be only a title, so wait for more rows
             layout, begin = _layout(head)
             layout = layout._replace(is_of_old_mac=is_of_old_mac)
             texts = texts[begin:]
@@ -96,7 +104,7 @@ class CsvRecords:
         return [record for record in records if record is not None], size
 
     def look(self, head: bytes) -> None:
-        """Find the header of a file that was read by lines until now."""
+        """Detect the header of a file that was previously read as plain lines."""
         self(head, (), takes_line=True, takes_record=True)
 
     def _keep(self, layout: Layout) -> None:
@@ -137,12 +145,12 @@ def _western(row: bytes) -> str:
 
 
 def _cells(text: str, separator: str) -> list[str]:
-    """Raises csv.Error."""
+    """Split a row into cells. Raise `csv.Error` if it is malformed."""
     return next(csv.reader([text], delimiter=separator, skipinitialspace=True), [])
 
 
 def _layout(head: Sequence[str]) -> tuple[Layout, int]:
-    """How a file is written, and where the rows begin that are below its header."""
+    """Detect the layout and return it with the index of the first data row."""
     said = _SAID.fullmatch(head[0])
     first = 0 if said is None else 1
     tables = {
@@ -154,9 +162,9 @@ def _layout(head: Sequence[str]) -> tuple[Layout, int]:
     usual = filled[len(filled) // 2] if filled else 1
     for place, cells in enumerate(table):
         count = sum(map(bool, cells))
-        if count and (count * 2 > usual or not cells[0]):  # else it is a title
+        if count and (count * 2 > usual or not cells[0]):  # otherwise the row is a title
             return Layout(separator, _names(cells)), first + place + 1
-    return Layout(separator, ["value"]), first  # no row of it can be read
+    return Layout(separator, ["value"]), first  # no row could be parsed
 
 
 def _table(texts: Sequence[str], separator: str) -> list[list[str]]:
@@ -170,13 +178,13 @@ def _table(texts: Sequence[str], separator: str) -> list[list[str]]:
 
 
 def _commonest_width(table: Sequence[Sequence[str]]) -> tuple[int, int]:
-    """How many cells most rows have that have several, and how many rows that are."""
+    """Return the most common width among rows with several cells, and the number of rows that have it."""
     widths = Counter(len(cells) for cells in table if len(cells) > 1)
     return widths.most_common(1)[0] if widths else (1, 0)
 
 
 def _names(cells: Sequence[str]) -> list[str]:
-    """A name for each column, up to the last that has one, and no two alike in any letter case."""
+    """Return column names up to the last named column, made unique regardless of case."""
     names = [" ".join(cell.split()) for cell in cells]
     while not names[-1]:
         names.pop()

@@ -1,10 +1,11 @@
-"""What becomes a record in the content of a file: lines, rows of CSV, records of several lines, JSON documents.
+"""Split file content into records: lines, CSV rows, multiline records or JSON documents.
 
-    content, from the end of the last record on  ->  records in front, and how many bytes they take
+    content after the last record  ->  the complete records at its start, and their size in bytes
 
-What may still go on is left: it comes again, with more behind it.
+A trailing record that may be incomplete is not consumed. It is passed in again when more data is available.
 
-Source: `streamlog.documents` and `streamlog.json_records`, which `streamlog produce --format json` reads by.
+JSON is parsed by `streamlog.files.documents` and `streamlog.files.json_records`, as in `streamlog produce
+--format json`.
 """
 
 from __future__ import annotations
@@ -16,31 +17,34 @@ from typing import Final
 
 import msgspec
 
-from streamlog.documents import Documents, Entries
-from streamlog.json_records import BadLine, parse_json
+from streamlog.files.documents import Documents, Entries
+from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
 
 LINE_BYTES_MAX: Final = 1 << 24
 DOCUMENT_BYTES_MAX: Final = 1 << 28
-"""What is longer is cut: it is no line, and no document."""
+"""The size limits for a line and a document. Longer input is split."""
 
 Split = Callable[[bytes, Headers, bool, bool], tuple[list[Record], int]]
-"""From content, the headers that each record gets, and whether to take also the last line without its newline, and the
-last record without the next one's start, as nothing was written for a while."""
+"""A function `(content, headers, takes_line, takes_record)` that returns records and the bytes consumed.
+
+`headers` are added to every record. `takes_line` accepts a last line without a newline. `takes_record`
+accepts the last record before the next one has started, and is set when the file has been idle for a while.
+"""
 
 
 def lines(content: bytes, headers: Headers, takes_line: bool, takes_record: bool) -> tuple[list[Record], int]:
-    """Each line is a value."""
+    """Split content into one record per line."""
     found, size = _lines(content, takes_line)
     return [Record(value=line, headers=headers) for line in found], size
 
 
 _QUOTED: Final = re.compile(rb'(?:\A|(?<=[\n,;\t|]))"(?:[^"]|"")*(?:"(?=[\r\n,;\t|]|\Z)|\Z)')
-"""A field of CSV in quotes, whatever stands between fields. The last one may not be closed yet."""
+"""Matches a quoted CSV field with any supported delimiter. The last field may be unterminated."""
 
 
 def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool) -> tuple[list[Record], int]:
-    """Each line of CSV is a value, with the newlines that stand in quotes."""
+    """Split content into one record per CSV row, keeping newlines inside quoted fields."""
     if not any(line.count(b'"') & 1 for line in content.split(b"\n")):
         return lines(content, headers, takes_line, takes_record)
 
@@ -50,7 +54,7 @@ def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool)
 
     text = _QUOTED.sub(without_newlines, content)
     if len(content) > LINE_BYTES_MAX and b"\n" in text:
-        takes_line = False  # it is cut for a quote that nobody closes, and its last line goes on
+        takes_line = False  # an unclosed quote forced the split, and the last line is incomplete
     found, size = _lines(text, takes_line)
     ends = [0, *accumulate(len(line) + 1 for line in found)]
     values = [content[start : end - 1] for start, end in pairwise(ends)]
@@ -58,7 +62,7 @@ def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool)
 
 
 def lines_from(first_line: re.Pattern[bytes]) -> Split:
-    """Records of several lines, each beginning with one that matches."""
+    """Return a splitter for multiline records that each start with a line matching `first_line`."""
 
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
@@ -78,7 +82,10 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
 
 
 def documents(tell: Callable[[str], object]) -> Split:
-    """JSON documents, and the elements of arrays. What is no JSON is a value as it is, and `tell` is told why."""
+    """Return a splitter for JSON documents and array elements.
+
+    Invalid JSON becomes a record value unchanged, and `tell` is called with the reason.
+    """
 
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
@@ -90,7 +97,7 @@ def documents(tell: Callable[[str], object]) -> Split:
         size -= sum(len(line) + 1 for line in machine.unfinished)
         if takes_line:
             texts, size = texts + machine.end().texts, len(content)
-        elif left.rstrip().endswith((b"}", b"]")):  # if that ends a document, only a newline can follow
+        elif left.rstrip().endswith((b"}", b"]")):  # a complete document need not wait for its newline
             last = machine.take(Entries([0], [left])).texts
             if last and not machine.unfinished and all(map(_is_json, last)):
                 texts, size = texts + last, len(content)
@@ -108,7 +115,7 @@ def documents(tell: Callable[[str], object]) -> Split:
 
 
 def _lines(content: bytes, takes_line: bool) -> tuple[list[bytes], int]:
-    """The lines, and their size."""
+    """Return the lines and the number of bytes that they occupy."""
     found = content.split(b"\n")
     left = b"" if takes_line and found[-1] else found.pop()
     return found, len(content) - len(left)

@@ -1,15 +1,17 @@
-"""Topics into files: JSON Lines, CSV for spreadsheets, and texts as they are.
+"""Write topics to files as JSON Lines, CSV or plain text.
 
     report.jsonl              the records
-    report.jsonl.position     {"size": 4711, "positions": {...}}     how far they go, and which records those are
+    report.jsonl.position     {"size": 4711, "positions": {...}}     the committed file size and offsets
 
-What stands behind `size` was being written when somebody pulled the plug: it is cut off, and written again. So each
-record is there once. Without the file the position means nothing, and all is written anew.
+Data after `size` comes from a write that a crash interrupted. It is truncated and written again, so each
+record appears exactly once. If the data file is missing, the position is ignored and all records are written
+again.
 
-A record's value is JSON, or taken for a text. In CSV its fields are the columns: those that the file has in its first
-line, or else those of the first records. Texts that a spreadsheet would take for a formula get a `'` in front.
+A record's value is parsed as JSON, or else treated as a string. In CSV its fields are the columns, which come
+from the file's header or, for a new file, from the first records. Strings that a spreadsheet would interpret
+as a formula are prefixed with `'`.
 
-Sources: https://jsonlines.org, RFC 4180 (CSV); OWASP, CSV Injection.
+Sources: https://jsonlines.org; RFC 4180 (CSV); OWASP, CSV Injection.
 """
 
 from __future__ import annotations
@@ -21,25 +23,30 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.stores import S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath, open_text
+from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.record import Record
 
 POSITION: Final = ".position"
 Encode = Callable[[list[Record], str, bool], tuple[bytes, list[Refusal]]]
-"""From records, the path, and whether the file is empty, to what is appended."""
+"""A function `(records, path, is_empty)` that returns the bytes to append and the rejected records."""
 
 
 def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
-    """A sink that appends to a file.
+    """Create a sink that appends records to a file.
 
-    format: "jsonl"; "csv"; "text": each value as it is, and a newline. None = what the file's name ends in: .csv is CSV,
-            .log and .txt are text, all else is JSON Lines.
-    "s3://bucket/orders" is a folder there, which gets a file for each batch: nothing can be appended in a bucket.
+    Args:
+        path: The file to write. Objects in a bucket cannot be appended to, so a URL such as
+            `"s3://bucket/orders"` is treated as a directory that receives one file per batch.
+        format: `"jsonl"`, `"csv"` or `"text"` (each value unchanged, followed by a newline). By default it
+            follows the extension: CSV for `.csv`, text for `.log` and `.txt`, and JSON Lines otherwise.
+
+    Raises:
+        ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension.
     """
     name = os.path.expanduser(os.fspath(path))
     ending = os.path.splitext(name.partition("?")[0])[1].lower()
@@ -63,7 +70,7 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
 
 
 class _WholeFiles:
-    """Text, of which each file begins anew."""
+    """An adapter that lets `LakeSink` write each batch as a separate JSON Lines, CSV or text file."""
 
     def __init__(self, suffix: str, encode: Encode) -> None:
         self.suffix = suffix
@@ -72,12 +79,12 @@ class _WholeFiles:
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
         content, _ = self._encode(
             records, "", True
-        )  # with the columns of these very records nothing is refused
+        )  # the columns come from these records, so none is rejected
         return {"": content}, {}
 
 
 class FileSink:
-    """Appends records to a file, and keeps the positions behind them beside it."""
+    """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
     def __init__(self, path: str, encode: Encode) -> None:
         self._path = path
@@ -86,7 +93,7 @@ class FileSink:
         self._positions: dict[str, int] = {}
 
     def positions(self) -> Mapping[str, int]:
-        """The next offset of each place."""
+        """Return the next offset for each partition."""
         self._size, self._positions = None, {}
         if os.path.exists(self._path) and os.path.exists(self._path + POSITION):
             with open(self._path + POSITION, "rb") as file:
@@ -95,12 +102,16 @@ class FileSink:
         return self._positions
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Append, then say so. Raises Refused before anything is written."""
+        """Append records, then store the offsets.
+
+        Raises:
+            Refused: Some records were rejected. No records have been written.
+        """
         size = self._cut()
         content, refused = self._encode(records, self._path, size == 0)
         if refused:
             raise Refused(refused)
-        if self._size is None:  # else what is half written when somebody pulls the plug would stay
+        if self._size is None:  # store the size first, so that a torn first write can be truncated
             self._keep(size, self._positions)
         with open(self._path, "ab") as file:
             file.write(content)
@@ -109,7 +120,7 @@ class FileSink:
         self._keep(size + len(content), {**self._positions, **positions})
 
     def _cut(self) -> int:
-        """The size of the file, without what was not finished."""
+        """Truncate any uncommitted data and return the file size."""
         with open(self._path, "ab") as file:
             size = file.seek(0, os.SEEK_END)
             return size if self._size is None or size <= self._size else file.truncate(self._size)
@@ -125,7 +136,7 @@ class FileSink:
 
 
 def value_of(record: Record) -> Any:
-    """What a record says: its value as JSON, or as a text."""
+    """Return a record's value parsed as JSON, or as a string if it is not valid JSON."""
     if record.value is None:
         return None
     try:
@@ -147,7 +158,7 @@ def _json_line(value: bytes | None) -> bytes:
         return msgspec.json.encode(value.decode("utf-8", "replace"))
     return (
         msgspec.json.encode(decoded) if b"\n" in value or b"\r" in value else value
-    )  # as it is: also long numbers
+    )  # single-line values are written unchanged, which preserves long numbers
 
 
 def _texts(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
@@ -164,7 +175,7 @@ def _csv_rows(records: list[Record], path: str, is_new: bool) -> tuple[bytes, li
     cells_of = [_cells(record) for record in records]
     if not columns and records:
         columns = list(dict.fromkeys(name for cells in cells_of for name in cells))
-        if not columns:  # nothing but empty objects: the columns are still to come
+        if not columns:  # all objects are empty, so the columns are not known yet
             return b"", []
         rows.append(csv_row(columns).encode())
     for record, cells in zip(records, cells_of, strict=True):
@@ -178,7 +189,7 @@ def _csv_rows(records: list[Record], path: str, is_new: bool) -> tuple[bytes, li
 
 
 def _cells(record: Record) -> dict[str, Any]:
-    """The fields of a record, by the columns they belong to."""
+    """Return a record's fields by column name."""
     value = value_of(record)
     fields = value if isinstance(value, dict) else {"value": value}
     return {csv_cell(name): field for name, field in fields.items()}

@@ -1,17 +1,22 @@
-"""Log files, line by line, through rotation, truncation and compression.
+"""Tail log files across rotation, truncation and compression.
 
-    logs/app.log  --rename--> app.log.1 --gzip--> app.log.2.gz     the same log: read on where it was
-                  --copy----> app.log.1, then truncated            the copy is the old log, the file a new one
+    logs/app.log  --rename--> app.log.1 --gzip--> app.log.2.gz     the same log: resume at its position
+                  --copy----> app.log.1, then truncated            the copy is the old log; the file is new
 
-A log is known by its inode as long as the 256 bytes before the position are what they were. Where they are not, the file
-was truncated, or has taken the inode of another: a new log, from its start. A file with an unknown inode is an older log
-if it has such bytes of it, and the name that rotation gives: longer than before, or the same (a file replaced by itself,
-grown). Each log keeps a few such marks: a copy may be shorter than what was read before the truncation.
+A log is identified by its inode as long as the 256 bytes before its position are unchanged. If they differ,
+the file was truncated or the inode was reused, and the file is read from the start as a new log.
+
+A file with an unknown inode continues a known log if it contains the same bytes at a recorded position and
+its name could result from rotation. That name is either longer than the old one or identical to it (a file
+replaced by a longer version of itself). Each log keeps several marks, pairs of a position and a digest,
+because a copy may be shorter than the data read before the truncation.
 
     position: {"7": {"path": "logs/app.log", "inode": 1234, "marks": [[bytes, digest], ...]}, ...}
 
-A line is complete with its newline. Lines that come between a copy and the truncation are lost by whoever rotates so.
-Source: `streamlog.files` for what is packed or in UTF-16; logrotate(8) for names and ways.
+A line is complete once its newline is written. With copytruncate rotation, lines written between the copy and
+the truncation are lost.
+
+Sources: `streamlog.files` for compressed and UTF-16 input; logrotate(8) for file names and rotation methods.
 """
 
 from __future__ import annotations
@@ -25,8 +30,6 @@ from hashlib import blake2b
 from stat import S_ISREG
 from typing import Any, BinaryIO, Final
 
-from streamlog.clock import SystemClock
-from streamlog.connectors.files.csv_cells import SPREADSHEETS
 from streamlog.connectors.files.csv_records import CsvRecords, check_encoding
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -39,24 +42,26 @@ from streamlog.connectors.files.file_records import (
 )
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, StreamlogError
-from streamlog.files import FilePath, Report, odd_line_end, open_binary
+from streamlog.files import FilePath, Report, line_ending_warning, open_binary
+from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.record import Record
 from streamlog.runtime import INFO, WARNING, Logger
+from streamlog.runtime.clock import SystemClock
 
 MARK_BYTES: Final = 256
 MARKS_MAX: Final = 4
 CHUNK_BYTES: Final = 1 << 20
 QUIET_MS: Final = 2_000
-"""A record of several lines is over when its file has not grown for so long."""
+"""A multiline record is considered complete once its file has not grown for this long."""
 _CSV: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
 INODES: Final = 1 << 64
-"""More than a disk has."""
+"""An upper bound on inode numbers, used to combine a device and an inode into one integer."""
 GONE_MAX: Final = 100
-"""So many logs are remembered whose files are gone: a packed copy may come later."""
+"""The number of logs to remember after their files disappear, since a compressed copy may appear later."""
 
 Log = dict[str, Any]
 Signature = tuple[int, int, int]
-"""Inode, size, time of the last change."""
+"""A file's inode, size and modification time."""
 
 
 def files(
@@ -67,15 +72,22 @@ def files(
     complete: bool = False,
     encoding: str | None = None,
 ) -> FileSource:
-    """A source of lines: files, folders with all that is below them, and patterns such as "logs/*.log".
+    """Create a source that tails files.
 
-    first_line: a regular expression that the first line of each record matches, for records of several lines such as
-                stack traces: r"^\\d{4}-". What does not match belongs to the record before.
-    format:     "json": documents, on a line each or over several, and the elements of arrays, as
-                `streamlog produce --format json` takes them; "csv": rows, as JSON objects with the names of the header.
-                None: lines.
-    complete:   a last line counts without its newline. Not for files that somebody still writes.
-    encoding:   of CSV that is no UTF-8 and has no byte order mark. None: Windows-1252, which has latin-1.
+    Args:
+        paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
+        first_line: A regular expression that matches the first line of each multiline record, such as
+            `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record.
+        format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
+            --format json` does. `"csv"` reads rows as JSON objects keyed by the header. By default each line
+            is a record.
+        complete: Whether to accept a last line without a newline. Do not use this for files that are still
+            being written.
+        encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
+            Windows-1252, which covers Latin-1.
+
+    Raises:
+        ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
     """
     if format not in (None, "json", "csv") or (format and first_line):
         allowed = "'json', 'csv'; without it also first_line"
@@ -102,7 +114,11 @@ def files(
 
 
 class FileSource:
-    """A source of lines. `unfinished` are the files whose end was left for later when they were last looked at."""
+    """A source that tails files.
+
+    Attributes:
+        unfinished: The files that ended in an incomplete record when they were last read.
+    """
 
     def __init__(
         self,
@@ -116,7 +132,7 @@ class FileSource:
         self._paths = paths
         self._is_json, self._is_csv, self._encoding = format == "json", format == "csv", encoding
         self._waits = first_line is not None
-        """A record may go on in the next line."""
+        """Whether a record may continue on the next line."""
         self._split: Split = lines
         if self._is_json:
             self._split = documents(lambda why: self._tell(f"has a line that became a value as it is: {why}"))
@@ -134,17 +150,17 @@ class FileSource:
         self._by_inode = {log["inode"]: log for log in self._logs.values() if log["inode"]}
         self._live: dict[int, str] = {}
         self._seen: dict[str, Signature] = {}
-        """Files that have nothing for us until they change, or another log loses its file."""
+        """Files to skip until they change or another log loses its file."""
 
     def __call__(self, position: Mapping[str, Log] | None) -> Iterator[Batch]:
-        """Read on behind a position, for ever."""
+        """Yield batches indefinitely, resuming after `position`."""
         self._begin(position or {})
         while True:
             is_news = False
             found = self._look()
             live = {signature[0]: path for path, signature in found}
             if self._live.keys() - live.keys():
-                self._seen = {}  # what was its copy may be all that is left of it
+                self._seen = {}  # a skipped copy may now be the only remaining file of a log
             self._live, seen = live, self._seen
             for path, signature in found:
                 if self._seen.get(path) == signature:
@@ -154,8 +170,8 @@ class FileSource:
                         is_news = True
                         yield records, self._logs
                 except FileNotFoundError:
-                    is_news = True  # rotated away under our eyes: look again
-                except (OSError, StreamlogError) as error:  # perhaps it is being packed just now
+                    is_news = True  # rotated during the read, so scan again
+                except (OSError, StreamlogError) as error:  # the file may be in the middle of compression
                     self._seen[path] = signature
                     self._logger.log(INFO, "%s is left out until it changes: %s", path, error)
             if not is_news and self._seen is seen:
@@ -163,7 +179,7 @@ class FileSource:
                 yield [], self._logs
 
     def _look(self) -> list[tuple[str, Signature]]:
-        """All files there are, the one that was written first in front."""
+        """Return all matching files, ordered by modification time with the oldest first."""
         found = []
         devices: dict[int, int] = {}
         for path in _expanded(self._paths):
@@ -173,15 +189,15 @@ class FileSource:
                 continue
             if S_ISREG(status.st_mode):
                 inode = status.st_ino
-                if devices.setdefault(inode, status.st_dev) != status.st_dev:  # each disk counts its own
+                if devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
                     inode += status.st_dev * INODES
                 found.append((status.st_mtime_ns, path, inode, status.st_size))
         return [(path, (inode, size, changed_ns)) for changed_ns, path, inode, size in sorted(found)]
 
-    # -- reading -------------------------------------------------------------------------------------------------------
+    # -- reading ---------------------------------------------------------------------------------------------
 
     def _read(self, path: str, signature: Signature) -> Iterator[list[Record]]:
-        """What a file has behind the position of its log."""
+        """Yield a file's records after the position of its log."""
         inode, _, changed_ns = signature
         log = self._log_of(path, inode)
         self.unfinished.discard(path)
@@ -202,13 +218,13 @@ class FileSource:
             before = file.read(min(position, MARK_BYTES))
             rest = b""
             while True:
-                # As much as is left over: what is long is not looked at again and again.
+                # Double the buffer so that a long record is not rescanned many times.
                 chunk = file.read(max(CHUNK_BYTES, len(rest)))
                 if not _is_behind(file, position + len(rest), (before + rest)[-MARK_BYTES:]):
                     raise FileNotFoundError(f"{path} was truncated while it was read")
                 rest += chunk
-                # Nobody writes on in a packed file.
-                is_whole = self._complete or "unpacked" in "".join(packed)
+                # Compressed files are never appended to.
+                is_whole = self._complete or "decompressed" in "".join(packed)
                 bytes_max = DOCUMENT_BYTES_MAX if self._is_json else LINE_BYTES_MAX
                 is_cut = len(rest) > bytes_max or (not chunk and is_whole)
                 records, size = split(rest, headers, is_cut, is_cut or (not chunk and is_quiet))
@@ -229,7 +245,7 @@ class FileSource:
             self._seen[path] = signature
 
     def _csv_records(self, path: str, inode: int, log: Log) -> CsvRecords:
-        """What splits a file by the header that it has, or had when it was begun."""
+        """Return a CSV splitter that uses the file's stored header, detecting it if necessary."""
         found = CsvRecords(log, self._encoding, self._tell)
         if log["marks"][-1][0] and "layout" not in log:
             with _opened(path, inode) as file:
@@ -238,7 +254,7 @@ class FileSource:
 
     def _tell_line_end(self, content: bytes) -> None:
         line, newline, _ = content.partition(b"\n")
-        told = odd_line_end(line, not newline)
+        told = line_ending_warning(line, not newline)
         if told is not None and not (self._is_json and newline):
             self._tell(told)
         elif self._split is lines and line.strip() in (b"[", b"{"):
@@ -247,15 +263,18 @@ class FileSource:
             )
 
     def _tell(self, text: str) -> None:
-        """Say once what readers of the records may wonder about."""
+        """Log a warning about the current file. Each source logs only its first warning."""
         if not self._has_told:
             self._has_told = True
             self._logger.log(WARNING, "%s %s", self._path, text)
 
-    # -- which log a file is -------------------------------------------------------------------------------------------
+    # -- log identity ----------------------------------------------------------------------------------------
 
     def _log_of(self, path: str, inode: int) -> Log | None:
-        """The log that a file goes on with, or a new one; None for the copy of a file that is still there."""
+        """Return the log that a file continues, or a new log.
+
+        Return `None` if the file is a copy of another file that still exists.
+        """
         own = self._by_inode.get(inode)
         if own is not None:
             if _holds(path, inode, own):
@@ -282,13 +301,16 @@ class FileSource:
         return new
 
     def _release(self, log: Log) -> None:
-        """Its file is that of another log from now on."""
+        """Detach a log from its inode, which now belongs to another log."""
         if self._by_inode.pop(log["inode"], None) is not None:
             self._seen = {}
         log["inode"] = 0
 
     def _forget(self) -> None:
-        """Drop the oldest of the logs whose files are gone. Not while all are: their disk may be."""
+        """Evict the oldest logs whose files were deleted.
+
+        Nothing is evicted while all files are missing, because their disk may only be unmounted.
+        """
         gone = [name for name, log in self._logs.items() if log["inode"] not in self._live]
         if self._live:
             for name in gone[:-GONE_MAX]:
@@ -296,7 +318,7 @@ class FileSource:
 
 
 def _expanded(paths: list[str]) -> Iterator[str]:
-    """The files that are meant, each once. Hidden ones only by their names."""
+    """Yield each matching file once. Hidden files are included only if they are named explicitly."""
     found: dict[str, None] = {}
     for given in paths:
         for path in (
@@ -312,7 +334,7 @@ def _expanded(paths: list[str]) -> Iterator[str]:
 
 
 def _opened(path: str, inode: int, report: Report | None = None) -> BinaryIO:
-    """The content of a file. Raises FileNotFoundError if another one has come to its place."""
+    """Open a file's decoded content. Raise `FileNotFoundError` if another file has replaced it."""
     file = open_binary(path, report)
     if os.stat(path).st_ino != inode % INODES:
         file.close()
@@ -325,7 +347,7 @@ def _digest(content: bytes) -> str:
 
 
 def _digests(path: str, inode: int, positions: Iterable[int]) -> dict[int, str]:
-    """The digest of the bytes before each position that the file reaches, in one way forward."""
+    """Return the digest of the bytes before each position that the file reaches, in one forward pass."""
     found: dict[int, str] = {}
     before, at = b"", 0
     with _opened(path, inode) as file:
@@ -343,7 +365,10 @@ def _digests(path: str, inode: int, positions: Iterable[int]) -> dict[int, str]:
 
 
 def _is_behind(file: BinaryIO, position: int, before: bytes) -> bool:
-    """Whether what was just read from a position on still stands behind these bytes. Packed files are not written on."""
+    """Return whether the bytes just before `position` still equal `before`.
+
+    This is always true for compressed files, which are not appended to.
+    """
     try:
         return os.pread(file.fileno(), len(before), position - len(before)) == before
     except io.UnsupportedOperation:
@@ -351,13 +376,13 @@ def _is_behind(file: BinaryIO, position: int, before: bytes) -> bool:
 
 
 def _holds(path: str, inode: int, log: Log) -> bool:
-    """Whether a file has what was read of its log last."""
+    """Return whether a file contains the bytes that were last read from `log`."""
     position, digest = log["marks"][-1]
     return not position or _digests(path, inode, [position]).get(position) == digest
 
 
 def _may_become(path: str, other: str) -> bool:
-    """Whether rotation makes the second name of the first: app.log, app.log.1, app-20260102.log.gz."""
+    """Return whether rotation could rename `path` to `other`, as in app.log.1 or app-20260102.log.gz."""
     if path == other:
         return True
     folder, name = os.path.split(path)
@@ -366,16 +391,16 @@ def _may_become(path: str, other: str) -> bool:
 
 
 def _continues(log: Log, path: str, digests: Mapping[int, str]) -> bool:
-    """Whether a file has the last bytes of a log that it reaches."""
+    """Return whether a file matches the last of the log's marks that it is long enough to reach."""
     reached = [mark for mark in log["marks"] if mark[0] in digests]
     if not reached or digests[reached[-1][0]] != reached[-1][1]:
         return False
-    # Under its old name it is the log only if it has all of it: two logs may begin with the same line.
+    # Under the same name the file must contain the whole log: two logs may share a first line.
     return log["path"] != path or (reached[-1] is log["marks"][-1] and reached[-1][0] >= MARK_BYTES)
 
 
 def _is_beginning(path: str, inode: int, other: str, other_inode: int) -> bool:
-    """Whether all of a file stands at the beginning of another."""
+    """Return whether the whole content of a file is a prefix of another file."""
     with _opened(path, inode) as file:
         size = 0
         while content := file.read(CHUNK_BYTES):

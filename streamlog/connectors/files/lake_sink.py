@@ -1,19 +1,20 @@
-"""Topics into folders and buckets full of files, each record once.
+"""Write topics exactly once to files in a directory or bucket.
 
     orders-0-00000000000000000000-5c1f7d9a03be.parquet     topic, partition, first offset
     orders-0-00000000000000100000-5c1f7d9a03be.parquet
     _positions/orders-0-5c1f7d9a03be.json                  {"offset": 200000, "writing": [], ...}
 
-A batch becomes a file, or one for each folder it belongs to. Their names are noted before they are written, and the
-offset behind them once they all are there. After a kill in between, whoever goes on takes away what was noted, and writes
-it anew. So nobody ever sees a row twice, and files may be merged, moved or deleted by others.
+A batch becomes one file per destination directory. The file names are recorded before the files are written,
+and the next offset is recorded once all of them exist. If the process is killed in between, the next worker
+deletes the recorded files and writes them again. Readers therefore never see duplicate rows, and other tools
+may merge, move or delete the files.
 
 Invariants:
- 1. `offset` never stands behind a record that is in no file.
- 2. Files with records from `offset` on are those of `writing`.
+ 1. `offset` never advances past a record that has not been written to a file.
+ 2. Every file with records at or after `offset` is listed in `writing`.
 
-Not implemented: object stores cannot compare and swap here. A worker that stood still for longer than its group waits for
-it, just between asking for the position and writing, may write what its successor has written.
+Not implemented: compare-and-swap on object stores. A worker that stalls for longer than its group's timeout
+between reading the position and writing may duplicate its successor's output.
 """
 
 from __future__ import annotations
@@ -30,29 +31,33 @@ from streamlog.connectors.running.sink_connector import BatchLimits
 from streamlog.record import Record
 
 POSITIONS: Final = "_positions"
-"""Readers of whole folders leave out what begins with `_`."""
+"""The directory for positions. Tools that read whole directories skip names that start with `_`."""
 
 NAME_MAX: Final = 180
-"""So much of a topic's name is in those of its files: file systems allow 255 bytes."""
+"""The maximum length of the topic part of a file name. File systems limit names to 255 bytes."""
 FILES: Final = BatchLimits(records_max=100_000, bytes_max=64 * 1024 * 1024, ms_max=60_000)
-"""How large files get unless somebody says."""
+"""The default limits for one file."""
 
 
 Encoded = tuple[dict[str, bytes], dict[str, str]]
-"""Folders with the content of a file in each ("" = none), and the columns that are known from then on."""
+"""The file content for each directory (`""` for the root), and the updated column types."""
 
 
 class Format(Protocol):
-    """What files hold."""
+    """A file format for `LakeSink`."""
 
     suffix: str
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
-        """What files are made of these records. columns: those of the files there. Raises Refused."""
+        """Encode records as files. `columns` holds the column types of the existing files.
+
+        Raises:
+            Refused: Some records cannot be encoded.
+        """
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a partition is."""
+    """The stored progress of one partition."""
 
     place: str = ""
     offset: int = 0
@@ -61,19 +66,19 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class LakeSink:
-    """Writes each batch as files of its own, and keeps the positions beside them."""
+    """A sink that writes each batch to new files and stores the offsets alongside them."""
 
     def __init__(self, store: Store, format: Format, batch_limits: BatchLimits = FILES) -> None:
         self.batch_limits = batch_limits
         self._store = store
         self._format = format
         self._progress: dict[str, Progress] = {}
-        """By place, which is connector, partition and the topic's id."""
+        """The progress by place, a string that identifies the connector, partition and topic ID."""
         self._columns: dict[str, dict[str, str]] = {}
-        """By topic: those of its files, whichever partition has brought them."""
+        """The column types of each topic's files, merged across its partitions."""
 
     def positions(self) -> Mapping[str, int]:
-        """The next offset of each place."""
+        """Return the next offset for each partition."""
         self._progress, self._columns = {}, {}
         for name in self._store.names(POSITIONS):
             progress = self._read(name)
@@ -81,7 +86,11 @@ class LakeSink:
         return {place: progress.offset for place, progress in self._progress.items()}
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write files, then say so. Raises Refused before anything is written."""
+        """Write files, then store the offsets.
+
+        Raises:
+            Refused: Some records were rejected. Nothing has been written.
+        """
         parts: dict[str, list[Record]] = {}
         for record in records:
             parts.setdefault(f"{record.topic}-{record.partition}", []).append(record)
@@ -149,5 +158,5 @@ def _positions_of(place: str) -> str:
 
 
 def _mark(place: str) -> str:
-    """The place in short: a topic made anew, and another connector, write no file of the same name."""
+    """Return a short hash of `place`, so that recreated topics and other connectors use distinct names."""
     return blake2b(place.encode(), digest_size=6).hexdigest()

@@ -1,12 +1,12 @@
-"""Topics as Parquet files, for DuckDB, pandas, Spark and all others that read them.
+"""Write topics as Parquet files for DuckDB, pandas, Spark and other readers.
 
     {"city": "Ulm", "amount": 7}    ->    key | city | amount | _partition | _offset | _timestamp
 
-Fields of JSON values are columns; what is no object is the column `value`. Each column keeps the type that its first
-values had: whole numbers may become fractions, any other value that does not fit is refused. A new field is a new column
-of the files from then on. Lists and objects are JSON text.
+The fields of a JSON object become columns, and any other value goes into the column `value`. A column keeps
+the type of its first values, except that integers may widen to floats. Other values that do not fit are
+rejected. A new field adds a column to all later files. Lists and objects are stored as JSON strings.
 
-Sources: Apache Parquet and pyarrow; Hive's folders `field=value`, with its name for what is missing.
+Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its name for missing values.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ TAKEN: Final[Mapping[str, frozenset[type]]] = {
     TRUTH: frozenset({NoneType, bool}),
     TEXT: frozenset({NoneType, bool, int, float, str, list, dict}),
 }
-"""What a column holds, the narrowest first."""
+"""The Python types that each column type accepts, narrowest first."""
 
 Row = dict[str, Any]
 
@@ -55,13 +55,19 @@ def parquet(
     file_bytes_max: int = FILES.bytes_max,
     file_ms_max: int = FILES.ms_max,
 ) -> LakeSink:
-    """A sink that writes Parquet files into a folder, or a bucket: "lake/", "s3://bucket/orders".
+    """Create a sink that writes Parquet files to a directory or bucket.
 
-    partition_by:     fields that folders are named after, such as "country": country=de/.
-    by_day:           a folder for each day of the records' timestamps (UTC): day=2026-12-24/.
-    file_records_max, file_bytes_max, file_ms_max:
-                      a file is written when so many records or bytes have come, or the first of them has waited so long.
-    Raises            ConfigError.
+    Args:
+        place: The destination, such as `"lake/"` or `"s3://bucket/orders"`.
+        partition_by: The fields to partition by. For example, `"country"` creates `country=de/`.
+        by_day: Whether to partition by the UTC date of the record timestamp, as in `day=2026-12-24/`.
+        file_records_max: Write a file once this many records are buffered.
+        file_bytes_max: Write a file once this many bytes are buffered.
+        file_ms_max: Write a file once the oldest buffered record has waited this many milliseconds.
+
+    Raises:
+        ConfigError: A limit is not a positive integer, `by_day` is combined with a partition field named
+            `day`, or pyarrow is not installed.
     """
     fields = [partition_by] if isinstance(partition_by, str) else list(partition_by)
     if by_day and DAY in fields:
@@ -86,7 +92,7 @@ def parquet(
 
 
 class ParquetFormat:
-    """Records as Parquet."""
+    """The Parquet file format for `LakeSink`."""
 
     suffix = ".parquet"
 
@@ -99,12 +105,16 @@ class ParquetFormat:
         self._by_day = by_day
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
-        """The files of these records by folder, and the columns that are known from then on. Raises Refused."""
+        """Return the file content for each directory, and the updated column types.
+
+        Raises:
+            Refused: Some records do not fit the columns or cannot be partitioned.
+        """
         rows = [{KEY: key_of(record), **fields_of(record)} for record in records]
         refused: dict[int, ValueError] = {}
         folders = self._folders(records, rows, refused)
         arrays, kinds = {}, dict(columns)
-        shapes = dict.fromkeys(map(tuple, rows))  # few, as a rule
+        shapes = dict.fromkeys(map(tuple, rows))  # usually only a few
         for name in dict.fromkeys(chain(columns, *shapes)):
             values = [row.get(name) for row in rows]
             if name in PLACE:
@@ -123,7 +133,7 @@ class ParquetFormat:
     def _folders(
         self, records: list[Record], rows: list[Row], refused: dict[int, ValueError]
     ) -> dict[str, list[int]]:
-        """Which records belong where."""
+        """Group record indexes by destination directory."""
         if not self._partition_by and not self._by_day:
             return {"": [*range(len(rows))]}
         folders: dict[str, list[int]] = {}
@@ -135,7 +145,11 @@ class ParquetFormat:
         return folders
 
     def _folder(self, record: Record, row: Row) -> str:
-        """Where a record belongs. What the folders say is taken out of its row. Raises ValueError."""
+        """Return a record's directory and remove the partition fields from its row.
+
+        Raises:
+            ValueError: No directory name can be built for the record.
+        """
         said: Row = {}
         if self._by_day:
             if DAY in row:
@@ -154,14 +168,14 @@ class ParquetFormat:
         return "".join(folders)
 
     def _array(self, name: str, values: list[Any], kind: str, refused: dict[int, ValueError]) -> Any:
-        """A column. What does not fit into it is refused, and counted by its number."""
+        """Build an Arrow column. Values that do not fit are added to `refused` by index."""
         taken, of_kind = TAKEN[kind], self._arrow.type_for_alias(kind)
         if kind == TEXT:
             values = [one if one is None or type(one) is str else _json(one) for one in values]
         if taken.issuperset(map(type, values)):
             try:
                 return self._arrow.array(values, of_kind)
-            except (self._arrow.ArrowInvalid, OverflowError):  # a whole number would become another one
+            except (self._arrow.ArrowInvalid, OverflowError):  # an integer does not fit exactly
                 pass
         for number, value in enumerate(values):
             try:
@@ -199,7 +213,7 @@ def _day(record: Record) -> str | None:
 
 
 def _kind(found: set[type], known: str | None) -> str | None:
-    """What a column is, by the types of its values. None: it was always null, and is none yet."""
+    """Infer a column's type from its value types. Return `None` if it has only ever been null."""
     found -= {NoneType}
     if not found:
         return known

@@ -1,11 +1,14 @@
-"""Where sinks put whole files: a folder, or a bucket of an object store that speaks S3.
+"""Storage for sinks that write whole files: a local directory or an S3-compatible bucket.
 
-    lake/     s3://bucket/orders     s3://KEY:SECRET@bucket/orders?endpoint_override=127.0.0.1:9000&scheme=http
+    lake/
+    s3://bucket/orders
+    s3://KEY:SECRET@bucket/orders?endpoint_override=127.0.0.1:9000&scheme=http
 
-A file appears whole or not at all. In a folder it is written beside its place and renamed; an object store shows what is
-complete. Keys, region and endpoint come from the URL, or from where AWS's own tools have them.
+Files appear atomically. In a directory, a file is written under a temporary name and then renamed; an object
+store exposes only complete objects. Credentials, region and endpoint come from the URL or from the standard
+AWS configuration.
 
-Source: pyarrow's S3FileSystem, whose `from_uri` says what a URL may hold.
+Source: pyarrow's S3FileSystem, whose `from_uri` defines the URL syntax.
 """
 
 from __future__ import annotations
@@ -24,29 +27,29 @@ DRAFT: Final = ".new"
 
 
 class Store(Protocol):
-    """Files by names such as "day=2026-12-24/orders.parquet"."""
+    """A collection of files addressed by relative names such as `day=2026-12-24/orders.parquet`."""
 
     def put(self, name: str, content: bytes) -> None:
-        """Write a file, or replace it."""
+        """Create or replace a file."""
 
     def get(self, name: str) -> bytes | None:
-        """What a file holds; None if there is none."""
+        """Return a file's content, or `None` if it does not exist."""
 
     def delete(self, name: str) -> None:
-        """Take a file away, if it is there."""
+        """Delete a file if it exists."""
 
     def names(self, folder: str) -> list[str]:
-        """The names of all files in a folder."""
+        """Return the names of all files in a directory."""
 
 
 def store_at(place: FilePath) -> Store:
-    """The folder or bucket of this name. Nothing is asked before it is used."""
+    """Return the store for a directory path or S3 URL. It is not accessed until first use."""
     name = os.fspath(place)
     return Bucket(name) if name.startswith(S3) else Folder(os.path.expanduser(name))
 
 
 class Folder:
-    """A folder of this machine, made if it is missing."""
+    """A local directory, which is created if it does not exist."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -66,7 +69,7 @@ class Folder:
         os.replace(draft, path)
         directory = os.open(folder, os.O_RDONLY)
         try:
-            os.fsync(directory)  # else a position may outlive its records when the power goes
+            os.fsync(directory)  # otherwise a position could survive a power loss without its records
         finally:
             os.close(directory)
 
@@ -91,13 +94,13 @@ class Folder:
         return [f"{folder}/{name}" for name in found if not name.endswith(DRAFT)]
 
     def _draft(self, path: str) -> str:
-        """Hidden, so that nobody reads it before it is whole."""
+        """Return a hidden temporary path, so that readers never see a partial file."""
         folder, name = os.path.split(path)
         return os.path.join(folder, f".{name}{DRAFT}")
 
 
 class Bucket:
-    """A bucket, or what stands below a name in it."""
+    """An S3 bucket, or a prefix within one."""
 
     def __init__(self, url: str) -> None:
         self._fs = library("pyarrow.fs", "connectors to object stores need pyarrow", "arrow", "place")
@@ -108,7 +111,7 @@ class Bucket:
         return re.sub(r"//[^/]*@", "//", self._url).partition("?")[0]
 
     def _at(self, name: str) -> tuple[Any, str]:
-        """The client and a file's name there. The first call may ask the store for its region."""
+        """Return the client and a file's full path. The first call may query the store for its region."""
         if self._opened is None:
             self._opened = self._fs.FileSystem.from_uri(_with_endpoint(self._url))
         client, base = self._opened
@@ -139,7 +142,7 @@ class Bucket:
 
 
 def _with_endpoint(url: str) -> str:
-    """The URL with the server that the environment names; pyarrow would send the keys to Amazon."""
+    """Add the endpoint from the environment to the URL. Otherwise pyarrow would send credentials to AWS."""
     endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
     if not endpoint or "endpoint_override=" in url:
         return url

@@ -1,1 +1,1 @@
-"""Topics of one cluster copied to another."""
+"""Mirroring of topics from one cluster to another."""

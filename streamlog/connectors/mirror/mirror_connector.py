@@ -1,10 +1,11 @@
-"""A mirror as a connector: topics of another cluster, with their options, records and committed offsets, kept up to date.
+"""A connector that continuously mirrors another cluster's topics, configuration and committed offsets.
 
-    worker.source("orders", connectors.mirror("kafka://broker:9092"), to="orders")      one topic of the same name
+    worker.source("orders", connectors.mirror("kafka://broker:9092"), to="orders")    # one topic, same name
     worker.source("copy", connectors.mirror("kafka://broker:9092", ["orders", "log-*"]))
 
-It is `mirror_run`, in a worker's hands: what was begun by `streamlog mirror` goes on here, and the other way round.
-Records stay as they are in every respect, so there is nothing to transform, and no record to refuse.
+The connector runs `mirror_run` in a worker. It shares its positions with the `streamlog mirror` command, so
+either can resume where the other stopped. Records are copied unchanged, so transforms and dead-letter topics
+are not supported.
 """
 
 from __future__ import annotations
@@ -31,24 +32,30 @@ OPTIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
 
 
 def mirror(source: Cluster | str, topics: Wanted = None, *, groups: Wanted = None) -> MirrorSource:
-    """A source that copies topics of another cluster, each record exactly once; see `streamlog.mirror`.
+    """Create a source that copies topics from another cluster exactly once. See `streamlog.mirror`.
 
-    source: a cluster, a directory, which may be in use, or `kafka://host:port`.
-    topics: names, also with `*`, or a pattern; None = the one that the worker is told by `to`, or all.
-    groups: whose committed offsets are copied, likewise; `[]` = nobody's.
+    Args:
+        source: A cluster, a directory (which may be in use) or `kafka://host:port`.
+        topics: Topic names, which may contain `*`, or a compiled regular expression. Defaults to the topic
+            passed to `Worker.source` as `to`, or to all topics if there is none.
+        groups: The consumer groups whose committed offsets are copied, in the same forms as `topics`.
+            Defaults to all groups. Pass `[]` to copy none.
+
+    Returns:
+        A source to pass to `Worker.source`.
     """
     return MirrorSource(source, topics, groups)
 
 
 class MirrorSource(msgspec.Struct, frozen=True):
-    """What to mirror."""
+    """The cluster, topics and consumer groups to mirror."""
 
     source: Any
     topics: Any
     groups: Any
 
     def connector(self, cluster: Cluster, name: str, options: Options, to: str | None) -> MirrorConnector:
-        """What copies it into a cluster. Raises ConfigError."""
+        """Create the connector that mirrors into `cluster`. Raise `ConfigError` for unsupported options."""
         if to is not None and self.topics is not None:
             raise ConfigError(
                 f"connector {name!r}: to={to!r}, and the mirror names its topics itself; allowed: one of them",
@@ -64,23 +71,23 @@ class MirrorSource(msgspec.Struct, frozen=True):
                 )
         if to is None:
             return MirrorConnector(cluster, name, options, self, [])
-        if to not in cluster.topics:  # sinks may be about to read it
+        if to not in cluster.topics:  # create it now, because a sink may be about to read it
             with ExitStack() as stack:
                 stack.enter_context(Mirror(self.opened(stack), cluster, [to], groups=[])).begin()
         return MirrorConnector(cluster, name, options, msgspec.structs.replace(self, topics=[to]), [to])
 
     def opened(self, stack: ExitStack) -> Cluster:
-        """The cluster that is mirrored."""
+        """Return the source cluster. If it was given as a string, open it and register it with `stack`."""
         return stack.enter_context(open_source(self.source)) if isinstance(self.source, str) else self.source
 
 
 class MirrorConnector(Connector):
-    """Runs a mirror until it is stopped, or has copied all that is there."""
+    """A connector that runs a mirror until it is stopped or has copied all available records."""
 
     kind = "source"
 
     def offsets(self) -> dict[TopicPartition, int]:
-        """The next offset of the source that is copied, by partition."""
+        """Return the next source offset to copy for each partition."""
         with ExitStack() as stack:
             source = self.subject.opened(stack)
             positions = Positions(self.cluster, source.cluster_id)
@@ -90,7 +97,7 @@ class MirrorConnector(Connector):
             return {tp: point.source for tp, point in points.items() if point is not None}
 
     def alter_offsets(self, offsets: Mapping[TopicPartition, int] | None) -> None:
-        """Raises IllegalStateError: the copy would have gaps, or records twice."""
+        """Raise `IllegalStateError`, because changing the offsets would cause gaps or duplicates."""
         raise IllegalStateError(
             f"connector {self.name!r} is a mirror, and goes on behind what was copied; to copy a topic again, delete it "
             "here"
@@ -103,7 +110,11 @@ class MirrorConnector(Connector):
                 pass
 
     def _is_copied(self, source: Cluster) -> bool:
-        """Copy what comes. Once that is to end: all that is there by then, and say so."""
+        """Run the mirror once and return whether the connector is done.
+
+        If asked to finish while following the source, return `False`. The next call then copies up to the
+        current end offsets and returns `True`.
+        """
         subject, follows = self.subject, not self.is_ending
         with Mirror(source, self.cluster, subject.topics, groups=subject.groups, follow=follows) as run:
             run.begin()

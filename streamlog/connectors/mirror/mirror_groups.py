@@ -1,13 +1,14 @@
-"""Committed offsets of the source, as offsets of the target: a group goes on there where it was, and skips nothing.
+"""Translate committed offsets from source to target, so that a group can resume without skipping records.
 
-    committed 7 --point before it (5, 4)--> 2 records from 5 up to 7 --the record behind 2 from 4 on--> 6
+    committed 7 --previous point (5, 4)--> 2 records in [5, 7) --skip 2 target records from 4--> 6
 
-Where that cannot be counted (the target was compacted, or has deleted since) the offset lies before the right one, by as
-many offsets as there are markers of transactions in between: the group reads a few records again. A group that is ahead
-of what was copied stands at the end of the copy. An offset in the target only ever moves forward, and not while the
-group has members there: who has moved over has the say.
+If the records cannot be counted because the target has compacted or deleted them, the result is too low by
+the number of transaction markers in between, and the group rereads a few records. A group that is ahead of
+the mirror is positioned at the end of the copy. Target offsets only move forward. They are left alone while
+the group has members in the target, because consumers that have migrated take precedence.
 
-Source: KIP-382 and KIP-545 (MirrorMaker 2's checkpoints and its offset sync), which repeat up to a whole stretch.
+Based on MirrorMaker 2's checkpoints and offset sync (KIP-382, KIP-545), which can repeat up to a whole sync
+interval.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ READING: Final[dict[str, Any]] = {
 
 
 class GroupOffsets:
-    """Brings the committed offsets of groups over."""
+    """Copy the committed offsets of consumer groups from the source to the target."""
 
     def __init__(self, source: Cluster, target: Cluster, positions: Positions, wanted: Wanted) -> None:
         self._source = source
@@ -41,14 +42,14 @@ class GroupOffsets:
         self._positions = positions
         self._wanted = wanted
         self._done: dict[str, dict[Place, int]] = {}
-        """What was committed in the source when a group was last brought over whole."""
+        """Each group's source offsets at the time it was last synchronized completely."""
 
     def check(self) -> None:
-        """Raises ConfigError if a group that was named is not there."""
+        """Raise `ConfigError` if a requested group does not exist in the source."""
         chosen("groups", self._wanted, self._source.groups)
 
     def copy(self, places: Mapping[TopicPartition, Place]) -> dict[str, dict[TopicPartition, int]]:
-        """Commit in the target what changed in the source. Returns the offsets that were moved, by group."""
+        """Commit changed source offsets in the target. Return the offsets that moved, by group."""
         moved: dict[str, dict[TopicPartition, int]] = {}
         for name in chosen("groups", self._wanted, self._source.groups, required=False):
             offsets = self._source.consumer_group(name).offsets()
@@ -68,7 +69,7 @@ class GroupOffsets:
                 if ahead:
                     moved[name] = group.reset_offsets(ahead)
             except NonEmptyGroupError:
-                continue  # it has just got members
+                continue  # a member has just joined
             if all(self._is_copied(place, offset) for place, offset in committed.items()):
                 self._done[name] = committed
         return moved
@@ -78,7 +79,7 @@ class GroupOffsets:
         return newest is not None and offset <= newest.source
 
     def translated(self, place: Place, source_offset: int) -> int:
-        """Where a group goes on in the target that goes on at `source_offset` in the source: never behind that record."""
+        """Translate a source offset to a target offset. The result is never past the matching record."""
         point = self._positions.before(place, source_offset)
         if source_offset <= point.source or point == self._positions.newest(place):
             return point.target
@@ -87,7 +88,7 @@ class GroupOffsets:
         return self._behind(place.tp, point.target, records)
 
     def _behind(self, tp: TopicPartition, start: int, records: int) -> int:
-        """The offset behind so many records from `start` on, or one before that."""
+        """Return the target offset after `records` records from `start`, or a lower bound for it."""
         topic = self._target.topic(tp.topic)
         least = start + records
         if records == 0 or "compact" in topic.config["cleanup.policy"]:
@@ -103,11 +104,12 @@ class GroupOffsets:
                     continue
                 break
         begin = topic[tp.partition].log_start_offset
-        return max(begin, least) if begin > start else offset  # deleted meanwhile: too many were passed
+        # If records were deleted in the meantime, the loop has advanced too far.
+        return max(begin, least) if begin > start else offset
 
 
 def _count(consumer: Consumer, tp: TopicPartition, start: int, end: int) -> int:
-    """How many records there are from `start` up to `end`."""
+    """Count the records from `start` up to, but not including, `end`."""
     consumer.assign(tp)
     consumer.seek(tp, start)
     records = 0

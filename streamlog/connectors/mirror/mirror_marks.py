@@ -1,17 +1,18 @@
-"""Whether the source's log is still the one that was copied: marks of the last records, kept with the position.
+"""Detect a diverged source log, using marks (offset and CRC) of the last records that were copied.
 
-    copied   ... 196 197 198 199 | 200 ...     the point at 200 has marks of 196 to 199: offset, CRC
-    now      ... 196  .   .  199 | 200 ...     `.` = gone, which decides nothing; another record at 199: another log
+    copied   ... 196 197 198 199 | 200 ...     the point at 200 stores marks for 196 to 199
+    now      ... 196  .   .  199 | 200 ...     `.` = removed (inconclusive); a different 199 means divergence
 
-A record keeps its offset, timestamp, key, value and headers for as long as it is there, whichever replica is asked and
-whatever was compacted or deleted around it. So where another one has its offset, the log was restored from a backup and
-written to since, or cut by an unclean election: copying would go on in the middle of records that are not in the target.
+A record's offset, timestamp, key, value and headers never change, regardless of the replica that serves it
+and of compaction or deletion around it. A different record at a marked offset therefore means that the log
+was restored from a backup and written to since, or was truncated by an unclean leader election. Resuming
+would then skip records that are not in the target.
 
-Invariant: only what stands at the offset of a mark decides. What is found between marks does not: a replica that leads
-since may still have what another one had compacted away before it was copied.
+Invariant: only marked offsets are compared. Records between marks are ignored, because a new leader may still
+have records that the previous leader had compacted away before they were copied.
 
-Not implemented: leader epochs (KIP-320), which librdkafka does not ask for. A log whose last copied records are gone is
-taken for the one it was.
+Not implemented: leader epochs (KIP-320), which librdkafka does not request. If the last copied records have
+been removed, the log is assumed not to have diverged.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from zlib import crc32
 
 import msgspec
 
+from streamlog.backends.local.consumer import LocalBackend
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.consuming.local_backend import LocalBackend
 from streamlog.errors import CorruptRecordError, LogTruncationError, OffsetOutOfRangeError
 from streamlog.record import Record, TopicPartition
 
@@ -33,33 +34,37 @@ if TYPE_CHECKING:
     from streamlog.connectors.mirror.mirror_positions import Point
 
 MARKS_MAX: Final = 4
-"""More than one, as some of them may be compacted away, or have the marker of a transaction in their place."""
+"""Several marks are kept because a record may be compacted away or replaced by a transaction marker."""
 SILENCE_SECONDS: Final = 10
-"""What has not come by then, from brokers that answer, is damaged."""
+"""Records that responsive brokers do not return within this time are assumed to be corrupt."""
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """What tells a record of the source from another one at its offset."""
+    """A fingerprint that distinguishes a source record from another record at the same offset."""
 
     offset: int
     crc: int
 
 
 def mark_of(record: Record) -> Mark:
-    """The same for a record that was read in process and through Kafka, and for one that was made ready for Kafka."""
+    """Return a record's mark.
+
+    The mark is the same whether the record was read in process, read through Kafka or adjusted for sending to
+    Kafka.
+    """
     timestamp = max(1, record.timestamp)  # librdkafka cannot send 0
     parts = timestamp, record.key, record.value, record.headers
     return Mark(record.offset, crc32(msgspec.msgpack.encode(parts)))
 
 
 def marks_behind(newest: Point | None, records: Sequence[Record]) -> tuple[Mark, ...]:
-    """The marks to keep when these records are copied behind a point."""
+    """Return the marks to store after copying `records`, which follow the point `newest`."""
     before = () if newest is None else newest.marks
     return (*before, *map(mark_of, records[-MARKS_MAX:]))[-MARKS_MAX:]
 
 
 def require_copied_log(source: Cluster, points: Mapping[TopicPartition, Point]) -> None:
-    """Raises LogTruncationError where the source's log is not the one that was copied up to these points."""
+    """Raise `LogTruncationError` if the source log has diverged from what was copied up to `points`."""
     with source.consumer(auto_offset_reset="earliest", stop_at_end=True) as consumer:
         others = _others(source, consumer, points)
     if not others:
@@ -78,11 +83,11 @@ def require_copied_log(source: Cluster, points: Mapping[TopicPartition, Point]) 
 def _others(
     source: Cluster, consumer: Consumer, points: Mapping[TopicPartition, Point]
 ) -> dict[TopicPartition, tuple[int, str]]:
-    """The partitions whose log is another one: where that shows, and how."""
+    """Return the partitions that have diverged, each with an offset and a description."""
     begins, ends = consumer.beginning_offsets(points), consumer.end_offsets(points)
     others = {}
     for tp in [tp for tp, point in points.items() if point.source > ends[tp]]:
-        # Beside its owner a directory is read up to a high watermark that may be of a moment ago.
+        # A reader of a directory that another process owns may see a slightly stale high watermark.
         end, copied = source.topic(tp.topic)[tp.partition].log_end_offset, points[tp].source
         if copied > end:
             others[tp] = copied, f"ends at offset {end} in the source, but was copied up to {copied}"
@@ -99,7 +104,7 @@ def _compared(
     marks: Mapping[TopicPartition, Mapping[int, Mark]],
     begins: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, tuple[int, str]]:
-    """The partitions that have something else at a mark: its offset, and what."""
+    """Return the partitions that do not match their marks, each with an offset and a description."""
     consumer.assign(marks)
     for tp, offsets in marks.items():
         consumer.seek(tp, max(begins[tp], min(offsets)))
@@ -124,7 +129,7 @@ def _compared(
 
 
 def _ends_transaction(consumer: Consumer, tp: TopicPartition, offset: int) -> bool:
-    """Whether a transaction ends there. Kafka shows that to nobody."""
+    """Return whether there is a transaction marker at `offset`. Kafka hides markers from consumers."""
     engine = engine_of(consumer)
     assigned, backend = engine.assigned[tp], engine.backend
     if not isinstance(backend, LocalBackend):
@@ -137,7 +142,10 @@ def _ends_transaction(consumer: Consumer, tp: TopicPartition, offset: int) -> bo
 
 
 def _readable(consumer: Consumer) -> Iterator[Record]:
-    """Records up to the end, without damaged ones: they decide nothing, and a mirror that is behind them goes on."""
+    """Yield records up to the end of each partition, or up to its first corrupt record.
+
+    Corrupt records do not prove divergence, and must not stop a mirror that has already passed them.
+    """
     while not consumer.at_end:
         try:
             records = consumer.poll(SILENCE_SECONDS)
@@ -145,6 +153,6 @@ def _readable(consumer: Consumer) -> Iterator[Record]:
             consumer.pause(TopicPartition(error.topic, error.partition))
             continue
         if not records and not consumer.at_end:
-            consumer.end_offsets(consumer.assignment)  # raises where nobody answers
+            consumer.end_offsets(consumer.assignment)  # raises if the brokers are unreachable
             return
         yield from records

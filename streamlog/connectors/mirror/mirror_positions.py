@@ -1,19 +1,21 @@
-"""How far a mirror has come: kept in the target, in the transactions that hold the records it copied.
+"""Mirror positions, which are stored in the target in the same transactions as the copied records.
 
-    source offset  0 1 2 . . 5 6 . 8 | 9      `.` = a marker, or compacted
-    target offset  0 1 2     3 4   5 | 7      point (9, 7): what the source has from 9 on comes from 7 on in the target
+    source offset  0 1 2 . . 5 6 . 8 | 9      `.` = a transaction marker or a compacted record
+    target offset  0 1 2     3 4   5 | 7      point (9, 7): source offsets from 9 map to target offsets from 7
 
-The target's topic `__streamlog_mirror_<cluster id of the source>`, compacted, has for each partition its first point, and
-the last one of each stretch of STRETCH_OFFSETS offsets of the source. The newest is where to go on, if the source still
-has the log it had (see `mirror_marks`); the others translate committed offsets (see `mirror_groups`). Beside the points
-there are the options that each topic of the source had when they were last taken over.
+Points are stored in the target's compacted topic `__streamlog_mirror_<cluster id of the source>`. For each
+partition, it holds the first point and the last point in each range of `STRETCH_OFFSETS` source offsets. The
+mirror resumes from the newest point, provided that the source log has not diverged (see `mirror_marks`). The
+other points are used to translate committed offsets (see `mirror_groups`). The topic also holds the
+configuration of each source topic as of its last synchronization.
 
 Invariants:
- 1. A record and the point behind it are committed together, or neither is.
- 2. For a point (s, t): no record that the source had at or behind s stands before t in the target.
- 3. Only the holder of the transactional id of the topic's name writes here, and who copies reads after taking it over.
+ 1. A record and the point after it are committed atomically.
+ 2. For a point (s, t), no record with a source offset of s or higher has a target offset lower than t.
+ 3. Only the producer whose transactional ID is the topic's name writes to the topic. A mirror reads its
+    positions after it has taken over that ID.
 
-Source: KIP-382 (MirrorMaker 2), whose offset syncs these points resemble; its positions are kept elsewhere.
+Points resemble the offset syncs of MirrorMaker 2 (KIP-382), which stores its positions separately.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
@@ -38,16 +41,17 @@ PREFIX: Final = "__streamlog_mirror_"
 STRETCH_OFFSETS: Final = 10_000
 FIRST: Final = -1
 OPTIONS: Final = -2
-"""In the place of a stretch of a topic's first partition."""
-REPLICAS_MAX: Final = 3
+"""The range number under which a topic's configuration is stored, in the key of its first partition."""
 LOOK_MS: Final = 20
 TIMEOUT_MS: Final = 30_000
 
 
 class Point(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """What the source has from `source` on, the target has from `target` on.
+    """A pair of offsets: records from `source` onward are copied to the target from `target` onward.
 
-    marks:   of the records copied last. None if there are none, or an earlier version wrote the point.
+    Attributes:
+        marks: The marks of the last records copied. Empty if there are none, or if the point was written by a
+            version that did not store marks.
     """
 
     source: int
@@ -56,7 +60,10 @@ class Point(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
-    """A partition and its copy. Topics deleted and made anew, here or there, have other ids: copying begins anew."""
+    """A source partition and its copy.
+
+    A topic that is recreated on either side has a new ID, so copying starts again from the beginning.
+    """
 
     topic: str
     topic_id: str
@@ -69,7 +76,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Positions:
-    """The points of everything that was copied from one source into one target."""
+    """The points of all partitions mirrored from one source to one target."""
 
     def __init__(self, target: Cluster, source_id: str) -> None:
         self.topic = PREFIX + source_id
@@ -77,19 +84,22 @@ class Positions:
         self._points: dict[Place, dict[int, Point]] = {}
         self._newest: dict[Place, Point] = {}
         self.options: dict[Place, dict[str, str]] = {}
-        """By the first partition of a topic."""
+        """The last synchronized configuration of each topic, keyed by its first partition."""
 
     def __repr__(self) -> str:
         return f"<Positions {self.topic!r} {len(self._points)} partitions>"
 
     def make(self) -> None:
-        """Make their topic if it is not there."""
-        if self.topic not in self._target.topics:
-            replicas = min(REPLICAS_MAX, len(self._target.brokers))
-            self._target.create_topic(self.topic, 1, replicas, {"cleanup.policy": "compact"}, exist_ok=True)
+        """Create the positions topic if it does not exist."""
+        DerivedTopics(self._target).ensure(self.topic, 1, COMPACTED)
 
     def load(self, *, to_look: bool = False) -> None:
-        """Read them. `to_look`: without the transactional id; those behind an open transaction may be missing."""
+        """Read the stored points and topic configurations.
+
+        Args:
+            to_look: Read without holding the transactional ID. Points written after the start of an open
+                transaction may be missing.
+        """
         self._points, self._newest, self.options = {}, {}, {}
         if self.topic not in self._target.topics:
             return
@@ -112,7 +122,10 @@ class Positions:
                     self._keep(place, stretch, msgspec.json.decode(value, type=Point))
 
     def _wait_for_all(self, consumer: Consumer, tp: TopicPartition) -> None:
-        """Who took the id over has ended what was open; its marker may still be on its way to the readers."""
+        """Wait until the whole positions topic is visible to `read_committed` consumers.
+
+        Taking over the transactional ID ends any open transaction, but its marker may not be visible yet.
+        """
         runtime = runtime_of(self._target)
         deadline_ms = runtime.clock.monotonic_ms() + TIMEOUT_MS
         while consumer.end_offsets(tp)[tp] < self._target.topic(self.topic)[0].high_watermark:
@@ -126,20 +139,20 @@ class Positions:
 
     @property
     def topics(self) -> set[str]:
-        """The names of all topics that were copied."""
+        """The names of all topics that have been mirrored."""
         return {place.topic for place in self._points}
 
     def newest(self, place: Place) -> Point | None:
-        """Where to go on; None: nothing was ever copied."""
+        """Return the point to resume from, or `None` if the partition has never been mirrored."""
         return self._newest.get(place)
 
     def before(self, place: Place, source_offset: int) -> Point:
-        """The last point at or before an offset of the source, else the first one."""
+        """Return the last point at or before a source offset, or the first point if there is none."""
         points = sorted(self._points[place].values())
         return points[max(0, bisect_right(points, source_offset, key=lambda point: point.source) - 1)]
 
     def send(self, producer: Producer, points: Mapping[Place, Point]) -> None:
-        """Write points in the producer's transaction."""
+        """Write points as part of the producer's current transaction."""
         items = [
             (msgspec.json.encode((place, self._stretch(place, point))), msgspec.json.encode(point))
             for place, point in points.items()
@@ -147,7 +160,7 @@ class Positions:
         producer.send_many(self.topic, items)
 
     def keep(self, points: Mapping[Place, Point]) -> None:
-        """The transaction with these points is committed."""
+        """Add points to the cache after their transaction has been committed."""
         for place, point in points.items():
             self._keep(place, self._stretch(place, point), point)
 
@@ -155,7 +168,7 @@ class Positions:
         self._points.setdefault(place, {})[stretch] = self._newest[place] = point
 
     def keep_options(self, producer: Producer, options: Mapping[Place, dict[str, str]]) -> None:
-        """Write options in a transaction of their own."""
+        """Store topic configurations in a separate transaction."""
         items = [
             (msgspec.json.encode((place, OPTIONS)), msgspec.json.encode(one))
             for place, one in options.items()

@@ -1,8 +1,10 @@
-"""Records without a key for a compacted topic: their partitions stop there, and all others are copied to the end.
+"""Handling of records without a key, which a compacted target topic rejects.
 
-    transaction fails --is_why--> the first such record of each partition --next ones--> copied up to there
+An affected partition is copied up to its first such record. All other partitions are copied to the end.
 
-They come from a topic that was not compacted when they were written, or is not in the source.
+    transaction fails --is_why--> first keyless record per partition --> later transactions stop there
+
+Such records occur if the source topic is not compacted, or was not compacted when they were written.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Refusals:
-    """Where partitions stop."""
+    """The offsets at which partitions are blocked by a record without a key."""
 
     def __init__(self) -> None:
         self._offsets: dict[TopicPartition, int] = {}
@@ -27,7 +29,7 @@ class Refusals:
         return f"<Refusals {self._offsets}>"
 
     def is_why(self, reason: StreamlogError, parts: Mapping[TopicPartition, Sequence[Record]]) -> bool:
-        """Whether such records made a transaction with these parts fail; the next ones leave them out."""
+        """Return whether keyless records in `parts` caused the failure, and if so, block their partitions."""
         if not isinstance(reason, InvalidRecordError):
             return False
         found = {
@@ -42,7 +44,7 @@ class Refusals:
         return bool(new)
 
     def without(self, records: list[Record]) -> list[Record]:
-        """Those that may be copied."""
+        """Return the records that precede the blocked offset of their partition, if it has one."""
         if not self._offsets:
             return records
         return [
@@ -50,11 +52,11 @@ class Refusals:
         ]
 
     def position(self, tp: tuple[str, int], position: int) -> int:
-        """How far a partition is copied whose records were read up to `position`."""
+        """Return the consumer's `position`, capped at the offset at which the partition is blocked."""
         return min(position, self._offsets.get(tp, position))  # type: ignore[call-overload]
 
     def check(self) -> None:
-        """Raises InvalidRecordError where a partition was not copied to its end."""
+        """Raise `InvalidRecordError` if any partition is blocked."""
         if self._offsets:
             raise self._error()
 
@@ -71,7 +73,7 @@ class Refusals:
 
 
 def reason_of(error: StreamlogError) -> StreamlogError:
-    """A record's own failure, where it made a flush or a commit fail."""
+    """Return the record-level error that caused a flush or commit to fail, or else `error` itself."""
     cause = error.__cause__
     is_outer = isinstance(error, (DeliveryError, TransactionAbortableError))
     return cause if is_outer and isinstance(cause, StreamlogError) else error

@@ -1,18 +1,18 @@
-"""Copying topics from one cluster into another, each record exactly once, whatever ends it on the way.
+"""Copy topics from one cluster to another exactly once, even across crashes.
 
-    source --read committed--> records --------+--one transaction--> target: its topics, and the points behind
-                     where they end in it -----+                     what was copied (`mirror_positions`)
+    source --read committed--> records --------+--one transaction--> target: the topics, and the points
+                     their end offsets --------+                     after the records (`mirror_positions`)
 
-    begin: take over the transactional id --> read the points --> stand there
-    step:  one transaction                  --an error that may pass--> begin again
+    begin: take over the transactional ID --> read the points --> seek to them
+    step:  one transaction                --retriable error--> begin again
 
-Keys, values, headers, timestamps and partitions stay the same. Who mirrors the same source into the same target, later or
-at the same time, has the same transactional id: the newer one fences the older.
+Keys, values, headers, timestamps and partitions are preserved. All mirrors from the same source to the same
+target share one transactional ID, so a newer mirror fences an older one.
 
-Invariant: where to go on is read from the target after the transactional id was taken over; nothing is remembered across
-that.
+Invariant: the resume position is read from the target after the transactional ID is taken over. No position
+cached before that is used.
 
-Sources: KIP-98 (fencing), KIP-382 (MirrorMaker 2), KIP-618 (positions in the records' transaction).
+Based on KIP-98 (fencing), KIP-382 (MirrorMaker 2) and KIP-618 (positions in the records' transaction).
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from streamlog.client.cluster.connecting import connect
+from streamlog.backends.connecting import connect
+from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.internals import images_of, runtime_of
-from streamlog.client.cluster.remote import KAFKA
 from streamlog.client.producing.producer import backend_of
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_marks import marks_behind, require_copied_log
@@ -64,31 +64,33 @@ if TYPE_CHECKING:
 ResultT = TypeVar("ResultT")
 RECORDS_MAX: Final = 10_000
 BYTES_MAX: Final = 16 * 1024 * 1024
-"""What a transaction holds before it is committed; one fetch may lift it above."""
+"""The size at which a transaction is committed. The last fetch may exceed it."""
 BATCH_MS: Final = 100
 RECORD_BYTES_MAX: Final = 100 * 1024 * 1024
 ATTEMPTS_MAX: Final = 6
 PAUSE_MS: Final = 200
-"""Before the second attempt; twice as long before each further one."""
+"""The backoff before the second attempt. It doubles with each further attempt."""
 LOOK_MS: Final = 5_000
-"""How often `follow` looks for changed topics and committed offsets, if that takes no time."""
+"""The minimum interval between checks for changed topics and committed offsets when following."""
 LOOK_SHARE: Final = 20
-"""It takes a twentieth of the time at most: who has thousands of groups is not asked about them all the time."""
+"""Limits those checks to about a twentieth of the time, which matters with thousands of groups."""
 _MAY_PASS: Final = (
     TransactionAbortableError,
     OutOfOrderSequenceError,
     OffsetOutOfRangeError,
-    NoOffsetForPartitionError,  # of a topic made anew
+    NoOffsetForPartitionError,  # the topic was recreated
     StreamlogTimeoutError,
 )
 
 
 class MirrorReport(msgspec.Struct, frozen=True):
-    """What `mirror` has done, or, with `dry_run`, would do.
+    """The result of `mirror`, or the planned work if `dry_run` is set.
 
-    records:   how many were copied.
-    deleted:   offsets that the source had deleted before they were copied, by partition.
-    groups:    committed offsets in the target that were moved, by group.
+    Attributes:
+        topics: The mirrored topics.
+        records: The number of records copied.
+        deleted: For each partition, the number of offsets that the source deleted before they were copied.
+        groups: The committed offsets that were moved in the target, by group.
     """
 
     topics: tuple[MirroredTopic, ...]
@@ -98,7 +100,10 @@ class MirrorReport(msgspec.Struct, frozen=True):
 
 
 class Mirror:
-    """One run of a mirror, step by step; `mirror` takes them all. Leaving `with` ends it."""
+    """One run of a mirror, driven step by step.
+
+    `mirror` runs all the steps. The run ends when the `with` block exits.
+    """
 
     def __init__(
         self,
@@ -109,10 +114,11 @@ class Mirror:
         groups: Wanted = None,
         follow: bool = False,
     ) -> None:
-        """Looks at both sides and writes nothing.
+        """Inspect both clusters without writing to either.
 
-        Raises   ConfigError for names that are not there and clusters that cannot be mirrored into each other,
-                 InvalidPartitionsError where a topic has more partitions in the target.
+        Raises:
+            ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target.
+            InvalidPartitionsError: A topic has more partitions in the target than in the source.
         """
         self._source = source
         self._target = target
@@ -129,7 +135,7 @@ class Mirror:
         self._look_again_ms = 0
         self.records = 0
         self._gaps: dict[tuple[TopicPartition, int], int] = {}
-        """How many offsets were deleted before they were copied, by partition and where that began."""
+        """The number of offsets deleted before they were copied, by partition and start offset."""
         names = topics_of(source, topics)
         self._check_direction(names, source_id)
         self._positions.load(to_look=True)
@@ -169,7 +175,7 @@ class Mirror:
             )
 
     def _counted(self, topic: MirroredTopic, consumer: Consumer) -> MirroredTopic:
-        """The topic, with how much there is to copy."""
+        """Return `topic` with the number of offsets to copy and the options that will be omitted."""
         offsets = 0
         partitions = [place.tp for place in topic.places]
         begins, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
@@ -185,7 +191,7 @@ class Mirror:
         return {place.tp: place for topic in self.topics.values() for place in topic.places}
 
     def check(self) -> None:
-        """Raises LogTruncationError where the source's log is not the one that was copied: restored from a backup."""
+        """Raise `LogTruncationError` if the source log has diverged, for example after a restore."""
         newest = {tp: self._positions.newest(place) for tp, place in self._places.items()}
         try:
             require_copied_log(self._source, {tp: point for tp, point in newest.items() if point is not None})
@@ -193,12 +199,13 @@ class Mirror:
             require_same(self._source, [self.topics[str(error.topic)]])
             raise
 
-    # -- beginning -------------------------------------------------------------------------------------------
+    # -- starting --------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Make and grow topics as in the source, and stand where the last run ended.
+        """Create topics and add partitions to match the source, then seek to where the last run ended.
 
-        Raises   LogTruncationError: see `check`.
+        Raises:
+            LogTruncationError: The source log has diverged. See `check`.
         """
         self._positions.make()
         self.topics |= self._make_topics(self.topics.values())
@@ -206,7 +213,7 @@ class Mirror:
         self._take_over_options()
 
     def _make_topics(self, topics: Iterable[MirroredTopic]) -> dict[str, MirroredTopic]:
-        """Make or grow them in the target. Returns those that are new there."""
+        """Create or expand topics in the target. Return the topics that were created."""
         there = images_of(self._target, [topic.name for topic in topics])
         made = {}
         for topic in topics:
@@ -217,7 +224,10 @@ class Mirror:
         return made
 
     def _take_over_options(self) -> None:
-        """Changes of options since they were last taken over. Nothing else is touched: the target may have its own."""
+        """Apply the topic options that have changed in the source since the last synchronization.
+
+        Other options are left alone, because the target may have its own values for them.
+        """
         changed = {}
         for topic in self.topics.values():
             [place, *_] = topic.places
@@ -265,7 +275,7 @@ class Mirror:
     def _add_first_points(
         self, producer: Producer, places: Mapping[TopicPartition, Place], begins: Mapping[TopicPartition, int]
     ) -> None:
-        """Where partitions begin that were never copied, here and there."""
+        """Store the initial source and target offsets of partitions that have never been mirrored."""
         new = {tp: place for tp, place in places.items() if self._positions.newest(place) is None}
         if not new:
             return
@@ -281,23 +291,32 @@ class Mirror:
 
     @property
     def at_end(self) -> bool:
-        """Whether all is copied that was there when it began; with `follow` never."""
+        """Whether all records that existed at the start have been copied. Always false with `follow`."""
         if self._follow:
             return False
         return not self.topics or (self._consumer is not None and self._consumer.at_end)
 
     def step(self, wait_seconds: float = 1.0) -> int:
-        """Copy what is there in one transaction, waiting so long for it. Returns the number of records.
+        """Copy the available records in one transaction.
 
-        An error that may pass is answered by beginning anew, a few times. Raises ProducerFencedError: another mirror of
-        this source has taken over.
+        After a retriable error, the next step restarts from the stored positions. The error is raised after
+        `ATTEMPTS_MAX` consecutive failures.
+
+        Args:
+            wait_seconds: Maximum time to wait for records.
+
+        Returns:
+            The number of records copied.
+
+        Raises:
+            ProducerFencedError: Another mirror of the same source has taken over.
         """
         count = self._retried(lambda: self._copy(wait_seconds)) or 0
         self.records += count
         return count
 
     def _retried(self, action: Callable[[], ResultT]) -> ResultT | None:
-        """Do it. None: an error that may pass has struck, and the next step begins anew."""
+        """Return the result of `action`, or `None` after a retriable error. The next step then restarts."""
         try:
             result = action()
         except StreamlogError as error:
@@ -307,7 +326,7 @@ class Mirror:
             if not may_pass or isinstance(reason, LogTruncationError) or self._attempts >= ATTEMPTS_MAX:
                 raise reason.with_traceback(None) from None
             self._let_go()
-            self._look_again_ms = 0  # a topic may be gone
+            self._look_again_ms = 0  # a topic may have been deleted
             self._runtime.waiter().wait(PAUSE_MS * 2 ** (self._attempts - 1))
             return None
         self._attempts = 0
@@ -330,7 +349,7 @@ class Mirror:
             if 0 <= record.timestamp < least_ms:
                 record = msgspec.structs.replace(record, timestamp=least_ms)
             parts[TopicPartition(record.topic, record.partition)].append(record)
-        # Read by name: the records may be those of a topic that was made anew, from the middle of it on.
+        # Topics are fetched by name, so these records could come from the middle of a recreated topic.
         require_same(self._source, [self.topics[name] for name in {tp.topic for tp in parts}])
         try:
             self._write(consumer, producer, parts)
@@ -374,11 +393,11 @@ class Mirror:
         return records
 
     def copy_offsets(self) -> dict[str, dict[TopicPartition, int]]:
-        """Bring over what groups have committed; see `mirror_groups`. Returns what was moved in the target."""
+        """Copy committed offsets (see `mirror_groups`). Return the offsets that moved in the target."""
         return self._offsets.copy(self._places)
 
     def look_around(self) -> dict[str, dict[TopicPartition, int]]:
-        """While following: from time to time go by what has changed of the topics, and copy committed offsets."""
+        """Apply topic changes and copy committed offsets if a check is due. Called while following."""
         clock = self._runtime.clock
         began_ms = clock.monotonic_ms()
         if began_ms < self._look_again_ms:
@@ -395,17 +414,17 @@ class Mirror:
         known = set(self._places.values())
         new = [topic for topic in found if not known.issuperset(topic.places)]
         has_changed = bool(new) or len(found) < len(self.topics)
-        made = self._make_topics(new)  # before they are known: if it fails they are new the next time, too
+        made = self._make_topics(new)  # before updating `self.topics`, so that a failure is retried
         self.topics = {topic.name: self._since(made.get(topic.name, topic)) for topic in found}
         if has_changed:
-            self.refusals = Refusals()  # of a topic that may be another one now
+            self.refusals = Refusals()  # a blocked topic may have been recreated
         if has_changed or self._producer is None:
             self._stand()
         self._take_over_options()
         return self.copy_offsets()
 
     def _since(self, topic: MirroredTopic) -> MirroredTopic:
-        """A topic as it is now, with what is told of its beginning."""
+        """Return the current metadata of a topic, merged with the statistics from the start of the run."""
         before = self.topics.get(topic.name)
         if before is None or (before.topic_id, before.copy_id) != (topic.topic_id, topic.copy_id):
             return topic
@@ -418,7 +437,7 @@ class Mirror:
         )
 
     def _let_go(self) -> None:
-        """Close the clients. What they had open is aborted."""
+        """Close the clients, aborting any open transaction."""
         clients = self._producer, self._consumer
         self._producer = self._consumer = None
         with ExitStack() as stack:
@@ -428,7 +447,7 @@ class Mirror:
                 stack.callback(_close, client)
 
     def report(self, groups: Mapping[str, dict[TopicPartition, int]] | None = None) -> MirrorReport:
-        """What was done until now."""
+        """Return a report of the work done so far."""
         deleted: dict[TopicPartition, int] = defaultdict(int)
         for (tp, _), count in self._gaps.items():
             deleted[tp] += count
@@ -436,7 +455,7 @@ class Mirror:
 
 
 def _close(client: Any) -> None:
-    with suppress(StreamlogError):  # a producer tells of records whose transaction has told so already
+    with suppress(StreamlogError):  # the transaction has already reported these delivery failures
         client.close()
 
 
@@ -450,20 +469,33 @@ def mirror(
     dry_run: bool = False,
     on_progress: Callable[[int], object] | None = None,
 ) -> MirrorReport:
-    """Copy topics with their options, records and committed offsets into another cluster, each record exactly once.
+    """Copy topics, their configuration and committed offsets to another cluster.
 
-    source, target: clusters, or what `connect` takes: a directory, `kafka://host:port`. The source's directory may be in
-                    use.
-    topics:      names, also with `*`, or a pattern; None = all but internal ones.
-    groups:      whose committed offsets are copied, likewise; `[]` = nobody's.
-    follow:      go on until Ctrl-C, with new topics and changed ones too. False: up to the end of what is there now.
-    dry_run:     only say what there is to copy.
-    on_progress: called with the number of records after each transaction.
-    Run again, also after a kill, it goes on where it was.
-    Raises       InvalidPartitionsError where a topic has more partitions in the target, ConfigError,
-                 LogTruncationError: the source was restored from a backup that is older than the copy,
-                 ProducerFencedError: another mirror of this source has taken over, InvalidRecordError: a record has no
-                 key, and its topic is compacted in the target; other partitions are copied.
+    Each record is copied exactly once. A later call resumes where the previous one stopped, even after a
+    crash.
+
+    Args:
+        source: A cluster, a directory (which may be in use) or `kafka://host:port`.
+        target: A cluster, a directory or `kafka://host:port`.
+        topics: Topic names, which may contain `*`, or a compiled regular expression. Defaults to all topics
+            except internal ones.
+        groups: The consumer groups whose committed offsets are copied, in the same forms as `topics`.
+            Defaults to all groups. Pass `[]` to copy none.
+        follow: Keep copying until Ctrl-C is pressed, picking up new and changed topics. By default, stop at
+            the current end offsets.
+        dry_run: Report what would be copied without copying it.
+        on_progress: A function called after each transaction with the number of records in it.
+
+    Returns:
+        A report of the topics, records and offsets that were copied.
+
+    Raises:
+        ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target.
+        InvalidPartitionsError: A topic has more partitions in the target than in the source.
+        LogTruncationError: The source was restored from a backup that is older than the copy.
+        ProducerFencedError: Another mirror of the same source has taken over.
+        InvalidRecordError: A record has no key and its topic is compacted in the target. The other partitions
+            are still copied.
     """
     with ExitStack() as stack:
         opened_source = stack.enter_context(open_source(source)) if isinstance(source, str) else source
@@ -491,12 +523,15 @@ def _copy_all(run: Mirror, follow: bool, on_progress: Callable[[int], object] | 
 
 
 def open_source(url: str, **options: Any) -> Cluster:
-    """Connect to read: a directory beside whoever owns it."""
+    """Connect to the source. A directory is opened read-only, so another process may own it."""
     return connect(url, **options) if url.startswith(KAFKA) else connect(url, mode="r", **options)
 
 
 def open_target(url: str, *, dry_run: bool = False, **options: Any) -> Cluster:
-    """Connect to write, making a directory that is not there. With `dry_run` none is made, and none is taken."""
+    """Connect to the target, creating its directory if necessary.
+
+    With `dry_run`, a directory is neither created nor locked.
+    """
     from os.path import exists
 
     if url.startswith(KAFKA) or not dry_run:

@@ -1,10 +1,11 @@
-"""Which topics a mirror copies, and how they are made and kept in the target: same name, same partitions, same options.
+"""Select the topics to mirror, and give their copies the same name, partition count and configuration.
 
-Options that would change what is copied, that say how the source's own brokers work, or that the target does not know are
-left out. A topic that is there already keeps its own, and takes over only what is changed in the source from then on.
+Options are omitted if they would alter the copied records, are specific to the source's brokers or are
+unknown to the target. An existing target topic keeps its configuration and receives only later changes.
 
-Source: KIP-382, whose DefaultConfigPropertyFilter leaves out much the same. Its `sync.topic.configs.enabled` sets all
-others as they are in the source, changed or not: there a copy cannot keep records for longer than its source does.
+MirrorMaker 2's DefaultConfigPropertyFilter (KIP-382) omits a similar set. Its `sync.topic.configs.enabled`
+overwrites all other options whether or not they have changed, so its copies cannot have a longer retention
+than their source.
 """
 
 from __future__ import annotations
@@ -24,33 +25,38 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.topic import Topic
 
 Wanted: TypeAlias = str | Iterable[str] | Pattern[str] | None
-"""Names, in which `*`, `?` and `[...]` stand for others as in a shell; or a pattern; None = all."""
+"""Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
 
 INTERNAL: Final = "__"
 OTHERWISE: Final = frozenset(
     {
-        "message.timestamp.type",  # timestamps stay as they are: CreateTime
-        "message.timestamp.before.max.ms",  # old records are new there
+        "message.timestamp.type",  # use CreateTime, which preserves timestamps
+        "message.timestamp.before.max.ms",  # the target must accept old timestamps
         "message.timestamp.after.max.ms",
         "message.timestamp.difference.max.ms",
-        "leader.replication.throttled.replicas",  # ids of the source's brokers
+        "leader.replication.throttled.replicas",  # these refer to the source's broker IDs
         "follower.replication.throttled.replicas",
-        "unclean.leader.election.enable",  # what may be lost there is the target's to say
+        "unclean.leader.election.enable",  # the target sets its own durability policy
     }
 )
 MIN_REPLICAS: Final = "min.insync.replicas"
 
 
 class MirroredTopic(msgspec.Struct, frozen=True):
-    """A topic that is copied.
+    """A mirrored topic.
 
-    copy_id:    the id of the target's topic; empty while there is none.
-    replicas:   of each partition in the target: as many as in the source, if there are so many brokers.
-    options:    what was set for the topic in the source.
-    is_new:     the target did not have it.
-    lacking:    how many partitions the target's topic had to grow by.
-    offsets:    how many offsets of the source were not copied yet when the mirror began.
-    left_out:   options that the target's topic did not get.
+    Attributes:
+        name: The topic's name in both clusters.
+        topic_id: The ID of the source topic.
+        copy_id: The ID of the target topic, or an empty string if it does not exist yet.
+        partitions: The number of partitions in the source.
+        replicas: The replication factor in the target. A new topic gets that of the source, limited to the
+            number of brokers.
+        options: The configuration set on the source topic.
+        is_new: Whether the topic was missing from the target.
+        lacking: The number of partitions that had to be added to the target topic.
+        offsets: The number of source offsets that remained to be copied when the mirror started.
+        left_out: The options that were not applied to the target topic.
     """
 
     name: str
@@ -66,12 +72,15 @@ class MirroredTopic(msgspec.Struct, frozen=True):
 
     @property
     def places(self) -> list[Place]:
-        """Its partitions."""
+        """The topic's partitions."""
         return [Place(self.name, self.topic_id, self.copy_id, number) for number in range(self.partitions)]
 
 
 def chosen(kind: str, wanted: Wanted, there: Sequence[str], *, required: bool = True) -> list[str]:
-    """The names that are wanted. Raises ConfigError where one meets nothing, if it is `required`."""
+    """Return the names in `there` that match `wanted`.
+
+    If `required` is true, raise `ConfigError` for a name or wildcard that matches nothing.
+    """
     from fnmatch import fnmatchcase
 
     if wanted is None:
@@ -94,12 +103,12 @@ def chosen(kind: str, wanted: Wanted, there: Sequence[str], *, required: bool = 
 
 
 def topics_of(source: Cluster, wanted: Wanted) -> list[str]:
-    """The topics to copy; internal ones never."""
+    """Return the names of the topics to mirror. Internal topics are always excluded."""
     return chosen("topics", wanted, [name for name in source.topics if not name.startswith(INTERNAL)])
 
 
 def looked_up(source: Cluster, target: Cluster, names: Sequence[str]) -> list[MirroredTopic]:
-    """The topics as they are on both sides. Raises InvalidPartitionsError where the target has more partitions."""
+    """Describe topics in both clusters. Raise `InvalidPartitionsError` if a copy has more partitions."""
     there = images_of(target, names)
     brokers = len(target.brokers) if len(there) < len(names) else 0
     topics = []
@@ -138,7 +147,7 @@ def looked_up(source: Cluster, target: Cluster, names: Sequence[str]) -> list[Mi
 
 
 def require_same(source: Cluster, topics: Sequence[MirroredTopic]) -> None:
-    """Raises UnknownTopicOrPartitionError where a topic of the source was deleted and made anew."""
+    """Raise `UnknownTopicOrPartitionError` if a source topic has been deleted and recreated."""
     there = images_of(source, [topic.name for topic in topics])
     for topic in topics:
         if topic.name in there and there[topic.name].topic_id != topic.topic_id:
@@ -151,7 +160,10 @@ def require_same(source: Cluster, topics: Sequence[MirroredTopic]) -> None:
 def fitting_options(
     target: Cluster, options: Mapping[str, str | None], replicas: int
 ) -> tuple[dict[str, str | None], list[str]]:
-    """Those options of a topic that its copy gets (None: its default), and the names of the others."""
+    """Return the options to apply to the target topic, and the names of those to omit.
+
+    A value of `None` resets an option to its default.
+    """
     fitting: dict[str, str | None] = {}
     left_out: list[str] = []
     for option, value in sorted(options.items()):
@@ -168,18 +180,18 @@ def fitting_options(
 
 
 def make_topic(target: Cluster, topic: MirroredTopic) -> MirroredTopic:
-    """Make the target's topic. Returns it with the options that it did not get."""
+    """Create the target topic. Return `topic` with its `copy_id` and omitted options filled in."""
     options, left_out = fitting_options(target, topic.options, topic.replicas)
     try:
         made = target.create_topic(topic.name, topic.partitions, topic.replicas, options)
-    except ConfigError:  # its brokers are older, or have other ideas: which option do they refuse?
+    except ConfigError:  # the brokers may be older or stricter; find out which options they reject
         made = target.create_topic(topic.name, topic.partitions, topic.replicas)
         left_out += _set_options(made, options)
     return msgspec.structs.replace(topic, copy_id=made.topic_id, left_out=tuple(sorted(left_out)))
 
 
 def take_over_changes(target: Cluster, topic: MirroredTopic, before: Mapping[str, str]) -> MirroredTopic:
-    """Set in the target what was changed in the source since its options were `before`."""
+    """Apply to the target the options that differ between `before` and the source's current ones."""
     changes = {
         option: topic.options.get(option)
         for option in {**before, **topic.options}
@@ -192,7 +204,7 @@ def take_over_changes(target: Cluster, topic: MirroredTopic, before: Mapping[str
 
 
 def _set_options(topic: Topic, options: Mapping[str, str | None]) -> list[str]:
-    """Returns the names of those that the target's brokers refuse."""
+    """Set topic options, and return the names of those that the target's brokers reject."""
     try:
         topic.alter_config(options)
         return []

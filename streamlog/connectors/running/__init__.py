@@ -1,1 +1,1 @@
-"""What every connector does: threads, positions, retries, refusals."""
+"""The runtime shared by all connectors: threads, positions, retries and rejected records."""

@@ -1,13 +1,14 @@
-"""What source and sink connectors have in common: a thread, a state, and pauses that grow while the other side is away.
+"""The base class of source and sink connectors: thread, state and retries with exponential backoff.
 
     start --> RUNNING <--> PAUSED        pause, resume
                  | ^
-    an error that may pass: RETRYING, after 0.3 s, 0.6 s, ... for ever
-                 | any other: FAILED     restart
+    retriable error: RETRYING, after 0.3 s, 0.6 s, ... (indefinitely by default)
+                 | other error: FAILED   restart
                  v
-              STOPPED, or FINISHED: all is copied, and nobody wants more
+              STOPPED, or FINISHED: all requested data has been copied
 
-Source: Kafka Connect's states (WorkerTask); KIP-298 for the pauses. RETRYING and FINISHED are ours.
+The states follow Kafka Connect's WorkerTask and the backoff follows KIP-298. RETRYING and FINISHED are
+specific to streamlog.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.connectors.running.redacting import told
 from streamlog.connectors.running.refusals import Refusals, Refused, RefusedRecordError
 from streamlog.errors import (
@@ -34,6 +36,7 @@ from streamlog.runtime import ERROR, INFO, WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.connectors.running.options import Options
     from streamlog.runtime import Task as ThreadTask
 
@@ -41,30 +44,39 @@ RUNNING, PAUSED, RETRYING = "RUNNING", "PAUSED", "RETRYING"
 FAILED, STOPPED, FINISHED = "FAILED", "STOPPED", "FINISHED"
 
 TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", default=())
-"""By the sink connector that runs in this thread. What is logged there must not come back to it."""
+"""The topics read by this thread's sink connector. The thread's log records must not be sent to them."""
 RETRY_MS: Final = 300
 STOP_MS_MAX: Final = 30_000
-"""So long `stop` waits for a function that does not come back."""
+"""Maximum time that `stop` waits for a source or sink function to return."""
 
 _MISTAKES: Final = (
     *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, MemoryError, NameError),
     *(RuntimeError, SyntaxError, TypeError, ValueError, Refused, RefusedRecordError),
 )
-"""They come again however often one tries. What libraries for networks and databases raise is none of them."""
+"""Errors that a retry cannot fix. The errors of network and database libraries are not among them."""
 _PASSING: Final = (
     *(CommitFailedError, DeliveryError, DiskFullError, StreamlogTimeoutError, TransactionAbortableError),
 )
 
 
 def may_pass(error: Exception) -> bool:
-    """Whether the same may succeed later."""
+    """Return whether the operation that raised `error` may succeed if it is retried."""
     if isinstance(error, StreamlogError):
         return error.retriable or isinstance(error, _PASSING)
     return not isinstance(error, _MISTAKES)
 
 
+def has_assignment(consumer: Consumer) -> bool:
+    """Return whether a group member has received its assignment, which may be empty.
+
+    The group's state does not show this: it is already Stable while the assignment waits for the next poll.
+    """
+    membership = engine_of(consumer).membership
+    return membership is not None and membership.is_settled
+
+
 class Connector:
-    """One connector. What its thread does is `_work`, in the two kinds."""
+    """The base class of connectors. Sources and sinks implement `_work`, which runs in their thread."""
 
     kind: str
 
@@ -79,9 +91,9 @@ class Connector:
         self.error: str | None = None
         self.failure: ConnectorError | None = None
         self.is_fenced = False
-        """It has failed because somebody else runs it now."""
+        """Whether the connector failed because another worker took it over."""
         self.is_ending = False
-        """It ends when it has copied all that is there."""
+        """Whether the connector should finish once it has copied all available data."""
         self.refusals = Refusals(name, options)
         self.cluster = cluster
         self._options = options
@@ -94,24 +106,24 @@ class Connector:
         self._retry_ms = 0
         self._away_since_ms = 0
 
-    # -- for the worker ------------------------------------------------------------------------------------------------
+    # -- called by the worker --------------------------------------------------------------------------------
 
     @property
     def has_ended(self) -> bool:
-        """Whether it does nothing more by itself."""
-        is_ending = self.state in (FAILED, STOPPED, FINISHED)  # its thread has only to come back
+        """Whether the connector's thread has exited or was never started."""
+        is_ending = self.state in (FAILED, STOPPED, FINISHED)  # the thread is about to exit
         return self._thread is None or self._thread.join(STOP_MS_MAX if is_ending else 0)
 
     def details(self) -> dict[str, Any]:
-        """What the source or sink says of itself."""
+        """Return the details that the source or sink reports, if it has a `details` method."""
         tell = getattr(self.subject, "details", None)
         try:
             return dict(tell()) if callable(tell) else {}
-        except Exception as error:  # its other side may be away
+        except Exception as error:  # the external system may be unavailable
             return {"error": told(error)}
 
     def start(self) -> None:
-        """Begin, or begin again, where the last run has stopped."""
+        """Start the connector, resuming from where the previous run stopped."""
         if not self.has_ended:
             raise IllegalStateError(f"connector {self.name!r} still runs; stop it first")
         self.is_stopping = False
@@ -129,7 +141,7 @@ class Connector:
         self._waiter.set()
 
     def stop(self) -> None:
-        """End after the batch that is under way."""
+        """Stop the connector after its current batch."""
         self.ask_to_stop()
         if self._thread is not None and not self._thread.join(STOP_MS_MAX):
             self._log.log(
@@ -140,10 +152,10 @@ class Connector:
         self.is_stopping = True
         self._waiter.set()
 
-    # -- its thread ----------------------------------------------------------------------------------------------------
+    # -- connector thread ------------------------------------------------------------------------------------
 
     def _work(self) -> None:
-        """Copy until there is nothing more to do."""
+        """Copy records until the connector finishes or is stopped."""
         raise NotImplementedError
 
     def _live(self) -> None:
@@ -160,7 +172,7 @@ class Connector:
             self._fail(error)
 
     def goes_on(self) -> bool:
-        """Whether there is work. Waits while the connector is paused, unless it is to end."""
+        """Return whether to continue copying. Block while paused, unless asked to stop or finish."""
         while self.is_paused and not self.is_stopping:
             if self.is_ending:
                 return False
@@ -174,7 +186,7 @@ class Connector:
         self._waiter.wait(1000)
 
     def _sleep(self, ms: int) -> None:
-        """Wait, but not for one who is to stop."""
+        """Sleep for `ms` milliseconds, or until the connector is asked to stop."""
         until_ms = self._runtime.clock.monotonic_ms() + ms
         while not self.is_stopping and (left_ms := until_ms - self._runtime.clock.monotonic_ms()) > 0:
             self._waiter.wait(left_ms)
@@ -188,7 +200,7 @@ class Connector:
             self._log.log(INFO, "connector %s goes on", self.name)
 
     def _pause_after(self, error: Exception) -> int:
-        """How long to wait before the next try. Raises the error if there is to be none."""
+        """Return the backoff in milliseconds, or re-raise `error` if it should not be retried."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._retry_ms:
             self._away_since_ms = now_ms
@@ -207,7 +219,7 @@ class Connector:
     def _fail(self, error: BaseException) -> None:
         self.error = told(error)
         self.is_fenced = isinstance(error, (ProducerFencedError, InvalidProducerEpochError))
-        # A new error with the old one's traceback: its text and its causes may hold passwords.
+        # Keep only the traceback: the original error's message and causes may contain passwords.
         self.failure = ConnectorError(
             f"connector {self.name!r} has failed: {self.error}", connector=self.name
         ).with_traceback(error.__traceback__)

@@ -1,21 +1,22 @@
-"""Dead letters: records that somebody could not deal with, in a topic of their own, until they are sent again.
+"""Dead-letter queues (DLQs): topics that hold records that could not be processed, so they can be resent.
 
-    t --> a sink, a group, a streams program --refused--> letters: the record, and why in `__connect.errors.*`
-    ^------------------------------------------- resend(cluster, "letters") <---'
+    t --> sink, group or streams app --rejected--> letters: the record, with `__connect.errors.*` headers
+    ^------------------------------- resend(cluster, "letters") <---'
 
-Streams programs write the same headers, but for their beginning: `__streams.errors.*`.
+Streams applications write the same headers with the prefix `__streams.errors.`.
 
-Source: Kafka Connect's DeadLetterQueueReporter (KIP-298).
+Modeled on Kafka Connect's DeadLetterQueueReporter (KIP-298).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics
 from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConfigError
 from streamlog.record import Headers, Record
@@ -27,36 +28,49 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "__connect.errors."
 VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
-"""The header of a letter whose value was too large to be kept."""
+"""The header that marks a dead letter whose value was too large to store or was no longer available."""
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Room for the headers of the largest record."""
+"""Large enough for the largest record plus the error headers."""
 _ABOUT: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 
 
 class Resent(msgspec.Struct, frozen=True):
-    """What `resend` has done: how many records went to each topic, and how many letters it left out."""
+    """The result of `resend`.
+
+    Attributes:
+        topics: The number of records sent to each topic.
+        skipped: The number of dead letters that were skipped.
+    """
 
     topics: dict[str, int]
     skipped: int
 
 
 def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
-    """The headers of a dead letter, but for the record's own."""
+    """Return the error headers for a dead letter, without the record's original headers."""
     kind = f"{type(error).__module__}.{type(error).__qualname__}"
     told = {**facts, "exception.class.name": kind, "exception.message": without_passwords(str(error))}
     return tuple((PREFIX + name, str(value).encode()) for name, value in told.items())
 
 
-def make_topic(cluster: Cluster, topic: str) -> None:
-    """Make a topic for dead letters, if it is missing."""
+def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
+    """Create a dead letter topic if it is missing, replicated like the topics that the records come from."""
     if topic not in cluster.topics:
-        cluster.create_topic(topic, config={"max.message.bytes": LETTER_BYTES_MAX}, exist_ok=True)
+        config = {**EVENT_TIME, "cleanup.policy": "delete", "max.message.bytes": str(LETTER_BYTES_MAX)}
+        DerivedTopics(cluster, inputs).create(topic, None, config)
 
 
 def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], None]:
-    """An `on_error` for `group.run` and `cluster.process`: records that fail go to this topic, and the others go on.
+    """Create an error handler that sends failed records to a dead-letter topic so processing can continue.
 
-    The topic is made if it is missing. A letter is there before the record's offset is committed.
+    Each dead letter is written before the offset of the failed record is committed.
+
+    Args:
+        cluster: The cluster that holds the records and the dead-letter topic.
+        topic: The dead-letter topic. It is created if it does not exist.
+
+    Returns:
+        A function to pass as `on_error` to `group.run` or `cluster.process`.
     """
     make_topic(cluster, topic)
     lock = new_lock()
@@ -68,10 +82,10 @@ def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], 
                 producers.append(cluster.producer())
         facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset}
         headers = (*own_headers(record), *headers_about(facts, error))
-        for raw in cluster.topic(record.topic)[record.partition].read(record.offset, 1):  # as bytes again
+        for raw in cluster.topic(record.topic)[record.partition].read(record.offset, 1):  # the raw bytes
             if raw.offset == record.offset:
                 break
-        else:  # deleted since it was read
+        else:  # the record was deleted after it was consumed
             raw, headers = Record(timestamp=record.timestamp), (*headers, VALUE_LEFT_OUT)
         producers[0].send(topic, raw.value, raw.key, headers=headers, timestamp=raw.timestamp).result()
 
@@ -79,18 +93,29 @@ def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], 
 
 
 def own_headers(letter: Record) -> Headers:
-    """The headers that a record had before it failed."""
+    """Return a record's original headers, without the error headers."""
     return tuple(header for header in letter.headers if not _ABOUT.fullmatch(header[0]))
 
 
 def resend(cluster: Cluster, topic: str, to: str | None = None, *, skip: bool = False) -> Resent:
-    """Send dead letters again, to the topics and partitions that they came from, as they were before they failed.
+    """Send dead letters back to their original topics and partitions, without the error headers.
 
-    Each goes once, also if this is killed and called again. It ends when all that were there are sent.
+    Each record is sent exactly once, even if the process is killed and the call is repeated. The call returns
+    when all existing dead letters have been sent.
 
-    to:     a topic for those that name none, or one that is gone.
-    skip:   leave out what has nowhere to go, or has lost its value. Otherwise it raises at the first one.
-    Raises  ConfigError, UnknownTopicOrPartitionError.
+    Args:
+        cluster: The cluster that holds the topics.
+        topic: The dead-letter topic.
+        to: The destination for dead letters whose original topic is unknown or has been deleted.
+        skip: Skip dead letters that have no destination or whose value was not stored. By default the first
+            such record raises an error.
+
+    Returns:
+        The numbers of records sent and skipped.
+
+    Raises:
+        ConfigError: A dead letter cannot be resent and `skip` is false.
+        UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
     group = cluster.consumer_group(f"resend-{topic}", [topic], auto_offset_reset="earliest")
     topics: dict[str, int] = {}
@@ -108,13 +133,13 @@ def resend(cluster: Cluster, topic: str, to: str | None = None, *, skip: bool = 
         topics[record.topic] = topics.get(record.topic, 0) + 1
         return record
 
-    cluster.topic(topic)  # raises if there is none
+    cluster.topic(topic)  # raises if the topic does not exist
     cluster.process(group, again, stop_at_end=True)
     return Resent(topics, skipped)
 
 
 def _as_it_was(cluster: Cluster, letter: Record, to: str | None) -> Record:
-    """What a dead letter was. Raises ConfigError."""
+    """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
     about = {
         found[1]: (value or b"").decode("utf-8", "replace")
         for name, value in letter.headers

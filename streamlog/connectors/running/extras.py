@@ -1,4 +1,4 @@
-"""Libraries that only some connectors need."""
+"""Import the optional dependencies of individual connectors."""
 
 from __future__ import annotations
 
@@ -9,9 +9,16 @@ from streamlog.errors import ConfigError
 
 
 def library(module: str, who: str, extra: str, option: str) -> Any:
-    """A library's module. Raises ConfigError, which says who needs it and how it is installed.
+    """Import and return an optional dependency.
 
-    option: what was given that needs it.
+    Args:
+        module: The name of the module.
+        who: The start of the error message, which names the feature that needs the module.
+        extra: The package extra that installs the module.
+        option: The option that made the module necessary.
+
+    Raises:
+        ConfigError: The module is not installed. The message includes the installation command.
     """
     try:
         return import_module(module)

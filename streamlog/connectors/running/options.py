@@ -1,4 +1,4 @@
-"""The options of a connector, by Kafka Connect's names."""
+"""Connector options, named after their Kafka Connect equivalents."""
 
 from __future__ import annotations
 
@@ -8,41 +8,44 @@ from typing import Any
 import msgspec
 
 from streamlog.errors import ConfigError
-from streamlog.options.option_rules import closest
+from streamlog.errors.wording import closest
 from streamlog.record import Record
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """What `Worker.source` and `Worker.sink` take beside their arguments."""
+    """The keyword options of `Worker.source` and `Worker.sink`."""
 
     transform: Callable[[Record], Record | None] | None = None
-    """Makes each record into the one that goes on; None leaves it out."""
+    """A function that returns the record to copy in place of its argument, or `None` to drop it."""
     predicate: Callable[[Record], object] | None = None
-    """Only the records for which it is true go on."""
+    """A filter. Only records for which it returns true are copied."""
     errors_tolerance: str | None = None
-    """What a refused record does: "none" stops the connector, "all" leaves it out. None = "all" with dead letters."""
+    """The policy for rejected records: `"none"` fails the connector and `"all"` skips them.
+
+    Defaults to `"all"` if there is a dead-letter topic, and to `"none"` otherwise.
+    """
     errors_deadletterqueue_topic_name: str | None = None
-    """A topic for refused records, made if it is missing."""
+    """The dead-letter topic for rejected records. It is created if it does not exist."""
     errors_retry_timeout: int = -1
-    """ms for which a connector tries again when its other side is away; -1 = for ever."""
+    """Time to keep retrying an unavailable external system, in milliseconds. -1 means no limit."""
     errors_retry_delay_max_ms: int = 60_000
-    """The longest pause between two tries. The first is 300 ms, and each is twice as long as the one before."""
+    """The maximum backoff between attempts. The backoff starts at 300 ms and doubles each time."""
     max_poll_records: int | None = None
-    """So many records a sink gets at most in one call. None = as many as suit it."""
+    """The maximum number of records passed to a sink in one call. `None` uses the sink's default."""
 
     tasks_max: int = 1
-    """In so many threads a source with several partitions is read, by all its workers together."""
+    """The number of threads that read a partitioned source, across all workers."""
 
     @property
     def tolerates(self) -> bool:
-        """Whether the connector goes on without a refused record."""
+        """Whether the connector skips rejected records instead of failing."""
         if self.errors_tolerance is None:
             return self.errors_deadletterqueue_topic_name is not None
         return self.errors_tolerance == "all"
 
 
 def parsed(name: str, given: dict[str, Any]) -> Options:
-    """The options, checked. Raises ConfigError."""
+    """Validate the options of connector `name`. Raise `ConfigError` if one is unknown or invalid."""
     known = Options.__struct_fields__
     for option, value in given.items():
         if option not in known:

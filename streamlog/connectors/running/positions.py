@@ -1,13 +1,14 @@
-"""How far each source is: a fold of the compacted topic `connect-offsets`.
+"""Source positions, stored in the compacted topic `connect-offsets`.
 
-    key ["logs", "7", TOPIC ID]    value {"path": ...}      one record for each field of a source's position
-    key ["logs"]                   value "PAUSED"           a connector that copies nothing until somebody resumes it
+    key ["logs", "7", TOPIC ID]    value {"path": ...}      one record per field of a source's position
+    key ["logs"]                   value "PAUSED"           the connector is paused until it is resumed
 
-A position is a dict of JSON values. Its fields are stored apart, and only those that have changed: a source that reads
-ten thousand files stores one of them when that has grown. They are in one transaction with the records up to there, and
-count for the topic that has these: one that is deleted and made anew is filled anew.
+A position is a dict of JSON values. Each field is stored separately, and only when it changes, so a source
+that reads ten thousand files writes one record when one file grows. A position is committed in the same
+transaction as the records it covers. It is tied to the ID of the destination topic, so a topic that is
+deleted and recreated is filled again from the beginning.
 
-Source: Kafka Connect's OffsetStorageWriter (key [connector, partition], value the offset).
+Modeled on Kafka Connect's OffsetStorageWriter, which stores the offset under the key [connector, partition].
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -24,13 +26,13 @@ if TYPE_CHECKING:
 
 TOPIC: Final = "connect-offsets"
 OF_ANY_TOPIC: Final = ""
-"""Keys were without a topic once. Such a position is taken over by the first topic that the source fills."""
+"""The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
 
 Position = Mapping[str, Any]
 
 
 def stored_positions(cluster: Cluster) -> dict[tuple[str, str], dict[str, Any]]:
-    """The position of each source in each topic, by their names. It only reads."""
+    """Return all stored positions by source name and topic name, without modifying the cluster."""
     if TOPIC not in cluster.topics:
         return {}
     topics = {cluster.topic(name).topic_id: name for name in cluster.topics}
@@ -42,7 +44,7 @@ def stored_positions(cluster: Cluster) -> dict[tuple[str, str], dict[str, Any]]:
 
 
 def paused_connectors(cluster: Cluster) -> set[str]:
-    """The names of those that are paused, whether they run or not."""
+    """Return the names of all paused connectors, whether or not a worker is running them."""
     found: dict[str, bytes | None] = {}
     if TOPIC in cluster.topics:
         found = {key[0]: value for key, value in _records(cluster) if len(key) == 1}
@@ -50,14 +52,14 @@ def paused_connectors(cluster: Cluster) -> set[str]:
 
 
 def keep_paused(cluster: Cluster, name: str, is_paused: bool) -> None:
-    """Remember a pause for whoever runs the connector next, or that it is over."""
+    """Store or clear a connector's paused state, so that it applies to later runs."""
     _make_topic(cluster)
     with cluster.producer() as producer:
         producer.send(TOPIC, b'"PAUSED"' if is_paused else None, key=msgspec.json.encode([name])).result()
 
 
 def begin_behind(cluster: Cluster, other: str, name: str) -> None:
-    """Have a connector that has not run yet go on where another one is, paused if that is."""
+    """Copy the position and paused state of connector `other` to `name`, which has not run yet."""
     fields = {
         msgspec.json.encode([name, field, topic_id]): value
         for (one, topic_id), found in (_folded(cluster) if TOPIC in cluster.topics else {}).items()
@@ -74,13 +76,19 @@ def begin_behind(cluster: Cluster, other: str, name: str) -> None:
         cluster.consumer_group(f"connect-{name}").reset_offsets(offsets)
 
 
+def check_positions_topic(cluster: Cluster) -> None:
+    """Check the settings of the positions topic, if it exists."""
+    if TOPIC in cluster.topics:
+        DerivedTopics(cluster).check(TOPIC, COMPACTED)
+
+
 def _make_topic(cluster: Cluster) -> None:
     if TOPIC not in cluster.topics:
-        cluster.create_topic(TOPIC, 1, config={"cleanup.policy": "compact"}, exist_ok=True)
+        DerivedTopics(cluster).create(TOPIC, 1, COMPACTED)
 
 
 def _records(cluster: Cluster) -> Iterator[tuple[list[str], bytes | None]]:
-    """Ours: Kafka Connect's topic has the same name."""
+    """Yield streamlog's keys and values. Skip those of Kafka Connect, which uses the same topic name."""
     with cluster.consumer(
         stop_at_end=True, isolation_level="read_committed", auto_offset_reset="earliest"
     ) as consumer:
@@ -92,7 +100,7 @@ def _records(cluster: Cluster) -> Iterator[tuple[list[str], bytes | None]]:
 
 
 def _folded(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
-    """The fields of all positions, by source and topic id."""
+    """Return the latest fields of all positions, by source name and topic ID."""
     found: dict[tuple[str, str], dict[str, bytes]] = {}
     for key, value in _records(cluster):
         if len(key) == 1:
@@ -111,7 +119,7 @@ def _decoded(fields: Mapping[str, bytes]) -> dict[str, Any]:
 
 
 class Positions:
-    """The position of one source in what it gives a topic, as it is stored."""
+    """The stored position of one source for one destination topic."""
 
     def __init__(self, cluster: Cluster, name: str, topic: str) -> None:
         self._cluster = cluster
@@ -122,7 +130,7 @@ class Positions:
         self._taken_over: dict[str, bytes] = {}
 
     def read(self) -> dict[str, Any] | None:
-        """The stored position; None before the first one."""
+        """Return the stored position, or `None` if there is none yet."""
         _make_topic(self._cluster)
         self._topic_id = self._cluster.topic(self._topic).topic_id
         found = _folded(self._cluster)
@@ -131,7 +139,7 @@ class Positions:
         return _decoded(self._fields or self._taken_over) or None
 
     def changes(self, position: Position | None) -> dict[bytes, bytes | None]:
-        """The records that make this position the stored one."""
+        """Return the keys and values to write in order to store `position`."""
         fields = dict(self._encoded(position))
         changed: dict[str, bytes | None] = {
             field: value for field, value in fields.items() if self._fields.get(field) != value
@@ -146,7 +154,7 @@ class Positions:
         }
 
     def stored(self, position: Position | None) -> None:
-        """The changes are committed."""
+        """Update the cached position after its changes have been committed."""
         self._fields = dict(self._encoded(position))
         self._taken_over = {}
 

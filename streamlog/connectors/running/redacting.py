@@ -1,4 +1,4 @@
-"""Passwords taken out of what people read: states, errors, logs.
+"""Redact passwords from status output, error messages and logs.
 
 postgresql://shop:geheim@db/orders  ->  postgresql://shop:***@db/orders
 https://ann:geheim@host/a?token=abc ->  https://***@host/a?token=***
@@ -11,28 +11,28 @@ import re
 from typing import Final
 
 _IN_URL: Final = re.compile(r"""(//[^\s:/@'"]*):[^\s'"]*@""")
-"""Up to the last `@` of the word: a password may hold `/`, `:` and `@` that nobody has escaped."""
+"""Matches up to the last `@` in the word, because a password may contain unescaped `/`, `:` and `@`."""
 _IN_WEB_URL: Final = re.compile(r"""(https?://)[^\s/'"]*@""")
-"""There the name may be the secret."""
+"""In an HTTP URL, the user name may also be a secret."""
 _NAMED: Final = re.compile(
     r"""((?:password|passwd|pwd|secret|token|api[_-]?key|access[_-]?key|signature)(?:\s*=\s*["']?|["']:\s*["']))[^\s&'",;]+""",
     re.IGNORECASE,
 )
 _WEBHOOK: Final = re.compile(r"""(webhook\+https?://[^/\s'"]*/)[^\s'"]+""")
-"""Who knows its path may write there."""
+"""A webhook's path is a secret, because it grants write access."""
 SECRET_MIN: Final = 4
-"""Shorter ones are found in any text: nobody keeps them secret."""
+"""Shorter values are not redacted: they are not real secrets and would match unrelated text."""
 _hidden: dict[str, str] = {}
 
 
 def hide(secret: str, shown: str) -> None:
-    """Have `shown` stand for a secret in all texts from now on."""
+    """Register a secret, so that `without_passwords` replaces it with `shown` from now on."""
     if len(secret) >= SECRET_MIN:
         _hidden[secret] = shown
 
 
 def without_passwords(text: str) -> str:
-    """The text with `***` for each password, and without what is hidden."""
+    """Return `text` with passwords replaced by `***` and registered secrets by their placeholders."""
     for secret in sorted(_hidden, key=len, reverse=True):
         text = text.replace(secret, _hidden[secret])
     text = _IN_URL.sub(r"\1:***@", _IN_WEB_URL.sub(r"\1***@", text))
@@ -40,7 +40,7 @@ def without_passwords(text: str) -> str:
 
 
 def told(error: BaseException) -> str:
-    """What an error says, in one paragraph; with its kind, unless it is one of ours."""
+    """Format an error as one redacted line, prefixed with its type unless it is a streamlog error."""
     text = " ".join(without_passwords(str(error)).split())
     if type(error).__module__.startswith("streamlog."):
         return text

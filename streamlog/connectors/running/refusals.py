@@ -1,10 +1,11 @@
-"""Records that are refused: left out, told, and kept in the dead-letter topic with the headers of Kafka Connect.
+"""Handling of rejected records, which are skipped, logged and sent to the dead-letter topic.
 
-    record --transform, predicate--> record --sink--> safe
+    record --transform, predicate--> record --sink--> stored
                   | raises                  | raises Refused([(record, error)])
                   +---------> dead letters <+
 
-Source: Kafka Connect's DeadLetterQueueReporter (KIP-298): the record as it came, and why in `__connect.errors.*`.
+As in Kafka Connect's DeadLetterQueueReporter (KIP-298), a dead letter is the original record with
+`__connect.errors.*` headers that describe the error.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.connectors.running.options import Options
 
 TRANSFORMATION: Final = "TRANSFORMATION"
@@ -32,7 +34,14 @@ Refusal = tuple[Record, Exception]
 
 
 class Refused(Exception):
-    """Raised by a sink: these records cannot be written, ever; all others it was given are safe."""
+    """Raised by a sink to reject records that can never be written.
+
+    All other records in the batch must have been stored durably. A sink that stores its own positions writes
+    nothing instead, and is called again without the rejected records.
+
+    Args:
+        refusals: A `(record, error)` pair for each rejected record.
+    """
 
     def __init__(self, refusals: Iterable[Refusal]) -> None:
         self.refusals = list(refusals)
@@ -41,7 +50,7 @@ class Refused(Exception):
 
 
 class Refusals:
-    """What happens to the refused records of one connector."""
+    """Apply one connector's predicate, transform and error policy, and count its rejected records."""
 
     def __init__(self, name: str, options: Options) -> None:
         self.count = 0
@@ -51,11 +60,14 @@ class Refusals:
 
     @property
     def leaves_all(self) -> bool:
-        """Whether records go on as they are."""
+        """Whether records pass through unchanged because there is no predicate or transform."""
         return self._options.predicate is None and self._options.transform is None
 
     def changed(self, records: list[Record], refused: list[Refusal]) -> Iterator[tuple[Record, Record]]:
-        """Pairs of what goes on and what it was made from. Those that fail are added to `refused`."""
+        """Apply the predicate and transform, and yield `(result, original)` pairs.
+
+        If either function raises, append the record and the error to `refused`.
+        """
         if self.leaves_all:
             yield from zip(records, records, strict=True)
             return
@@ -74,7 +86,7 @@ class Refusals:
                 yield _in_place_of(record, made), record
 
     def check(self, refused: list[Refusal], stage: str) -> None:
-        """Raises the first refusal if the connector is to stop for it."""
+        """Raise `RefusedRecordError` for the first rejected record, unless errors are tolerated."""
         if refused and not self._options.tolerates:
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"
@@ -83,24 +95,30 @@ class Refusals:
             ) from error
 
     def keep(self, producer: Producer | None, refused: list[Refusal], stage: str) -> None:
-        """Send the refused records to the dead letters. They are not flushed, and `count` is for who sees them safe."""
-        topic = self._options.errors_deadletterqueue_topic_name
+        """Send rejected records to the dead-letter topic without flushing.
+
+        The caller updates `count` once they are durable.
+        """
         for record, error in refused:
-            self._log.log(
-                WARNING, "connector %s: a record was refused (%s): %s", self._name, stage, told(error)
-            )
-            if topic is None or producer is None:
-                continue
-            about = self._about(record, error, stage)
-            value, when = record.value, None if record.timestamp == NO_TIMESTAMP else record.timestamp
-            if isinstance(error, RecordTooLargeError):  # what no topic takes, this one does not take either
-                value, about = None, (*about, VALUE_LEFT_OUT)
-            try:
-                producer.send(
-                    topic, value, record.key, headers=(*own_headers(record), *about), timestamp=when
-                )
-            except RecordTooLargeError:
-                producer.send(topic, None, None, headers=(*about, VALUE_LEFT_OUT))
+            self.keep_one(producer, record, error, stage)
+
+    def keep_one(
+        self, producer: Producer | None, record: Record, error: Exception, stage: str
+    ) -> SendFuture | None:
+        """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
+        self._log.log(WARNING, "connector %s: a record was refused (%s): %s", self._name, stage, told(error))
+        topic = self._options.errors_deadletterqueue_topic_name
+        if topic is None or producer is None:
+            return None
+        about = self._about(record, error, stage)
+        value, when = record.value, None if record.timestamp == NO_TIMESTAMP else record.timestamp
+        if isinstance(error, RecordTooLargeError):  # the dead-letter topic would reject the value too
+            value, about = None, (*about, VALUE_LEFT_OUT)
+        headers = (*own_headers(record), *about)
+        try:
+            return producer.send(topic, value, record.key, headers=headers, timestamp=when)
+        except RecordTooLargeError:
+            return producer.send(topic, None, None, headers=(*about, VALUE_LEFT_OUT))
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:
         facts: dict[str, Any] = {
@@ -116,11 +134,14 @@ class Refusals:
 
 
 class RefusedRecordError(Exception):
-    """A record was refused, and the connector is not to go on without it."""
+    """A record was rejected, and the connector is not configured to skip it."""
 
 
 def _in_place_of(record: Record, made: Record) -> Record:
-    """What was made from a record that a topic has, with its place: a sink may go by that."""
+    """Copy the topic, partition, offset and timestamp of a consumed record to its transformed record.
+
+    Sinks may depend on these fields. A transformed record that has an offset is returned unchanged.
+    """
     if made.offset >= 0 or record.offset < 0:
         return made
     timestamp = record.timestamp if made.timestamp == NO_TIMESTAMP else made.timestamp

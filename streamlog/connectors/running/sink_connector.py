@@ -1,16 +1,17 @@
-"""From topics to a sink: the members of the group `connect-NAME` read, and commit what the sink has made safe.
+"""Sink connectors, which consume topics as the group `connect-NAME` and pass the records to a sink.
 
     poll --> transform, predicate --> sink(records) --> dead letters --> commit --> poll
-                                          | away: partitions paused, polling goes on; then again from the last commit
+                                          | on error: pause partitions, keep polling, rewind to last commit
 
-A sink is a function that returns when the records it was given are safe. Hence no position is ever committed in front of
-its records, and after a crash the last batch comes again. A sink that keeps positions beside its records, in the same
-transaction, gets nothing twice: the positions there count, and those of the group only follow them.
+A sink is a function that returns once the records passed to it are durable. An offset is therefore never
+committed before its records are stored, and the last batch is redelivered after a crash. A sink that stores
+positions in the same transaction as its records receives no duplicates. Its positions are authoritative, and
+the group's offsets only follow them.
 
-One that makes a file of each call says how much it wants at once (`batch_limits`). Until then records wait here,
-uncommitted.
+A sink that writes one file per call sets its batch size with `batch_limits`. Records are buffered here,
+uncommitted, until a limit is reached.
 
-Source: Kafka Connect's WorkerSinkTask; its put, flush and preCommit are one call here.
+Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combined into one call.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from streamlog.connectors.running.connector import TOPICS_READ, Connector
+from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import IllegalStateError
 from streamlog.record import Record, TopicPartition
@@ -31,21 +32,22 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.connectors.running.options import Options
 
 POLL_SECONDS: Final = 0.25
 RECORDS_MAX: Final = 2_000
-"""In one call of a sink that has no `records_max` of its own."""
+"""The maximum number of records per call, for sinks that do not define `records_max`."""
 KAFKA_CONNECT: Final = "connector-consumer-"
-"""What the consumers of its sinks are called: this, the connector's name, and a number."""
+"""The client ID prefix of Kafka Connect's sink consumers. The connector's name and a number follow it."""
 ID_CHARACTERS: Final = 12
-"""So much of a topic's id tells it from others of its name."""
+"""The length of the topic ID prefix that distinguishes topics with the same name."""
 WRITE_MS_MAX: Final = 86_400_000
-"""So long one call of a sink may take. Kafka's five minutes would have a slow one get the same batch for ever."""
+"""The time limit for one sink call. With Kafka's five minutes, a slow sink would repeat a batch forever."""
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
-    """How much a sink wants at once. It gets it when one of these is reached, and what there is at the end."""
+    """A sink's batch size. A batch is delivered when any limit is reached, or at the end of the input."""
 
     records_max: int
     bytes_max: int
@@ -53,27 +55,35 @@ class BatchLimits(msgspec.Struct, frozen=True):
 
 
 class KeepsPositions(Protocol):
-    """A sink whose target holds positions beside the records."""
+    """A sink that stores its positions in the target system, together with the records."""
 
     def positions(self) -> Mapping[str, int]:
-        """The next offset of each place."""
+        """Return the next offset for each position key."""
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write both, or nothing: also if it raises Refused. It is called again then, without the refused."""
+        """Write the records and positions atomically.
+
+        If this raises `Refused`, it must write nothing. It is then called again without the rejected records.
+        """
 
 
 class KnowsPlaces(Protocol):
-    """A sink that names what it writes by where it comes from."""
+    """A sink that names its output after the origin of the records."""
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
-        """Write records. places: of each, a text that only one partition of one topic has, in whatever cluster."""
+        """Write records.
+
+        Args:
+            records: The records to write.
+            places: For each record, a string that identifies its topic and partition, unique across clusters.
+        """
 
 
 Sink = Callable[[list[Record]], object] | KeepsPositions | KnowsPlaces
 
 
 class SinkConnector(Connector):
-    """Copies from topics into a sink."""
+    """A connector that copies from topics into a sink."""
 
     kind = "sink"
 
@@ -89,16 +99,19 @@ class SinkConnector(Connector):
         self._batch_since_ms = 0
         self._has_new_members = True
         self._refused: set[tuple[str, int, int]] = set()
-        """The records of the batch under way that are refused and told: it may come several times."""
+        """The records of the current batch already reported as rejected. The batch may be retried."""
+        self._sent_letters: dict[tuple[str, int, int], SendFuture | None] = {}
+        """The dead letters sent for the current batch. A retry resends only those that have failed."""
 
     def offsets(self) -> dict[TopicPartition, int]:
-        """The next offset of each partition that was read."""
+        """Return the next offset of each partition that has been consumed."""
         return self._group().offsets()
 
     def alter_offsets(self, offsets: Mapping[TopicPartition, int] | None) -> None:
-        """Go on from other offsets; None = from the beginning."""
+        """Set the offsets from which to resume. `None` resets them to the beginning."""
         moved = self._group().reset_offsets("earliest" if offsets is None else offsets)
         self._refused.clear()
+        self._sent_letters.clear()
         if self._keeps_positions:
             with self._using_sink():
                 self._sink.positions()
@@ -111,7 +124,7 @@ class SinkConnector(Connector):
             consumer.wakeup()
 
     def _using_sink(self) -> ExitStack:
-        """Closes the sink when it is left."""
+        """Return a context manager that closes the sink on exit."""
         stack, close = ExitStack(), getattr(self._sink, "close", None)
         if close is not None:
             stack.callback(close)
@@ -121,17 +134,20 @@ class SinkConnector(Connector):
         return self.cluster.consumer_group(f"connect-{self.name}", self.topics)
 
     def _place(self, tp: TopicPartition) -> str:
-        """What a position is called in the target. A topic that is deleted and made anew begins again."""
+        """Return a partition's position key. It includes the topic ID, so a recreated topic starts over."""
         return f"{self.name} {tp} {self.cluster.topic(tp.topic).topic_id}"
 
     def _origins(self, records: list[Record]) -> list[str]:
-        """For `write_from`. They do not tell the connector, so that another one writes the same again."""
+        """Return the `places` argument of `write_from`.
+
+        The strings omit the connector's name, so that another connector produces the same output.
+        """
         known: dict[tuple[str, int], str] = {}
         for place in {(record.topic, record.partition) for record in records}:
             known[place] = f"{place[0]}-{place[1]}-{self.cluster.topic(place[0]).topic_id[:ID_CHARACTERS]}"
         return [known[record.topic, record.partition] for record in records]
 
-    # -- its thread ----------------------------------------------------------------------------------------------------
+    # -- connector thread ------------------------------------------------------------------------------------
 
     def _work(self) -> None:
         TOPICS_READ.set(tuple(self.topics))
@@ -152,7 +168,7 @@ class SinkConnector(Connector):
             self._copy(self._consumer, letters)
 
     def _check_members(self) -> None:
-        """Raises IllegalStateError if Kafka Connect runs its connector of this name, whose group is the same."""
+        """Raise `IllegalStateError` if a Kafka Connect connector of the same name is in the group."""
         theirs = f"{KAFKA_CONNECT}{self.name}-"
         if any(member.client_id.startswith(theirs) for member in self._group().members()):
             raise IllegalStateError(
@@ -183,13 +199,14 @@ class SinkConnector(Connector):
             else:
                 self.succeed(len(records))
                 self._refused.clear()
-        if self._batch:  # it is to stop, and who stopped it looks for its files now
+                self._sent_letters.clear()
+        if self._batch:  # the caller of `stop` expects the buffered records to be written
             self._write(self._batch, letters)
             consumer.commit()
             self.succeed(len(self._batch))
 
     def _collect(self, found: list[Record], is_at_end: bool) -> list[Record]:
-        """What the sink is to get now: all that waits, or nothing yet."""
+        """Buffer `found`. Return the whole buffer if it is ready for the sink, or an empty list if not."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._batch:
             self._batch_bytes, self._batch_since_ms = 0, now_ms
@@ -207,7 +224,10 @@ class SinkConnector(Connector):
         return records
 
     def _forget(self, partitions: list[TopicPartition]) -> None:
-        """What waits of these partitions comes again, here or elsewhere: nothing of it was committed."""
+        """Discard the buffered records of these partitions.
+
+        They were not committed, so they will be redelivered to this member or another one.
+        """
         self._has_new_members = True
         gone = set(partitions)
         self._batch = [one for one in self._batch if (one.topic, one.partition) not in gone]
@@ -246,11 +266,15 @@ class SinkConnector(Connector):
                 pairs = [pair for pair in pairs if id(pair[1]) not in gone]
 
     def _refuse(self, letters: Producer | None, refused: list[Refusal], stage: str) -> None:
-        """Keep what was refused, before any position behind it is stored."""
+        """Report rejected records and flush their dead letters before any later position is stored."""
         new = [one for one in refused if _place_of(one[0]) not in self._refused]
         if new:
             self.refusals.check(new, stage)
-            self.refusals.keep(letters, new, stage)
+            for record, error in new:
+                sent = self._sent_letters.get(_place_of(record))
+                if sent is None or (sent.done() and sent.exception() is not None):
+                    sent = self.refusals.keep_one(letters, record, error, stage)
+                    self._sent_letters[_place_of(record)] = sent
             if letters is not None:
                 letters.flush()
             self.refusals.count += len(new)
@@ -261,17 +285,17 @@ class SinkConnector(Connector):
         self._hold(self._consumer, 1000, lambda: self.is_paused)
 
     def _hold(self, consumer: Consumer, ms: int, waits: Callable[[], bool] = lambda: True) -> None:
-        """Wait, and stay a member of the group meanwhile."""
+        """Wait with all partitions paused, polling to remain a member of the group."""
         clock = self._runtime.clock
         until_ms = clock.monotonic_ms() + ms
         while not self.is_stopping and waits() and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             consumer.pause(*consumer.assignment)
-            if consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # of partitions that came just now
+            if consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # records from newly assigned partitions
                 self._go_back(consumer)
         consumer.resume(*consumer.assignment)
 
     def _go_back(self, consumer: Consumer) -> None:
-        """Stand behind what is safe."""
+        """Discard the buffer and seek to the last stored positions."""
         self._batch = []
         if self._keeps_positions:
             self._take_up(list(consumer.assignment))
@@ -284,7 +308,7 @@ class SinkConnector(Connector):
                 consumer.seek(tp, offset)
 
     def _take_up(self, partitions: list[TopicPartition]) -> None:
-        """Go on where the target says."""
+        """Seek to the positions stored in the target system."""
         assert self._consumer is not None
         self._forget(partitions)
         stored = self._sink.positions()
@@ -297,8 +321,8 @@ class SinkConnector(Connector):
 
     def _is_at_end(self, consumer: Consumer) -> bool:
         partitions = list(consumer.assignment)
-        if not partitions:  # still joining, or others have them all
-            return self._group().state == "Stable"
+        if not partitions:  # still joining, or all partitions are assigned to other members
+            return has_assignment(consumer) and self._group().state == "Stable"
         ends = consumer.end_offsets(partitions)
         return all(consumer.position(tp) >= end for tp, end in ends.items())
 
@@ -308,7 +332,10 @@ def _place_of(record: Record) -> tuple[str, int, int]:
 
 
 def _as_they_came(error: Refused, pairs: list[tuple[Record, Record]]) -> list[Refusal]:
-    """The refused records as they were read. Raises Refused if one of them was not given to the sink."""
+    """Map the records that a sink rejected to the originals, as they were before the transform.
+
+    Raise `ValueError` if the sink rejected a record that it was not given.
+    """
     came = {id(made): record for made, record in pairs}
     by_place = {_place_of(record): record for _, record in pairs}
     refused = []

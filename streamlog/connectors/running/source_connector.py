@@ -1,10 +1,10 @@
-"""From a source to a topic, each record exactly once.
+"""Source connectors, which copy records from a source into a topic exactly once.
 
-A source is a function. It gets its last position, None at the very first start, and yields pairs: a list of records, and
-the position behind them. An empty list says that there is nothing at the moment; then it is asked again a little later,
-or is done, if only what is there was wanted.
+A source is a function that takes its last stored position, or `None` on the first run. It yields pairs of a
+list of records and the position after them. An empty list means that no data is available. The source is then
+polled again after a short delay, unless the connector was asked to stop at the end of the data.
 
-`source_tasks.py` has those that are several functions.
+See `source_tasks.py` for partitioned sources, which consist of several such functions.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from streamlog.connectors.running.options import Options
 
 LOOK_MS: Final = 100
-"""After finding nothing; but a look that takes long costs a tenth of the time at most."""
+"""The minimum delay after an empty poll. It grows so that slow polls take at most a tenth of the time."""
 
 
 class SourceConnector(Connector):
-    """Copies from one source into a topic, or from several in turn."""
+    """A connector that copies into a topic from one source, or from several in round-robin order."""
 
     kind = "source"
 
@@ -41,17 +41,17 @@ class SourceConnector(Connector):
         topic: str,
         sources: Mapping[str, Source] | None = None,
     ) -> None:
-        """sources: those to copy from, by the names of their positions; None = the one."""
+        """Create the connector. `sources` maps position names to sources, and defaults to `source` alone."""
         super().__init__(cluster, name, options, source, [topic])
         self._topic = topic
         self.sources = {name: source} if sources is None else sources
 
     def offsets(self) -> Position | None:
-        """The position that is stored."""
+        """Return the stored position."""
         return Positions(self.cluster, self.name, self._topic).read()
 
     def alter_offsets(self, position: Position | None) -> None:
-        """Store another position; None = as if it had never run."""
+        """Replace the stored position. `None` resets the source to the beginning."""
         with SourcePart(self.cluster, self.name, self._topic, self.refusals, lambda _: ()) as part:
             part.write([], position)
 
@@ -67,7 +67,7 @@ class SourceConnector(Connector):
     def _copy(self, parts: list[SourcePart]) -> None:
         clock = self._runtime.clock
         while parts and self.goes_on():
-            is_last_look = self.is_ending  # asked before: what came since then may have been overlooked
+            is_last_look = self.is_ending  # read before polling, or newly arrived data could be missed
             began_ms = clock.monotonic_ms()
             is_news = False
             for part in [*parts]:

@@ -1,10 +1,10 @@
-"""One source and one position: each record exactly once, as records and position are one transaction.
+"""Exactly-once copying from a single source, by committing records and position in one transaction.
 
-    fence who was here before --> read the position --> source(position) --> (records, next position) --> transaction
-                                                              ^                                              |
-                                                              +---------------- again <----------------------+
+    fence previous producer --> read position --> source(position) --> (records, position) --> transaction
+                                                         ^                                          |
+                                                         +------------------ repeat <---------------+
 
-Invariant: the position is read after fencing. A worker that was thought dead can write nothing from then on.
+Invariant: the position is read after fencing, so a worker that was presumed dead cannot write afterward.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.producing.failures import refusal_of
+from streamlog.client.producing.failures import rejection_of
 from streamlog.connectors.running.positions import TOPIC, Position, Positions
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
 from streamlog.errors import StreamlogError
@@ -27,24 +27,24 @@ Batch = tuple[list[Record], Position]
 Source = Callable[[Any], Iterable[Batch]]
 
 PREFIX: Final = "connect-"
-"""Of the transactional ids. What stands behind it is fenced by whoever takes the same name."""
+"""The prefix of transactional IDs. A new connector fences any earlier one with the same name."""
 
 
 class SourcePart:
-    """Copies from one source into a topic, a batch at a time."""
+    """Copy from one source into a topic, one batch at a time."""
 
     def __init__(self, cluster: Cluster, name: str, topic: str, refusals: Refusals, source: Source) -> None:
         self._cluster = cluster
         self._topic = topic
         self._names_topics = getattr(source, "names_topics", False)
-        """Whether its records say which topics they belong to."""
+        """Whether the source's records specify their own destination topics."""
         self._refusals = refusals
         self._positions = Positions(cluster, name, topic)
         self._producer = cluster.producer(transactional_id=PREFIX + name)
         try:
             position = self._positions.read()
             introduce = getattr(source, "introduce", None)
-            if callable(introduce):  # it keeps something elsewhere, by a name that no other connector has
+            if callable(introduce):  # the source needs a unique name for its external state
                 introduce(name, cluster.topic(TOPIC).topic_id, topic)
             self._batches = iter(source(position))
         except BaseException:
@@ -63,7 +63,7 @@ class SourcePart:
             self._producer.__exit__(*exception)
 
     def copy(self) -> int | None:
-        """Copy what the source gives next. Returns how many records that was; None: it has ended."""
+        """Copy the next batch. Return its number of records, or `None` if the source is exhausted."""
         batch = next(self._batches, None)
         if batch is None:
             return None
@@ -71,7 +71,7 @@ class SourcePart:
         return len(batch[0])
 
     def write(self, records: list[Record], position: Position | None) -> None:
-        """Write records, and make the position the stored one."""
+        """Write records and store the position in one transaction."""
         refused: list[Refusal] = []
         made = records
         if not self._refusals.leaves_all:
@@ -84,7 +84,7 @@ class SourcePart:
         try:
             self._commit(made, refused, not_taken, changes)
         except StreamlogError as error:
-            if refusal_of(error) is None:
+            if rejection_of(error) is None:
                 raise
             not_taken = self._not_taken(made)
             gone = {id(record) for record, _ in not_taken}
@@ -108,7 +108,7 @@ class SourcePart:
                 self._producer.send_many(TOPIC, list(changes.items()))
 
     def _not_taken(self, records: list[Record]) -> list[Refusal]:
-        """The records that the topic does not take. All are tried again, in halves, and nothing stays written."""
+        """Find the records that the topic rejects, by bisecting with transactions that are aborted."""
         transaction = self._producer.transaction()
         try:
             with transaction:
@@ -117,7 +117,7 @@ class SourcePart:
                 transaction.abort()
             return []
         except StreamlogError as error:
-            why = refusal_of(error)
+            why = rejection_of(error)
             if why is None:
                 raise
         if len(records) == 1:

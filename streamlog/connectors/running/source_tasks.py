@@ -1,12 +1,14 @@
-"""A source with several partitions, a table or a bucket each, shared out among the workers that run it.
+"""Partitioned sources, whose partitions (such as tables or buckets) are distributed among workers.
 
-    partitions() --> {"orders": function, "users": function, ...}    dealt out by name to `tasks_max` tasks
-    topic connect-NAME-tasks: a partition for each task, always empty <-- members of the group connect-NAME
+    partitions() --> {"orders": function, "users": function, ...}    distributed by name to `tasks_max` tasks
+    topic connect-NAME-tasks: one empty partition per task <-- members of the group connect-NAME
 
-Whose task is which the group agrees on, as for any topic. A task is a source connector of its own, and takes its
-functions in turn; each has its own position, `NAME/PARTITION` in `connect-offsets`.
+Tasks are assigned to workers by ordinary consumer group assignment. Each task is a separate source connector
+that polls its functions in round-robin order. Each function has its own position, stored as `NAME/PARTITION`
+in `connect-offsets`.
 
-Invariant: a partition has one reader. What has gone elsewhere is fenced there, and ends here.
+Invariant: a partition has only one reader. When it is reassigned, the new owner fences the old task, which
+then ends.
 """
 
 from __future__ import annotations
@@ -14,7 +16,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.connectors.running.connector import FAILED, PAUSED, RETRYING, RUNNING, Connector
+from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.connectors.running.connector import (
+    FAILED,
+    PAUSED,
+    RETRYING,
+    RUNNING,
+    Connector,
+    has_assignment,
+)
 from streamlog.connectors.running.positions import Position, Positions
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_part import PREFIX, SourcePart
@@ -29,15 +39,15 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.25
 PARTITIONS_LOOK_MS: Final = 60_000
-"""So often a source is asked whether it has others now."""
+"""The interval at which a source is checked for changed partitions."""
 
 
 class TaskFailedError(RuntimeError):
-    """A task has failed, and with it the connector."""
+    """A task failed, which also fails its connector."""
 
 
 class SharedSourceConnector(Connector):
-    """Runs those tasks of a source that its group gives to this worker."""
+    """A connector that runs the source tasks that the consumer group assigns to this worker."""
 
     kind = "source"
 
@@ -50,7 +60,7 @@ class SharedSourceConnector(Connector):
         self._ended_refusals = 0
 
     def offsets(self) -> dict[str, Position | None]:
-        """The stored position of each partition."""
+        """Return the stored position of each partition."""
         [topic] = self.topics
         return {
             name: Positions(self.cluster, self._place(name), topic).read()
@@ -58,7 +68,7 @@ class SharedSourceConnector(Connector):
         }
 
     def alter_offsets(self, positions: Mapping[str, Position | None] | None) -> None:
-        """Store other positions for some partitions; None = as if none had ever run."""
+        """Replace the positions of the given partitions. `None` resets all partitions to the beginning."""
         changed = dict.fromkeys(self.subject.partitions()) if positions is None else positions
         for name, position in changed.items():
             place = self._place(name)
@@ -68,7 +78,7 @@ class SharedSourceConnector(Connector):
     def _place(self, partition: str) -> str:
         return f"{self.name}/{partition}"
 
-    # -- its thread ----------------------------------------------------------------------------------------------------
+    # -- connector thread ------------------------------------------------------------------------------------
 
     def _work(self) -> None:
         group = self.cluster.consumer_group(PREFIX + self.name, [self._tasks_topic])
@@ -80,22 +90,26 @@ class SharedSourceConnector(Connector):
                 while not self.is_stopping:
                     consumer.poll(POLL_SECONDS)
                     self._begin(consumer)
-                    if self._look_after() and group.state == "Stable":
+                    if self._look_after() and has_assignment(consumer) and group.state == "Stable":
                         return
         finally:
             self._end([TopicPartition(self._tasks_topic, number) for number in self._tasks])
 
     def _make_topic(self, group: ConsumerGroup) -> None:
-        """All workers count the tasks by this topic, so it shrinks only while nobody runs them."""
+        """Create or resize the tasks topic.
+
+        Its partition count is the task count for all workers, so it shrinks only while the group is empty.
+        """
         name, count = self._tasks_topic, self._options.tasks_max
         if name in self.cluster.topics and len(self.cluster.topic(name)) > count and not group.members():
             self.cluster.delete_topic(name)
-        self.cluster.create_topic(name, exist_ok=True)
+        if name not in self.cluster.topics:
+            DerivedTopics(self.cluster).create(name, None, {})
         if len(self.cluster.topic(name)) < count:
             self.cluster.topic(name).add_partitions(count)
 
     def _begin(self, consumer: Consumer) -> None:
-        """Begin the tasks that are ours, and those anew whose partitions have changed."""
+        """Start newly assigned tasks, and restart tasks whose source partitions have changed."""
         numbers = {tp.partition for tp in consumer.assignment}
         now_ms = self._runtime.clock.monotonic_ms()
         if numbers == self._tasks.keys() and now_ms - self._looked_ms < PARTITIONS_LOOK_MS:
@@ -115,7 +129,7 @@ class SharedSourceConnector(Connector):
             task.start()
 
     def _end(self, tasks: Iterable[TopicPartition]) -> None:
-        """End tasks, each after the batch that is under way: they go to another worker then."""
+        """Stop each task after its current batch, so that another worker can take it over."""
         ended = [task for tp in tasks if (task := self._tasks.pop(tp.partition, None)) is not None]
         for task in ended:
             task.ask_to_stop()
@@ -131,14 +145,17 @@ class SharedSourceConnector(Connector):
         self.refusals.count = self._ended_refusals + refused
 
     def _look_after(self) -> bool:
-        """Tell the tasks what we were told, and tell of them. Returns whether there is nothing more to do."""
+        """Pass pause and end requests to the tasks and collect their states. Return whether all are done."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.is_ending = self.is_ending
             if task.is_paused != self.is_paused:
                 task.pause() if self.is_paused else task.resume()
-        self._count()
+        # The tasks keep running, so the order matters: the state of an ended task is final, and so is the
+        # count of a paused one.
+        have_ended = all(task.has_ended for task in tasks)
         states = {task.state for task in tasks}
+        self._count()
         if FAILED in states:
             failed = next(task for task in tasks if task.state == FAILED)
             if failed.is_fenced:
@@ -148,4 +165,4 @@ class SharedSourceConnector(Connector):
         self.error = troubled.error if troubled else None
         self._retry_ms = 0
         self.state = RETRYING if troubled else PAUSED if self.is_paused and RUNNING not in states else RUNNING
-        return all(task.has_ended for task in tasks) if tasks else self.is_ending
+        return have_ended if tasks else self.is_ending

@@ -1,1 +1,1 @@
-"""HTTP in and out: polling, webhooks, search engines."""
+"""HTTP connectors: a polling source, a webhook sink and a search engine sink."""

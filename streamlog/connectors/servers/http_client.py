@@ -1,13 +1,14 @@
-"""Requests to one server: where a URL leads, who asks, and how much of an answer is taken.
+"""An HTTP client for a single server, with URL parsing, authentication and a response size limit.
 
-    https://ann:geheim@example.org/logs  -->  origin https://example.org, target /logs, Authorization: Basic ...
+    https://ann:secret@example.org/logs
+      -->  origin https://example.org, target /logs, Authorization: Basic ...
 
 Invariants:
- 1. Nothing leaves for another scheme, host or port than the URL's, so no redirect takes credentials along.
- 2. Errors name the origin only: paths and queries of webhooks are secrets as much as passwords are.
- 3. An answer is read up to a bound, also if it was packed small.
+ 1. Requests go only to the scheme, host and port of the URL, so a redirect cannot leak credentials.
+ 2. Errors name only the origin, because the path and query of a webhook are as secret as a password.
+ 3. The size of a response is limited after decompression.
 
-Source: urllib3 2; RFC 9110 (status codes, Retry-After), RFC 7617 (Basic).
+Sources: urllib3 2; RFC 9110 (status codes, Retry-After); RFC 7617 (Basic authentication).
 """
 
 from __future__ import annotations
@@ -22,24 +23,28 @@ from urllib.parse import unquote, urljoin, urlsplit
 
 import msgspec
 
-from streamlog.clock import SystemClock
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.runtime.clock import SystemClock
 from streamlog.version import VERSION
 
 CONNECT_SECONDS: Final = 10
 READ_SECONDS: Final = 60
-"""So long a server may say nothing."""
+"""The longest time to wait for data from a server."""
 ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
 AWAY: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
-"""Status codes that may be others a little later."""
+"""Status codes that indicate a transient failure."""
 TOLD_CHARACTERS_MAX: Final = 300
 COMPRESSION_LEVEL: Final = 1
 
 
 class AwayError(ConnectionError):
-    """A server cannot be reached, or has no time. retry_after_ms: how long it wants to be left alone."""
+    """The server is unreachable or temporarily unavailable.
+
+    Attributes:
+        retry_after_ms: The delay that the server requested before a retry.
+    """
 
     def __init__(self, message: str, retry_after_ms: int = 0) -> None:
         super().__init__(message)
@@ -47,7 +52,7 @@ class AwayError(ConnectionError):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What a server has said. The names of headers are in small letters, here and in requests."""
+    """An HTTP response. Header names are lowercase, as they are in requests."""
 
     status: int
     headers: Mapping[str, str]
@@ -55,7 +60,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class HttpClient:
-    """A server by a URL, and what goes along with each request."""
+    """A client for one server that adds the configured headers to every request."""
 
     def __init__(
         self,
@@ -94,13 +99,17 @@ class HttpClient:
         self._pool: Any = None
 
     def close(self) -> None:
-        """Close the connections; they are opened again when they are needed."""
+        """Close the connections. They are reopened on demand."""
         if self._pool is not None:
             self._pool.close()
             self._pool = None
 
     def within(self, target: str, base: str | None = None) -> str:
-        """The target that a link means. Raises ConnectorError if it leads to another server."""
+        """Resolve a link to a request target on this server.
+
+        Raises:
+            ConnectorError: The link points to a different origin.
+        """
         url = urljoin(self.origin + (base or self.target), target)
         origin, found, _ = _parsed(url)
         if origin != self.origin:
@@ -112,9 +121,11 @@ class HttpClient:
     def request(
         self, method: str, target: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Answer:
-        """Ask, and take what is answered, whatever its status.
+        """Send a request and return the response, regardless of its status.
 
-        Raises   AwayError: nobody answers; ConnectorError: the answer is too large.
+        Raises:
+            AwayError: The server did not respond.
+            ConnectorError: The response is too large.
         """
         sent = {**self._headers, **(headers or {})}
         if body is not None and self._compression:
@@ -132,7 +143,7 @@ class HttpClient:
                     raise ConnectorError(f"{self.origin} answers with more than {ANSWER_BYTES_MAX} bytes")
                 response.release_conn()
             finally:
-                if response.connection is not None:  # some of it was not read
+                if response.connection is not None:  # the body was not fully read
                     response.close()
         except (errors.HTTPError, OSError) as error:
             raise AwayError(f"{self.origin}: {_cause(error)}") from None
@@ -140,7 +151,7 @@ class HttpClient:
         return Answer(response.status, told, content)
 
     def failure(self, answer: Answer) -> Exception:
-        """What a status means that is no success: AwayError if it may pass, else ConnectorError."""
+        """Return the exception for a failed response: `AwayError` if transient, else `ConnectorError`."""
         said = " ".join(answer.body[: 4 * TOLD_CHARACTERS_MAX].decode("utf-8", "replace").split())
         said = said.replace(self.target, "/...") if len(self.target) > 1 else said
         text = f"{self.origin} answers {answer.status}: {said[:TOLD_CHARACTERS_MAX]}".removesuffix(": ")
@@ -155,7 +166,7 @@ class HttpClient:
 
 
 def _parsed(url: str) -> tuple[str, str, dict[str, str]]:
-    """Scheme, host and port; path and query; the header that tells who asks."""
+    """Split a URL into its origin, its path and query, and an Authorization header if it has a user."""
     try:
         parts = urlsplit(url)
         port = "" if parts.port is None or parts.port == PORTS.get(parts.scheme) else f":{parts.port}"
@@ -183,7 +194,7 @@ PORTS: Final = {"http": 80, "https": 443}
 
 
 def _checked(headers: Mapping[str, str]) -> dict[str, str]:
-    """Headers that are one line each. Their values are never told: they may be secrets."""
+    """Validate headers and lowercase their names. Errors omit the values, which may be secrets."""
     for name, value in headers.items():
         if not re.fullmatch(r"[!#$%&'*+.^_`|~\w-]+", name, re.ASCII):
             raise ConfigError(f"headers: {name!r:.80} is no name of a header", option="headers")
@@ -195,7 +206,7 @@ def _checked(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _cause(error: BaseException) -> str:
-    """What lies behind an error of the library, which would tell the URL."""
+    """Describe the root cause of a urllib3 error, whose own message would reveal the URL."""
     while (inner := error.__cause__ or error.__context__) is not None:
         error = inner
     text = getattr(error, "strerror", None) or str(error)
@@ -203,7 +214,7 @@ def _cause(error: BaseException) -> str:
 
 
 def _retry_after_ms(value: str) -> int:
-    """Seconds, or a date."""
+    """Convert a Retry-After value, in seconds or as a date, to a delay in milliseconds."""
     if value.isascii() and value.isdigit():
         return int(value[:9]) * 1000
     try:

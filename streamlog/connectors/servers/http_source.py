@@ -1,16 +1,17 @@
-"""What a server answers, asked again and again, into a topic: the items of JSON lists.
+"""Poll an HTTP endpoint and write the items of its JSON responses to a topic.
 
     GET /events            {"events": [{"id": 8, ...}, {"id": 7, ...}]}     items="events", id="id"
-      key b"8"   value b'{"id": 8, ...}'      the very bytes
+      key b"8"   value b'{"id": 8, ...}'      the original bytes
       key b"7"   ...
 
       position {"seen": [digests of ids], "etag": "...", "modified": "..."}, or {"cursor": {"after": 8}}
 
-Each round begins at the URL and takes all pages; with a cursor it begins where the last one ended. The position goes on
-with the records, so what was read is there once; an ETag counts only when all pages of its answer were read.
+Each poll starts at the URL and fetches all pages. With a cursor, it starts where the previous poll ended. The
+position is stored with the records, so everything that was read is written once. An ETag is stored only after
+all pages of its response have been read.
 
-Source: RFC 9110 (conditional requests), RFC 8288 (Link: <...>; rel="next").
-Not implemented: pages by number; answers that are no JSON.
+Sources: RFC 9110 (conditional requests); RFC 8288 (Link: <...>; rel="next").
+Not implemented: pagination by page number; responses that are not JSON.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from urllib.parse import quote
 
 import msgspec
 
-from streamlog.clock import SystemClock
+from streamlog.config.durations import duration_ms
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.connectors.servers.http_client import Answer, AwayError, HttpClient
-from streamlog.durations import duration_ms
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
+from streamlog.runtime.clock import SystemClock
 
 SEEN_MAX: Final = 1_000
-"""So many ids are remembered, or as many as one round brings."""
+"""The number of IDs remembered for deduplication, or the number in one poll if that is larger."""
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 REDIRECTS_MAX: Final = 5
 
@@ -55,17 +56,27 @@ def http(
     ssl_certificate_location: str | None = None,
     ssl_key_location: str | None = None,
 ) -> HttpSource:
-    """A source of what a URL answers in JSON: the items of a list, or one object.
+    """Create a source that polls a URL for JSON and emits each list item, or a single object.
 
-    every:      how long from one round to the next: "10s", "1m", "2h".
-    items:      where the list stands, such as "data.events"; None = the answer is the list, or an object.
-    id:         the field by which an item is known: each comes once, and has it as key. Several, such as
-                ["id", "updated_at"], take it again when one of them has changed. None = all of each answer.
-    next_page:  where the URL of the next page stands, such as "links.next"; None = in the header Link.
-    cursor:     a parameter of the URL, and where its next value stands: {"after": "meta.cursor"}, or
-                {"since_id": "-1.id"}, the id of the last item. Rounds go on there.
-    headers:    such as {"Authorization": "Bearer ..."}.
-    ssl_...:    files with certificates: of who has signed the server's; our own, and its key.
+    Args:
+        url: The URL to poll.
+        every: The polling interval, such as `"10s"`, `"1m"` or `"2h"`.
+        items: The path to the list in the response, such as `"data.events"`. By default the response itself
+            is the list or object.
+        id: The field that identifies an item. Each item is emitted once, with this field as its key. With
+            several fields, such as `["id", "updated_at"]`, an item is emitted again when any of them changes.
+            By default every item of every response is emitted.
+        next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header.
+        cursor: A mapping from a query parameter to the path of its next value, such as `{"after":
+            "meta.cursor"}`, or `{"since_id": "-1.id"}` for the ID of the last item. Each poll resumes from
+            the cursor.
+        headers: Extra request headers, such as `{"Authorization": "Bearer ..."}`.
+        ssl_ca_location: The file with the CA certificates that verify the server.
+        ssl_certificate_location: The client certificate file.
+        ssl_key_location: The client's private key file.
+
+    Raises:
+        ConfigError: An option is invalid, both `cursor` and `next_page` are given, or urllib3 is missing.
     """
     if cursor is not None and next_page is not None:
         raise ConfigError("a server has pages or a cursor: leave out next_page or cursor", option="cursor")
@@ -81,7 +92,7 @@ def http(
 
 
 class HttpSource:
-    """Asks a server."""
+    """A source that polls an HTTP endpoint."""
 
     def __init__(
         self,
@@ -101,7 +112,7 @@ class HttpSource:
         self._clock = SystemClock()
 
     def __call__(self, position: Place | None) -> Iterator[Batch]:
-        """Go on behind a position, for ever."""
+        """Yield batches indefinitely, resuming after `position`."""
         place = dict(position or {})
         try:
             while True:
@@ -116,7 +127,7 @@ class HttpSource:
             self._client.close()
 
     def _round(self, place: Place) -> Iterator[tuple[list[Record], Place]]:
-        """All that there is, page by page."""
+        """Poll once and yield the new records page by page."""
         seen = dict.fromkeys(place.get("seen", ()))
         found = 0
         first: Answer | None = None
@@ -146,10 +157,10 @@ class HttpSource:
             known = {name: value for name, value in place.items() if name not in told}
             yield [], {**known, **{name: value for name, value in told.items() if value}}
 
-    # -- requests ------------------------------------------------------------------------------------------------------
+    # -- requests --------------------------------------------------------------------------------------------
 
     def _begin(self, place: Place) -> str:
-        """Where a round begins: with a cursor, behind the last one."""
+        """Return the configured request target with the stored cursor, if any, applied."""
         path, _, query = self._client.target.partition("?")
         values = place.get("cursor", {})
         parameters = [part for part in query.split("&") if part and part.partition("=")[0] not in values]
@@ -157,7 +168,7 @@ class HttpSource:
         return path + ("?" if parameters else "") + "&".join(parameters)
 
     def _ask(self, target: str, conditions: Mapping[str, str]) -> tuple[str, Answer]:
-        """The answer, and where it came from in the end."""
+        """Send a GET request, follow redirects, and return the final target and the response."""
         for _ in range(REDIRECTS_MAX):
             answer = self._client.request("GET", target, headers=conditions)
             if answer.status not in REDIRECTS or "location" not in answer.headers:
@@ -168,7 +179,7 @@ class HttpSource:
         return target, answer
 
     def _next(self, target: str, answer: Answer, content: msgspec.Raw) -> str | None:
-        """The next page."""
+        """Return the target of the next page, or `None` if there is none."""
         if self._next_page is None:
             found = re.search(r'<([^>]*)>\s*;[^,]*\brel="?next\b', answer.headers.get("link", ""))
             link = found and found[1]
@@ -177,14 +188,14 @@ class HttpSource:
         return self._client.within(str(link), target) if link else None
 
     def _advanced(self, place: Place, content: msgspec.Raw) -> Place:
-        """The place with the cursor that an answer tells; what it does not tell stays."""
+        """Return the position with the response's cursor values. Missing values are left unchanged."""
         told = {name: _value(_at(content, path)) for name, path in self._cursor.items()}
         return {
             **place,
             "cursor": {**place.get("cursor", {}), **{name: value for name, value in told.items() if value}},
         }
 
-    # -- items ---------------------------------------------------------------------------------------------------------
+    # -- items -----------------------------------------------------------------------------------------------
 
     def _listed(self, content: msgspec.Raw) -> list[msgspec.Raw]:
         found: msgspec.Raw | None = content
@@ -199,7 +210,7 @@ class HttpSource:
         return _list(text) if text.startswith(b"[") else [found]
 
     def _new(self, items: list[msgspec.Raw], seen: dict[str, None]) -> list[Record]:
-        """Records of the items that were not seen before, which are from then on."""
+        """Return records for the items that are not in `seen`, and add those items to it."""
         records = []
         for item in items:
             key = None
@@ -213,7 +224,7 @@ class HttpSource:
                 name = blake2b(identity, digest_size=8).hexdigest()
                 is_known = name in seen
                 seen.pop(name, None)
-                seen[name] = None  # the last ones are kept
+                seen[name] = None  # move to the end, because the most recent IDs are kept
                 if is_known:
                     continue
                 key = str(_value(values[0])).encode()
@@ -222,7 +233,7 @@ class HttpSource:
 
 
 def _conditions(place: Place) -> dict[str, str]:
-    """Headers that spare an answer that we have."""
+    """Return the conditional request headers that avoid downloading an unchanged response."""
     known = {"if-none-match": place.get("etag"), "if-modified-since": place.get("modified")}
     return {name: value for name, value in known.items() if value is not None}
 
@@ -236,7 +247,7 @@ def _json(client: HttpClient, answer: Answer) -> msgspec.Raw:
 
 
 def _at(content: msgspec.Raw, path: str) -> msgspec.Raw | None:
-    """What stands at a path such as "data.events" or "-1.id"; None if there is nothing."""
+    """Return the JSON at a path such as `data.events` or `-1.id`, or `None` if it does not exist."""
     for step in path.split("."):
         try:
             content = _list(content)[int(step)] if bytes(content)[:1] == b"[" else _object(content)[step]
@@ -246,7 +257,7 @@ def _at(content: msgspec.Raw, path: str) -> msgspec.Raw | None:
 
 
 def _value(content: msgspec.Raw | None) -> Any:
-    """A text or number, as Python has it; a list or object as its JSON."""
+    """Decode a string, integer or null. Return any other value as its JSON text."""
     if content is None:
         return None
     found = msgspec.json.decode(content)
@@ -254,7 +265,7 @@ def _value(content: msgspec.Raw | None) -> Any:
 
 
 def _told(content: msgspec.Raw) -> str:
-    """What an answer is, briefly."""
+    """Summarize JSON content for an error message."""
     try:
         return f"an object with {', '.join(map(repr, _object(content)))[:200] or 'nothing'}"
     except msgspec.DecodeError:

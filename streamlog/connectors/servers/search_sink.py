@@ -1,22 +1,23 @@
-"""Topics into OpenSearch and Elasticsearch.
+"""Index topics in OpenSearch or Elasticsearch.
 
-    value b'{"n":1}'    key b"7"   -->   {"index":{"_index":"orders","_id":"7"}}
-                                         {"@timestamp":"2026-05-01T12:00:00.000Z","n":1}
-    value b"GET / 200"  no key     -->   {"create":{"_index":"lines","_id":"lines-0-TOPIC-17"}}
-                                         {"@timestamp":"...","message":"GET / 200","log.file.path":"logs/app.log"}
+    value b'{"n":1}', key b"7"  -->  {"index":{"_index":"orders","_id":"7"}}
+                                     {"@timestamp":"2026-05-01T12:00:00.000Z","n":1}
+    value b"GET / 200", no key  -->  {"create":{"_index":"lines","_id":"lines-0-TOPIC-17"}}
+                                     {"@timestamp":"...","message":"GET / 200","log.file.path":"logs/app.log"}
 
-JSON objects go as they are: they are checked, but nobody makes Python's objects of them. All else is the `message` of a
-document, with the record's headers as its fields. Those are names that Filebeat gives, so what people have in Kibana and
-OpenSearch Dashboards fits.
+JSON objects are validated and passed through without being decoded into Python objects. Any other value
+becomes the `message` field of a document, and the record's headers become additional fields. The field names
+match Filebeat's, so existing Kibana and OpenSearch Dashboards setups work.
 
 Invariants:
- 1. What comes again ends in the same documents. With a key the last record counts, so no version is needed (those would
-    be offsets, which begin anew with a topic that is made anew). Without, the document is named by the record's place,
-    with some of the topic's id, and one that is there is left alone.
- 2. A document is one line, so a value can give no orders.
- 3. One refused document is one refused record. What is wrong with an index or the server is no fault of any record.
+ 1. Writes are idempotent. For records with a key the last one wins, so no document version is needed
+    (versions would be offsets, which restart when a topic is recreated). Without a key, the document ID is
+    built from the record's partition, its offset and part of the topic ID, and an existing document is left
+    unchanged.
+ 2. Each document is a single line, so a value cannot inject bulk actions.
+ 3. A rejected document rejects exactly one record. Index and server errors are never attributed to a record.
 
-Source: the `_bulk` API of OpenSearch 3 and Elasticsearch 8; its answers are in the order of the documents.
+Source: the `_bulk` API of OpenSearch 3 and Elasticsearch 8, which returns results in document order.
 """
 
 from __future__ import annotations
@@ -33,19 +34,20 @@ from streamlog.errors import ConnectorError
 from streamlog.record import Headers, Record
 
 BODY_BYTES_MAX: Final = 5_000_000
-"""Servers take 100 MB, some that are rented 10."""
+"""The request size limit. Servers accept 100 MB, but some hosted services accept only 10 MB."""
 ID_BYTES_MAX: Final = 512
 ANSWERED: Final = "filter_path=errors,error.reason,items.*.status,items.*.error.*"
 HELD: Final = frozenset({"cluster_block_exception", "index_closed_exception"})
-"""An index that takes nothing at the moment: it is read-only, or the disk is full."""
+"""Errors from an index that temporarily rejects writes, for example when it is read-only or the disk is full.
+"""
 NDJSON: Final = {"content-type": "application/x-ndjson"}
 NAMED_WRONGLY: Final = "invalid_index_name_exception"
 FILE: Final = {"file": "log.file.path"}
-"""The header of `files`, by the name that Filebeat has for it."""
+"""Maps the header set by the `files` source to Filebeat's field name."""
 
 
 class _Document(msgspec.Struct, gc=False):
-    """What is looked at of a JSON object. All of it is checked."""
+    """The only field that is read from a JSON object. Decoding still validates the whole object."""
 
     timestamp: msgspec.Raw | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="@timestamp")
 
@@ -78,7 +80,7 @@ _answered = msgspec.json.Decoder(_Answer).decode
 
 MILLISECONDS: Final = [b'%03dZ",' % ms for ms in range(1000)]
 BEGINNINGS: Final = b"{ \t\r\n"
-"""Of a JSON object."""
+"""The bytes that a JSON object can start with."""
 QUOTE: Final = ord('"')
 NOTHING: Final = b"}"
 
@@ -94,19 +96,29 @@ def search(
     ssl_certificate_location: str | None = None,
     ssl_key_location: str | None = None,
 ) -> SearchSink:
-    """A sink into OpenSearch or Elasticsearch: a document for each key, or for each record without one.
+    """Create a sink that indexes records in OpenSearch or Elasticsearch.
 
-    url:          https://user:password@host:9200/INDEX. The index may have a date: logs-%Y.%m.%d; without one it is
-                  called as the topic. What follows a `?` goes along, such as ?pipeline=NAME.
-    key_ignore:   a document for each record, whether it has a key or not. Data streams need it for records with keys.
-    timestamp:    give documents without an `@timestamp` the record's.
-    compression:  send packed: for servers far away.
-    headers:      such as {"Authorization": "ApiKey ..."}.
-    ssl_...:      files with certificates: of who has signed the server's; our own, and its key.
+    The sink writes one document per key, or one per record for records without a key.
+
+    Args:
+        url: `https://user:password@host:9200/INDEX`. The index name may contain a date pattern, such as
+            `logs-%Y.%m.%d`, and defaults to the topic name. A query string such as `?pipeline=NAME` is passed
+            to the server.
+        key_ignore: Whether to write one document per record even if it has a key. Data streams require this
+            for records with keys.
+        timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
+        compression: Whether to compress requests with gzip, which helps with distant servers.
+        headers: Extra request headers, such as `{"Authorization": "ApiKey ..."}`.
+        ssl_ca_location: The file with the CA certificates that verify the server.
+        ssl_certificate_location: The client certificate file.
+        ssl_key_location: The client's private key file.
+
+    Raises:
+        ConfigError: `url` or a header is invalid, or urllib3 is not installed.
     """
     place, mark, query = url.partition("?")
     server, _, index = place.rpartition("/")
-    if server.endswith("/"):  # of http://, and nothing follows the host
+    if server.endswith("/"):  # the slash belongs to "http://", so the URL has no path
         server, index = place, ""
     client = HttpClient(
         server + mark + query,
@@ -120,7 +132,7 @@ def search(
 
 
 class SearchSink:
-    """Writes records as documents."""
+    """A sink that writes records as documents."""
 
     records_max = 5_000
 
@@ -133,30 +145,40 @@ class SearchSink:
         self._target = f"{path.rstrip('/')}/_bulk?{ANSWERED}" + (f"&{query}" if query else "")
         self._second: int | None = None
         self._place = self._topic = ""
-        """Of which the following tell."""
+        """The partition and topic that the cached fragments below belong to."""
         self._index_json = self._create = self._time = b""
         self._headers: Headers = ()
         self._headers_json = b""
 
     def close(self) -> None:
-        """Close the connections; they are opened again when they are needed."""
+        """Close the connections. They are reopened on demand."""
         self._client.close()
 
     def __call__(self, records: list[Record]) -> None:
-        """Write documents. Raises Refused for those that the server does not take, when all others are there."""
+        """Write records as documents.
+
+        Raises:
+            Refused: Some records were rejected. All others have been written.
+        """
         self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
-        """The same. places: of each record, what no other partition is called; then several clusters share an index."""
+        """Write records like `__call__`, with explicit partition identifiers.
+
+        Args:
+            records: The records to write.
+            places: A globally unique partition identifier for each record, which allows several clusters to
+                share an index.
+        """
         refused: list[Refusal] = []
         self._write(records, places, refused)
         if refused:
             raise Refused(refused)
 
-    # -- documents -----------------------------------------------------------------------------------------------------
+    # -- documents -------------------------------------------------------------------------------------------
 
     def _line(self, record: Record, place: str) -> bytes:
-        """What to do, and the document."""
+        """Return the bulk action line and the document for a record."""
         timestamp, key, value = record.timestamp, record.key, record.value
         second = timestamp // 1000
         if second != self._second or place != self._place or record.topic != self._topic:
@@ -164,7 +186,7 @@ class SearchSink:
         ms = MILLISECONDS[timestamp % 1000]
         if key is None and self._timestamp and value and value[:2] == b'{"' and value.find(b"\n") < 0:
             try:
-                if _checked(value).timestamp is msgspec.UNSET:  # what most records are: made at once
+                if _checked(value).timestamp is msgspec.UNSET:  # fast path for the most common records
                     return b'%b%d"}}\n%b%b%b\n' % (self._create, record.offset, self._time, ms, value[1:])
             except (msgspec.DecodeError, RecursionError):
                 pass
@@ -182,7 +204,7 @@ class SearchSink:
         return b'{"index":{"_index":%b,"_id":%b}}\n%b%b\n' % (self._index_json, name, time, fields)
 
     def _turn_to(self, second: int, place: str, topic: str) -> None:
-        """Write down what records of a partition and a second share."""
+        """Cache the fragments shared by records from the same partition and second."""
         try:
             time = datetime.fromtimestamp(second, timezone.utc)
         except (OverflowError, OSError) as error:
@@ -193,16 +215,16 @@ class SearchSink:
         self._time = time.strftime('{"@timestamp":"%Y-%m-%dT%H:%M:%S.').encode()
 
     def _fields(self, record: Record) -> tuple[bytes, bool]:
-        """What stands in a document behind its `{`, and whether that has an `@timestamp`."""
+        """Return a document's bytes after the opening `{`, and whether it has an `@timestamp`."""
         value = record.value
         if value and value[0] in BEGINNINGS:
             try:
                 has_time = _checked(value).timestamp is not msgspec.UNSET
             except (msgspec.DecodeError, RecursionError):
-                pass  # a text that begins like an object
+                pass  # not JSON, although it starts like an object
             else:
                 if value.find(b"\n") >= 0:
-                    value = value.replace(b"\n", b" ")  # between fields: in a text it would be written \n
+                    value = value.replace(b"\n", b" ")  # safe: newlines inside JSON strings are escaped
                 return value[1:] if value[1] == QUOTE else value.strip()[1:].lstrip(), has_time
         if record.headers != self._headers:
             self._headers = record.headers
@@ -212,10 +234,10 @@ class SearchSink:
             self._headers_json = msgspec.json.encode(of_file)[1:-1] + (b"," if of_file else b"")
         return b'%b"message":%b}' % (self._headers_json, msgspec.json.encode(_text(value))), False
 
-    # -- the server ----------------------------------------------------------------------------------------------------
+    # -- the server ------------------------------------------------------------------------------------------
 
     def _write(self, records: list[Record], places: list[str], refused: list[Refusal]) -> None:
-        """Write documents, and add those that are refused."""
+        """Write documents and append the rejected records to `refused`."""
         lines: list[bytes] = []
         bad: set[int] = set()
         for record, place in zip(records, places, strict=True):
@@ -259,9 +281,14 @@ class SearchSink:
         ]
 
     def _is_refusal(self, verb: str, status: int, error: _Error) -> bool:
-        """Whether a document is at fault. Raises AwayError or ConnectorError if something else is."""
+        """Return whether an item's error is caused by the document.
+
+        Raises:
+            AwayError: The index or server is temporarily unavailable.
+            ConnectorError: The index or server reported a permanent error.
+        """
         if (verb, status) in (("create", 409), ("delete", 404)):
-            return False  # it is there since the last time, or was never there, nor was its index
+            return False  # already created by an earlier attempt, or there is nothing to delete
         if error.type in HELD or status == 429 or status >= 500:
             raise AwayError(f"{self._client.origin}: {error}")
         if status != 400 or error.type == NAMED_WRONGLY:

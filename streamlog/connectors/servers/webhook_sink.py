@@ -1,18 +1,20 @@
-"""Topics into webhooks: each record, or some together, as the body of a POST.
+"""Send records to a webhook in POST requests, individually or in batches.
 
     batch=1      value b'{"n":1}'          -->  {"n":1}         Idempotency-Key: orders-0-TOPIC-17
     batch=100    b'{"n":1}', b"hello"      -->  [{"n":1},"hello"]
     format="raw" b'{"n":1}', b"hello"      -->  {"n":1}
                                                 hello
 
-Nobody can say whether a POST without an answer has arrived, so it comes again, with the same Idempotency-Key. A call has
-the records of one POST, so no other one is repeated.
+A request that gets no response may or may not have arrived, so it is retried. A request with a single record
+carries an Idempotency-Key, which stays the same on a retry. Each call to the sink receives the records for
+one request, so a retry repeats no other request.
 
-    2xx                        arrived                  408, 425, 429, 500, 502-504    away: again, after Retry-After
-    400, 409, 413, 422         refused: of some         any other                      the connector stops
-                               together, each half is tried, down to the record
+    2xx                            delivered
+    408, 425, 429, 500, 502-504    transient: retried after Retry-After
+    400, 409, 413, 422             rejected: a batch is bisected to find the rejected records
+    any other                      the connector stops
 
-Source: RFC 9110; the Idempotency-Key header of the IETF's draft, as payment services know it.
+Sources: RFC 9110; the IETF draft for the Idempotency-Key header, as used by payment services.
 """
 
 from __future__ import annotations
@@ -43,12 +45,23 @@ def webhook(
     ssl_certificate_location: str | None = None,
     ssl_key_location: str | None = None,
 ) -> WebhookSink:
-    """A sink that sends records to a URL.
+    """Create a sink that sends records to a URL.
 
-    batch:     so many records at most in one request. More than one are a JSON list.
-    format:    "json": values that are no JSON are sent as JSON texts; "raw": the very bytes, a line for each record.
-    headers:   such as {"Authorization": "Bearer ..."}. They are told nowhere, nor is what follows the host in the URL.
-    ssl_...:   files with certificates: of who has signed the server's; our own, and its key.
+    Args:
+        url: The webhook URL. Its path and query never appear in logs or errors.
+        batch: The maximum number of records per request. Above 1, a JSON body is a list.
+        format: `"json"` sends values that are not valid JSON as JSON strings. `"raw"` sends the bytes
+            unchanged, one record per line.
+        method: `"POST"`, `"PUT"` or `"PATCH"`.
+        headers: Extra request headers, such as `{"Authorization": "Bearer ..."}`. Their values never appear
+            in logs or errors.
+        compression: Whether to compress requests with gzip.
+        ssl_ca_location: The file with the CA certificates that verify the server.
+        ssl_certificate_location: The client certificate file.
+        ssl_key_location: The client's private key file.
+
+    Raises:
+        ConfigError: An option is invalid, or urllib3 is not installed.
     """
     if format not in TYPES:
         raise ConfigError(
@@ -75,7 +88,7 @@ def webhook(
 
 
 class WebhookSink:
-    """Sends records."""
+    """A sink that sends records in HTTP requests."""
 
     def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool) -> None:
         self.records_max = batch
@@ -84,15 +97,19 @@ class WebhookSink:
         self._is_json = is_json
 
     def close(self) -> None:
-        """Close the connections; they are opened again when they are needed."""
+        """Close the connections. They are reopened on demand."""
         self._client.close()
 
     def __call__(self, records: list[Record]) -> None:
-        """Send records. Raises Refused for those that the server does not take, when all others have arrived."""
+        """Send records.
+
+        Raises:
+            Refused: The server rejected some records. All others have been delivered.
+        """
         self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
-        """The same. places: of each record, what no other partition is called."""
+        """Send records like `__call__`. `places` holds a globally unique partition identifier for each."""
         refused: list[Refusal] = []
         keys = [f"{place}-{record.offset}" for record, place in zip(records, places, strict=True)]
         for first in range(0, len(records), self.records_max):
@@ -124,7 +141,7 @@ class WebhookSink:
 
 
 def _json(value: bytes | None) -> bytes:
-    """A value as JSON: the very bytes if it is that."""
+    """Return a value unchanged if it is valid JSON, or else encoded as a JSON string."""
     if value is None:
         return b"null"
     try:

@@ -1,1 +1,1 @@
-"""Connectors as files and the command line name them."""
+"""Connector configuration from files and the command line."""

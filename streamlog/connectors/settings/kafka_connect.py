@@ -1,12 +1,14 @@
-"""Configurations of Kafka Connect as connectors here, where their options mean the same.
+"""Translate Kafka Connect configurations into streamlog connectors.
 
     {"name": "logs", "config": {"connector.class": "FileStreamSource", "file": "app.log", "topic": "lines"}}
     -->  logs: from app.log to the topic lines
 
-`KINDS` has a row for each class that people use. An option that means nothing here is left out, one that would mean
-something else is refused: silence would be another result than the one they know.
+`KINDS` has an entry for each commonly used connector class. Options that do not apply to streamlog are
+ignored. Options that would behave differently are rejected, because accepting them would silently produce
+different results than Kafka Connect.
 
-Sources: the documentation of Apache Kafka (FileStream), Confluent and Aiven (JDBC, Elasticsearch, OpenSearch, S3, HTTP).
+Based on the documentation of Apache Kafka (FileStream), and of Confluent and Aiven (JDBC, Elasticsearch,
+OpenSearch, S3, HTTP).
 """
 
 from __future__ import annotations
@@ -18,28 +20,28 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 import msgspec
 
-from streamlog.connectors.settings.places import TOPIC, Step
+from streamlog.connectors.settings.endpoints import TOPIC, Step
 from streamlog.errors import ConfigError
-from streamlog.options.option_rules import closest
+from streamlog.errors.wording import closest
 from streamlog.record import Record
 
 Config = Mapping[str, str]
 
 
 class Kind(NamedTuple):
-    """What a class of Kafka Connect is here."""
+    """The translation rules for one Kafka Connect connector class."""
 
     names: tuple[str, ...]
-    """The last words of its classes, without `Connector`."""
+    """The class names, without the package or the `Connector` suffix."""
     steps: Callable[[str, Config], list[Step]]
     options: Mapping[str, str]
-    """Its options, and what they are called here; "" = `steps` sees to it, or it means nothing here."""
+    """The streamlog name of each option. An empty name means that `steps` handles it or ignores it."""
     only: Mapping[str, tuple[str, ...]] = {}
-    """Options whose other values would mean something else than what is done here."""
+    """The supported values of options whose other values streamlog does not implement."""
 
 
 def steps_of(name: str, config: Config) -> list[Step]:
-    """What a connector's configuration asks for. Raises ConfigError."""
+    """Translate a Kafka Connect configuration into connector definitions. Raise `ConfigError` if invalid."""
     word = config.get("connector.class", "").rpartition(".")[2].removesuffix("Connector")
     kind = next((kind for kind in KINDS if word in kind.names), None)
     if kind is None:
@@ -75,7 +77,7 @@ def _typed(value: str) -> Any:
 
 
 def _needed(name: str, config: Config, *options: str) -> str:
-    """The first of these options that is there. Raises ConfigError."""
+    """Return the value of the first of `options` that is set. Raise `ConfigError` if none is."""
     for option in options:
         if config.get(option):
             return config[option]
@@ -90,7 +92,7 @@ def _listed(text: str) -> list[str]:
     return [one.strip() for one in text.split(",") if one.strip()]
 
 
-# -- the classes ---------------------------------------------------------------------------------------------------------
+# -- connector classes ---------------------------------------------------------------------------------------
 
 
 def _file_source(name: str, config: Config) -> list[Step]:
@@ -104,7 +106,7 @@ def _file_sink(name: str, config: Config) -> list[Step]:
 
 
 def _database(name: str, config: Config) -> str:
-    """The URL of a database: jdbc:postgresql://host/shop?user=ann becomes postgresql://ann@host/shop."""
+    """Convert a JDBC URL: `jdbc:postgresql://host/shop?user=ann` becomes `postgresql://ann:@host/shop`."""
     url = _needed(name, config, "connection.url").removeprefix("jdbc:")
     if url.startswith("sqlite:"):
         return f"sqlite:///{url.removeprefix('sqlite:')}"
@@ -147,7 +149,7 @@ def _without_key(record: Record) -> Record:
 
 
 def _with_user(url: str, config: Config, user: str) -> str:
-    """A URL with the user and password that options name."""
+    """Add the user name and password from the configuration to a URL."""
     if not config.get(user):
         return url
     scheme, _, rest = url.partition("://")
@@ -167,7 +169,7 @@ def _search_sink(name: str, config: Config) -> list[Step]:
 
 
 def _bucket_sink(name: str, config: Config) -> list[Step]:
-    _needed(name, config, "format.class")  # without it they would be Avro
+    _needed(name, config, "format.class")  # required, because Kafka Connect would default to Avro
     scheme, _, endpoint = config.get("store.url", "").rpartition("://")
     region = config.get("s3.region", "")
     given = {"region": region, "endpoint_override": endpoint, "scheme": scheme}
@@ -199,11 +201,11 @@ def _http_sink(name: str, config: Config) -> list[Step]:
     ]
 
 
-# -- the tables ----------------------------------------------------------------------------------------------------------
+# -- option tables -------------------------------------------------------------------------------------------
 
 
 def _seen_to(names: str) -> dict[str, str]:
-    """Options that a function above looks at, or that mean nothing here."""
+    """Mark options as accepted but not mapped: a function above handles them, or they are ignored."""
     return dict.fromkeys(names.split(), "")
 
 
@@ -220,7 +222,7 @@ COMMON: Final = {
         "key.converter key.converter.schemas.enable value.converter value.converter.schemas.enable"
     ),
 }
-"""What all classes have."""
+"""The options common to all connector classes."""
 _PLAIN: Final = ("stringconverter", "bytearrayconverter", "jsonconverter")
 ONLY: Final = {
     "key.converter": _PLAIN,
@@ -233,7 +235,7 @@ OTHERWISE: Final = {
     "predicates": "a program with connectors.Worker has predicate=",
 }
 _TRIES: Final = _seen_to("max.retries retry.backoff.ms connection.attempts connection.backoff.ms")
-"""Here connectors try as long as `errors.retry.timeout` says."""
+"""Retry options that are ignored, because `errors.retry.timeout` alone limits retries."""
 
 KINDS: Final = (
     Kind(("FileStreamSource",), _file_source, _seen_to("file topic batch.size")),
@@ -331,4 +333,4 @@ KINDS: Final = (
         },
     ),
 )
-"""The classes that are known here."""
+"""The supported connector classes."""

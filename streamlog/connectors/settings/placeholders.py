@@ -1,12 +1,12 @@
-"""What stands for something else in a file of connectors, so that passwords need not be there.
+"""Resolve placeholders in connector files, so that passwords can be stored elsewhere.
 
-    ${env:DB_PASSWORD}              of the environment
-    ${file:/etc/db.properties:pw}   the property `pw` of a file
-    ${directory:/run/secrets:pw}    all of the file /run/secrets/pw
+    ${env:DB_PASSWORD}              an environment variable
+    ${file:/etc/db.properties:pw}   the property `pw` in a properties file
+    ${directory:/run/secrets:pw}    the contents of the file /run/secrets/pw
 
-What comes in is a secret from then on: where a state, a log or an error would tell it, the placeholder stands again.
+Every resolved value is treated as a secret. Status output, logs and errors show the placeholder instead.
 
-Source: Kafka's EnvVarConfigProvider, FileConfigProvider and DirectoryConfigProvider.
+Modeled on Kafka's EnvVarConfigProvider, FileConfigProvider and DirectoryConfigProvider.
 """
 
 from __future__ import annotations
@@ -22,15 +22,19 @@ from streamlog.errors import ConfigError
 
 _PLACEHOLDER: Final = re.compile(r"\$\{(\w+):([^}]*)\}")
 _IN_USER: Final = re.compile(r"\w://[^/?#\s]*$")
-"""What stands before the user or password of a URL. There `@`, `/` and the like are written otherwise."""
+"""Matches the text before a URL's user name or password, in which `@`, `/` and so on must be escaped."""
 ALLOWED: Final = "${env:NAME}, ${file:PATH:NAME}, ${directory:PATH:FILE}"
 
 
 def filled(value: Any, where: str) -> Any:
-    """A setting with what its placeholders stand for; lists and tables likewise.
+    """Return a setting with its placeholders resolved, recursing into lists and dicts.
 
-    where:   the file and the connector, for errors.
-    Raises   ConfigError for what is not there.
+    Args:
+        value: The setting.
+        where: The file and connector name, for error messages.
+
+    Raises:
+        ConfigError: A placeholder cannot be resolved.
     """
     if isinstance(value, dict):
         return {name: filled(one, where) for name, one in value.items()}
@@ -56,7 +60,7 @@ def filled(value: Any, where: str) -> Any:
 
 
 def _looked_up(provider: str, what: str) -> str:
-    """Raises LookupError, OSError."""
+    """Return a placeholder's value. Raise `LookupError` or `OSError` if it is missing or unreadable."""
     path, _, name = what.rpartition(":")
     if provider == "env":
         return os.environ[what]

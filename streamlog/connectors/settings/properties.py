@@ -1,9 +1,9 @@
-r"""Java's files of properties, in which Kafka Connect keeps connectors and secrets.
+r"""Parse Java properties files, which Kafka Connect uses for connector configurations and secrets.
 
     # a comment                  name=value      name: value      name value
-    path=C:\\logs                \\ is a \, \n a new line, \u00e4 an ä; a \ at the end: the next line belongs to it
+    path=C:\\logs                \\ is a backslash, \n a newline and \u00e4 an ä
 
-Source: java.util.Properties.load.
+A trailing backslash continues the line. The format is that of `java.util.Properties.load`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _NAMED: Final = {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}
 
 
 def parse_properties(text: str) -> dict[str, str]:
-    """Names and values."""
+    """Parse the contents of a properties file into a dict."""
     found: dict[str, str] = {}
     lines = iter(text.splitlines())
     for first in lines:
@@ -27,7 +27,7 @@ def parse_properties(text: str) -> dict[str, str]:
         while (len(line) - len(line.rstrip("\\"))) % 2:
             line = line[:-1] + next(lines, "").lstrip(" \t\f")
         matched = _LINE.fullmatch(line)
-        assert matched is not None  # each of its parts may be empty
+        assert matched is not None  # every part of the pattern can match the empty string
         found[_plain(matched[1])] = _plain(matched[2])
     return found
 

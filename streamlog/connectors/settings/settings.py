@@ -1,4 +1,4 @@
-"""Files that say which connectors there are: TOML and JSON with a table for each, and those of Kafka Connect.
+"""Read connector files: TOML or JSON with one table per connector, or Kafka Connect configurations.
 
 [logs]                          {"name": "logs", "config": {"connector.class": "FileStreamSource",
 from = "logs/*.log"                                         "file": "app.log", "topic": "lines"}}
@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
+from streamlog.connectors.settings.endpoints import Step
 from streamlog.connectors.settings.kafka_connect import steps_of
 from streamlog.connectors.settings.placeholders import filled
-from streamlog.connectors.settings.places import Step
 from streamlog.connectors.settings.properties import parse_properties
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
@@ -24,7 +24,12 @@ CLASS = "connector.class"
 
 
 def read_settings(path: FilePath) -> list[Step]:
-    """The connectors of a file. Raises ConfigError, OSError."""
+    """Return the connectors defined in a file.
+
+    Raises:
+        ConfigError: The file is invalid or defines no connectors.
+        OSError: The file cannot be read.
+    """
     name = os.fspath(path)
     found = _read(name)
     listed = found if isinstance(found, list) else [found]
@@ -55,7 +60,7 @@ def _step(file: str, name: str, options: Any) -> Step:
 
 
 def _text(value: Any) -> str:
-    """Kafka Connect takes all options as texts."""
+    """Convert a value to a string, because Kafka Connect treats all option values as strings."""
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 

@@ -1,1 +1,1 @@
-"""The rules of who may do what, and how much of it: ACLs, credentials, quotas."""
+"""Access control logic: ACLs, SCRAM credentials and client quotas."""

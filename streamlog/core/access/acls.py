@@ -1,10 +1,13 @@
-"""Access control lists: the words they are written in, which may be made, which a filter finds (sans-I/O).
+"""Access control lists: their enums, validation and filters (sans-I/O).
 
-    User:alice   from host *   may (ALLOW)   READ   TOPIC   orders (LITERAL), or what begins with it (PREFIXED)
+    principal    host   permission   operation   resource type   name     pattern type
+    User:alice   *      ALLOW        READ        TOPIC           orders   LITERAL or PREFIXED
 
-ACLs live in the cluster image; the controller writes `AclsChanged` records. `authorizer` judges by them.
+ACLs are stored in the cluster image, and the controller changes them with `AclsChanged` records. `authorizer`
+evaluates them.
 
-Sources: Kafka AclControlManager, AclApis, ResourcePatternFilter, AccessControlEntryFilter; KIP-290 (prefixes).
+Sources: Kafka AclControlManager, AclApis, ResourcePatternFilter, AccessControlEntryFilter; KIP-290
+(prefixes).
 """
 
 from __future__ import annotations
@@ -33,12 +36,12 @@ __all__ = [
 ]
 
 CLUSTER_NAME: Final = "kafka-cluster"
-"""What the one resource of type CLUSTER is called."""
+"""The name of the only resource of type CLUSTER."""
 WILDCARD: Final = "*"
 
 
 class ResourceType(IntEnum):
-    """What is protected."""
+    """The type of resource that an ACL protects."""
 
     ANY = 1
     TOPIC = 2
@@ -50,7 +53,7 @@ class ResourceType(IntEnum):
 
 
 class PatternType(IntEnum):
-    """How an ACL's name is meant. ANY and MATCH are for filters only."""
+    """The way an ACL's name is matched against resource names. ANY and MATCH are valid only in filters."""
 
     ANY = 1
     MATCH = 2
@@ -59,7 +62,7 @@ class PatternType(IntEnum):
 
 
 class Operation(IntEnum):
-    """What somebody wants to do."""
+    """An operation that an ACL allows or denies."""
 
     ANY = 1
     ALL = 2
@@ -79,7 +82,7 @@ class Operation(IntEnum):
 
 
 class Permission(IntEnum):
-    """Whether they may."""
+    """Whether an ACL allows or denies its operation."""
 
     ANY = 1
     DENY = 2
@@ -87,12 +90,12 @@ class Permission(IntEnum):
 
 
 class AclFilter(msgspec.Struct, frozen=True):
-    """Which ACLs are meant. The default: all; None means any."""
+    """A filter that selects ACLs. None and ANY match any value, so the default filter selects all ACLs."""
 
     resource_type: int = ResourceType.ANY
     name: str | None = None
     pattern_type: int = PatternType.ANY
-    """MATCH: those that apply to a resource called `name`."""
+    """MATCH selects every ACL that applies to a resource called `name`, including prefixes and wildcards."""
     principal: str | None = None
     host: str | None = None
     operation: int = Operation.ANY
@@ -121,16 +124,18 @@ class AclFilter(msgspec.Struct, frozen=True):
 
 
 def check_acl(acl: Acl) -> None:
-    """Raises InvalidRequestError for one that cannot be made."""
+    """Raise InvalidRequestError if the ACL is invalid."""
     if acl.resource_type == ResourceType.CLUSTER and acl.name != CLUSTER_NAME:
         raise InvalidRequestError(
-            f"the one resource of type CLUSTER is called {CLUSTER_NAME!r}, not {acl.name!r}"
+            f"invalid name {acl.name!r} for a resource of type CLUSTER: expected {CLUSTER_NAME!r}"
         )
     if not acl.name:
-        raise InvalidRequestError('an ACL needs the name of a resource; "*" means all of its type')
+        raise InvalidRequestError(
+            'an ACL requires a resource name; use "*" to match all resources of its type'
+        )
     if ":" not in acl.principal:
         raise InvalidRequestError(
-            f"{acl.principal!r} is no principal; write it as type:name, as in User:alice"
+            f"invalid principal {acl.principal!r}: expected type:name, such as User:alice"
         )
     for kind, value in (
         (ResourceType, acl.resource_type),
@@ -141,7 +146,7 @@ def check_acl(acl: Acl) -> None:
         allowed = [one for one in kind if one.name not in ("ANY", "MATCH")]
         if value not in allowed:
             raise InvalidRequestError(
-                f"{value} is no {kind.__name__} of an ACL; allowed: "
+                f"invalid {kind.__name__} {value} in an ACL; valid values: "
                 + ", ".join(f"{one.name} {one.value}" for one in allowed)
             )
 
@@ -149,7 +154,7 @@ def check_acl(acl: Acl) -> None:
 def decide_create(
     image: ClusterImage, acls: Sequence[Acl]
 ) -> tuple[list[AclsChanged], list[StreamlogError | None]]:
-    """The record, if anything is new, and what is wrong with each (None: it holds now)."""
+    """Return the record that adds the new ACLs, if any, and an error or None for each requested ACL."""
     errors: list[StreamlogError | None] = []
     created: dict[Acl, None] = {}
     for acl in acls:
@@ -167,7 +172,10 @@ def decide_create(
 def decide_delete(
     image: ClusterImage, filters: Iterable[AclFilter]
 ) -> tuple[list[AclsChanged], list[list[Acl]]]:
-    """The record, if anything goes, and what each filter found: all look at the ACLs as they are now."""
+    """Return the record that deletes the matching ACLs, if any, and the matches of each filter.
+
+    Every filter is applied to the ACLs as they were before the request.
+    """
     found = [[acl for acl in sorted(image.acls) if one.matches(acl)] for one in filters]
     deleted = sorted({acl for acls in found for acl in acls})
     return [AclsChanged([], deleted)] if deleted else [], found

@@ -1,18 +1,22 @@
-"""May this user do that? The judge over the ACLs (sans-I/O).
+"""Decide from the ACLs whether a principal may perform an operation (sans-I/O).
 
-    super user?                                        yes
-    an ACL that denies it, of any pattern?             no
-    an ACL that allows it, or something that implies?  yes
-    any ACL about this resource, whoever it is for?    no
-    none at all                                        `allow_everyone_if_no_acl_found`
+The first rule that matches decides:
+
+    the principal is a super user                               allowed
+    an ACL of any pattern type denies the operation             denied
+    an ACL allows the operation, or one that implies it         allowed
+    the resource has any ACL, for any principal                 denied
+    the resource has no ACL                                     `allow_everyone_if_no_acl_found`
 
 Invariants:
- 1. DENY goes before ALLOW, whatever their order, names and patterns.
- 2. ALLOW implies: READ, WRITE, DELETE and ALTER let DESCRIBE, ALTER_CONFIGS lets DESCRIBE_CONFIGS. DENY implies nothing.
- 3. A change of the ACLs holds from the next question on: what is remembered belongs to one set of them.
+ 1. DENY takes precedence over ALLOW, regardless of order, names and patterns.
+ 2. Allowing READ, WRITE, DELETE or ALTER implies DESCRIBE, and allowing ALTER_CONFIGS implies
+    DESCRIBE_CONFIGS. DENY implies nothing.
+ 3. ACL changes take effect with the next check, because cached results are tied to one set of ACLs.
 
 Sources: Kafka StandardAuthorizerData, Authorizer.authorizeByResourceType; KIP-11, KIP-290, KIP-679.
-Not implemented: that Kafka's `*` does not cover groups and transactional ids whose own name begins with an asterisk.
+Not implemented: Kafka's exception that `*` does not cover groups and transactional ids whose names begin with
+an asterisk.
 """
 
 from __future__ import annotations
@@ -23,9 +27,9 @@ from typing import Final
 from streamlog.core.access.acls import WILDCARD, Acl, Operation, PatternType, Permission, ResourceType
 
 ANY_USER: Final = "User:*"
-REMEMBERED_MAX: Final = 10_000
-_SOME_NAME: Final = "hardcode"
-"""Kafka's name for a resource that nobody has: who may do it here may do it wherever no ACL says otherwise."""
+CACHED_RESULTS_MAX: Final = 10_000
+_PLACEHOLDER_NAME: Final = "hardcode"
+"""The arbitrary resource name that Kafka checks to find out whether access is allowed by default."""
 _IMPLIED_BY: Final = {
     Operation.DESCRIBE: {Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER},
     Operation.DESCRIBE_CONFIGS: {Operation.ALTER_CONFIGS},
@@ -33,7 +37,7 @@ _IMPLIED_BY: Final = {
 
 
 class Authorizer:
-    """Answers for one listener; any thread may ask."""
+    """The authorizer of one listener. It is thread-safe."""
 
     def __init__(
         self,
@@ -41,11 +45,11 @@ class Authorizer:
         super_users: Iterable[str] = (),
         allow_everyone_if_no_acl_found: bool = False,
     ) -> None:
-        """acls: those that hold now. super_users: principals, as "User:admin"."""
+        """Create an authorizer. `acls` returns the current ACLs; a super user has the form "User:admin"."""
         self._acls = acls
         self._super_users = frozenset(super_users)
         self._allows_by_default = allow_everyone_if_no_acl_found
-        self._remembered: tuple[frozenset[Acl], dict[tuple[object, ...], bool]] = (frozenset(), {})
+        self._cache: tuple[frozenset[Acl], dict[tuple[object, ...], bool]] = (frozenset(), {})
 
     def __repr__(self) -> str:
         return f"Authorizer({len(self._acls())} ACLs, {len(self._super_users)} super users)"
@@ -53,21 +57,21 @@ class Authorizer:
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
     ) -> bool:
-        """Whether `principal`, from the address `host`, may do it with the resource called `name`."""
+        """Return whether `principal`, connecting from `host`, may perform the operation on the resource."""
         if principal in self._super_users:
             return True
         acls = self._acls()
-        judged_by, answers = self._remembered
-        if judged_by is not acls or len(answers) >= REMEMBERED_MAX:
-            answers = {}
-            self._remembered = acls, answers
-        question = (principal, host, operation, resource_type, name)
-        answer = answers.get(question)
-        if answer is None:
-            answer = answers[question] = self._judge(acls, *question)
-        return answer
+        cached_acls, results = self._cache
+        if cached_acls is not acls or len(results) >= CACHED_RESULTS_MAX:
+            results = {}
+            self._cache = acls, results
+        key = (principal, host, operation, resource_type, name)
+        is_allowed = results.get(key)
+        if is_allowed is None:
+            is_allowed = results[key] = self._evaluate(acls, *key)
+        return is_allowed
 
-    def _judge(
+    def _evaluate(
         self,
         acls: frozenset[Acl],
         principal: str,
@@ -76,33 +80,36 @@ class Authorizer:
         resource_type: ResourceType,
         name: str,
     ) -> bool:
-        about = [acl for acl in acls if acl.resource_type == resource_type and _covers(acl, name)]
-        mine = [acl for acl in about if _is_for(acl, principal, host)]
-        if any(acl.permission == Permission.DENY and _names(acl, operation) for acl in mine):
+        covering = [acl for acl in acls if acl.resource_type == resource_type and _covers(acl, name)]
+        applicable = [acl for acl in covering if _is_for(acl, principal, host)]
+        if any(acl.permission == Permission.DENY and _has_operation(acl, operation) for acl in applicable):
             return False
         implying = _IMPLIED_BY.get(operation, ())
         if any(
-            acl.permission == Permission.ALLOW and (_names(acl, operation) or acl.operation in implying)
-            for acl in mine
+            acl.permission == Permission.ALLOW
+            and (_has_operation(acl, operation) or acl.operation in implying)
+            for acl in applicable
         ):
             return True
-        return self._allows_by_default and not about
+        return self._allows_by_default and not covering
 
     def allows_any(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType
     ) -> bool:
-        """Whether there is any name, of a resource that exists or may exist, with which `principal` may do it."""
-        if self.allows(principal, host, operation, resource_type, _SOME_NAME):
+        """Return whether `principal` may perform the operation on at least one resource of this type."""
+        if self.allows(principal, host, operation, resource_type, _PLACEHOLDER_NAME):
             return True
-        mine = [
+        applicable = [
             acl
             for acl in self._acls()
-            if acl.resource_type == resource_type and _is_for(acl, principal, host) and _names(acl, operation)
+            if acl.resource_type == resource_type
+            and _is_for(acl, principal, host)
+            and _has_operation(acl, operation)
         ]
-        denied = [acl for acl in mine if acl.permission == Permission.DENY]
+        denied = [acl for acl in applicable if acl.permission == Permission.DENY]
         return any(
             not any(_covers_all_of(one, acl) for one in denied)
-            for acl in mine
+            for acl in applicable
             if acl.permission == Permission.ALLOW
         )
 
@@ -111,7 +118,7 @@ def _is_for(acl: Acl, principal: str, host: str) -> bool:
     return acl.principal in (principal, ANY_USER) and acl.host in (host, WILDCARD)
 
 
-def _names(acl: Acl, operation: Operation) -> bool:
+def _has_operation(acl: Acl, operation: Operation) -> bool:
     return acl.operation in (operation, Operation.ALL)
 
 
@@ -122,7 +129,7 @@ def _covers(acl: Acl, name: str) -> bool:
 
 
 def _covers_all_of(acl: Acl, other: Acl) -> bool:
-    """Whether every name that `other` is about is one that `acl` is about."""
+    """Return whether `acl` matches every name that `other` matches."""
     if acl.pattern_type == PatternType.LITERAL and acl.name == WILDCARD:
         return True
     if other.pattern_type == PatternType.LITERAL and other.name == WILDCARD:

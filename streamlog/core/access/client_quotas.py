@@ -1,18 +1,24 @@
-"""Client quotas: how much of a broker may be used by whom, and which of several quotas holds (sans-I/O).
+"""Client quotas: validate them, and find the one that applies to a client (sans-I/O).
 
-    user    client id    quota                             the first line that fits a client, and has the limit
-    alice   etl          producer_byte_rate=1048576        asked for, holds. "" is every name without a line of
-    alice   ""           consumer_byte_rate=2097152        its own. Those whom one line fits by
-    alice   -                                              user and client id: each such pair has the limit
-    ""      etl                                            user: all clients of one user share it
-    ""      ""                                             client id: all users of one client id share it
-    ""      -
-    -       etl
-    -       ""
+Quotas are set for an entity, which is a (user, client id) pair. In either position, "" sets the default for
+names that have no entry of their own, and None leaves the user or client id unspecified. The first entity
+that matches the client and has the requested limit applies. For user alice with client id etl, the order is:
 
-Quotas live in the cluster image; the controller writes `ClientQuotasChanged` records. `throttling` goes by them.
+    user    client id    the limit is shared by
+    alice   etl          clients with the same user and client id
+    alice   ""           clients with the same user and client id
+    alice   None         all clients of the user
+    ""      etl          clients with the same user and client id
+    ""      ""           clients with the same user and client id
+    ""      None         all clients of the user
+    None    etl          all clients with the client id
+    None    ""           all clients with the client id
 
-Sources: KIP-13, KIP-55 (users), KIP-124 (requests), KIP-546; Kafka ClientQuotaManager, ClientQuotaControlManager.
+Quotas are stored in the cluster image, and the controller changes them with `ClientQuotasChanged` records.
+`throttling` enforces them.
+
+Sources: KIP-13, KIP-55 (users), KIP-124 (requests), KIP-546; Kafka ClientQuotaManager,
+ClientQuotaControlManager.
 Not implemented: controller_mutation_rate (KIP-599), connection_creation_rate (KIP-612).
 """
 
@@ -30,16 +36,16 @@ PRODUCER_BYTE_RATE: Final = "producer_byte_rate"
 CONSUMER_BYTE_RATE: Final = "consumer_byte_rate"
 REQUEST_PERCENTAGE: Final = "request_percentage"
 LIMITS: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE)
-"""Bytes a second; bytes a second; hundredths of a second of work a second."""
+"""The quota names. The first two are in bytes per second, and the last is a percentage of processing time."""
 LIMIT_MAX: Final = (1 << 63) - 1
 DEFAULT: Final = ""
 
 Quotas = Mapping[tuple[str | None, str | None], Mapping[str, float]]
-"""(user, client id) -> limits, as the image has them."""
+"""The limits for each (user, client id), as stored in the cluster image."""
 
 
 class Quota(NamedTuple):
-    """What holds for a client, and with whom it shares that: "" is any user, or any client id."""
+    """A client's effective limit, and the user and client id that share it. "" means any."""
 
     limit: float
     user: str
@@ -47,7 +53,7 @@ class Quota(NamedTuple):
 
 
 class Alteration(NamedTuple):
-    """New limits of one line; None takes a limit away, what is not named stays."""
+    """A change to one entity's limits. None removes a limit, and limits that are not named are kept."""
 
     user: str | None
     client_id: str | None
@@ -55,7 +61,7 @@ class Alteration(NamedTuple):
 
 
 def find_quota(quotas: Quotas, limit: str, user: str, client_id: str) -> Quota | None:
-    """What holds for the clients of a user with a client id; None: nothing does."""
+    """Return the quota that applies to a user and client id, or None if there is none."""
     for of_user in (user, DEFAULT, None):
         for of_client in (client_id, DEFAULT, None):
             limits = quotas.get((of_user, of_client))
@@ -71,14 +77,14 @@ def find_quota(quotas: Quotas, limit: str, user: str, client_id: str) -> Quota |
 def decide_alter(
     image: ClusterImage, alterations: Sequence[Alteration]
 ) -> tuple[list[ClientQuotasChanged], list[StreamlogError | None]]:
-    """The record, if anything changes, and what is wrong with each (None: it holds now)."""
+    """Return the record for the changed quotas, if any, and an error or None for each alteration."""
     errors: list[StreamlogError | None] = []
     changed: list[ClientQuotas] = []
     seen: set[tuple[str | None, str | None]] = set()
     for user, client_id, changes in alterations:
         try:
             if (user, client_id) in seen:
-                raise InvalidRequestError("the same quotas are altered twice in one request")
+                raise InvalidRequestError("the same quota entity appears more than once in the request")
             seen.add((user, client_id))
             check_alteration(user, client_id, changes)
         except InvalidRequestError as error:
@@ -93,22 +99,25 @@ def decide_alter(
 
 
 def check_alteration(user: str | None, client_id: str | None, changes: Mapping[str, float | None]) -> None:
-    """Raises InvalidRequestError."""
+    """Raise InvalidRequestError if the alteration is invalid."""
     if user is None and client_id is None:
         raise InvalidRequestError(
-            'whose quotas? name a user, a client id, or both; "" is each without its own'
+            'a quota requires a user, a client id or both; use "" to set the default for users or clients '
+            "without their own quota"
         )
     for name in (user, client_id):
         if name is not None and not (isinstance(name, str) and is_storable(name)):
-            raise InvalidRequestError(f"{name!r} is no name of a user or a client")
+            raise InvalidRequestError(f"invalid user name or client id {name!r}")
     for name, value in changes.items():
         if name not in LIMITS:
-            raise InvalidRequestError(f"there is no quota {name!r} here; allowed: {', '.join(LIMITS)}")
+            raise InvalidRequestError(f"unknown quota {name!r}; valid quotas: {', '.join(LIMITS)}")
         if value is None:
             continue
         if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= LIMIT_MAX:
             raise InvalidRequestError(
-                f"{name}={value!r}: a quota is a number above 0 and below 2^63; None lifts it"
+                f"invalid {name}={value!r}: expected a number above 0 and below 2^63, or None to remove the quota"
             )
         if name != REQUEST_PERCENTAGE and value != int(value):
-            raise InvalidRequestError(f"{name}={value}: bytes a second are a whole number")
+            raise InvalidRequestError(
+                f"invalid {name}={value}: expected an integer number of bytes per second"
+            )

@@ -1,6 +1,7 @@
-"""SCRAM credentials that the cluster keeps: which may be made, and what is told of them (sans-I/O).
+"""Validate, alter and describe the cluster's SCRAM credentials (sans-I/O).
 
-They live in the cluster image; the controller writes `ScramCredentialsChanged` records. Listeners let in whoever has one.
+Credentials are stored in the cluster image, and the controller changes them with `ScramCredentialsChanged`
+records. Listeners use them to authenticate users.
 
 Sources: KIP-554; Kafka ScramControlManager, ScramImage.
 """
@@ -29,56 +30,60 @@ ITERATIONS_MAX: Final = 16_384
 def decide_alter(
     image: ClusterImage, upserted: Sequence[ScramCredential], deleted: Sequence[tuple[str, str]]
 ) -> tuple[list[ScramCredentialsChanged], dict[str, StreamlogError | None]]:
-    """The record, if anything changes, and what is wrong with each user's; None: all that was asked for them holds now.
+    """Return the record for the changed credentials, if any, and an error or None for each user.
 
-    deleted: user and mechanism.
+    A user's changes are applied together or not at all. `deleted` holds (user, mechanism) pairs.
     """
     errors: dict[str, StreamlogError | None] = {}
     named = Counter([*deleted, *((one.user, one.mechanism) for one in upserted)])
     for (user, mechanism), times in named.items():
         if errors.get(user) is None:
-            errors[user] = _wrong_with_name(user, mechanism, times)
+            errors[user] = _name_error(user, mechanism, times)
     for user, mechanism in deleted:
         if errors[user] is None and (user, mechanism) not in image.scram_credentials:
-            errors[user] = ResourceNotFoundError(f"{user!r} has no credentials for {mechanism}")
+            errors[user] = ResourceNotFoundError(f"user {user!r} has no credentials for {mechanism}")
     for one in upserted:
-        errors[one.user] = errors[one.user] or _wrong_with(one)
+        errors[one.user] = errors[one.user] or _credential_error(one)
     upserted = [one for one in upserted if errors[one.user] is None]
     deleted = [key for key in deleted if errors[key[0]] is None]
     return [ScramCredentialsChanged(upserted, deleted)] if upserted or deleted else [], errors
 
 
-def _wrong_with_name(user: str, mechanism: str, times: int) -> StreamlogError | None:
+def _name_error(user: str, mechanism: str, times: int) -> StreamlogError | None:
     if not user or "\0" in user:
-        return UnacceptableCredentialError("a user needs a name, without NUL")
+        return UnacceptableCredentialError("the user name must not be empty or contain NUL characters")
     if mechanism not in KEY_BYTES:
-        return UnsupportedSaslMechanismError(f"{mechanism} is not known; allowed: {', '.join(KEY_BYTES)}")
+        return UnsupportedSaslMechanismError(
+            f"{mechanism} is not supported; supported mechanisms: {', '.join(KEY_BYTES)}"
+        )
     if times > 1:
-        return DuplicateResourceError(f"{mechanism} of {user!r} is altered twice in one request")
+        return DuplicateResourceError(
+            f"the {mechanism} credential of user {user!r} is altered more than once in the request"
+        )
     return None
 
 
-def _wrong_with(one: ScramCredential) -> StreamlogError | None:
+def _credential_error(one: ScramCredential) -> StreamlogError | None:
     if not ITERATIONS_MIN <= one.iterations <= ITERATIONS_MAX:
         return UnacceptableCredentialError(
-            f"{one.iterations} iterations; allowed: {ITERATIONS_MIN} to {ITERATIONS_MAX}"
+            f"invalid iteration count {one.iterations}: expected {ITERATIONS_MIN} to {ITERATIONS_MAX}"
         )
     if not one.salt or len(one.stored_key) != KEY_BYTES[one.mechanism]:
         return UnacceptableCredentialError(
-            f"{one.mechanism} needs a salt, and a salted password of {KEY_BYTES[one.mechanism]} bytes"
+            f"{one.mechanism} requires a salt and a salted password of {KEY_BYTES[one.mechanism]} bytes"
         )
     return None
 
 
 def describe(image: ClusterImage, users: Iterable[str]) -> dict[str, list[ScramCredential] | StreamlogError]:
-    """What each of these users has, or why nothing is told. No users: all who have something."""
+    """Return each user's credentials or an error. If `users` is empty, return those of all users."""
     found: dict[str, list[ScramCredential]] = {}
     for (user, _), one in sorted(image.scram_credentials.items()):
         found.setdefault(user, []).append(one)
-    answers: dict[str, list[ScramCredential] | StreamlogError] = {}
+    results: dict[str, list[ScramCredential] | StreamlogError] = {}
     for user, times in Counter(users).items():
         if times > 1:
-            answers[user] = DuplicateResourceError(f"{user!r} is asked for twice in one request")
+            results[user] = DuplicateResourceError(f"user {user!r} appears more than once in the request")
         else:
-            answers[user] = found.get(user) or ResourceNotFoundError(f"{user!r} has no credentials")
-    return answers or dict(found)
+            results[user] = found.get(user) or ResourceNotFoundError(f"user {user!r} has no credentials")
+    return results or dict(found)

@@ -1,18 +1,20 @@
-"""Who uses more of one broker than a quota allows, and how long they are to be kept waiting (sans-I/O).
+"""Measure each client's usage of one broker, and compute throttle times from its quota (sans-I/O).
 
-    samples   |##|####|  |#| ... |###|      a second each; what is older than eleven of them is forgotten
-              '---- their time ------'      rate = what is in them / their time, which is at least ten seconds
+    samples   |##|####|  |#| ... |###|      one second each; samples older than 11 seconds are dropped
+              '-------- span --------'      rate = total of the samples / span, which is at least 10 seconds
 
-    rate above the quota  -->  wait (rate - quota) / quota * their time: by then the average is the quota
+    rate > quota  -->  wait (rate - quota) / quota * span, which brings the average down to the quota
 
-Invariants, for those who wait as they are told:
- 1. With requests of up to a second's worth they get, from the beginning to any later time, at most the quota for that
-    time, ten seconds' worth, and one request.
- 2. With larger ones they get at most twice that: the time before a beginning counts as if nothing had been used in it.
- 3. Nobody waits who has used ten seconds' worth or less within the last eleven seconds.
+Invariants, for clients that respect the throttle time:
+ 1. If each request uses at most one second of quota, the total usage from the start to any later time is at
+    most the quota for that period, plus ten seconds of quota, plus one request.
+ 2. With larger requests, the total is at most twice that bound, because the client is assumed to have been
+    idle before its first sample.
+ 3. A client that has used at most ten seconds of quota in the last eleven seconds is not throttled.
 
-Sources: KIP-13, KIP-219 (who is over a quota is answered at once, and then not listened to); Kafka ClientQuotaManager,
-ClientRequestQuotaManager, Rate, SampledStat (`quota.window.num` 11, `quota.window.size.seconds` 1).
+Sources: KIP-13, KIP-219 (a client over its quota gets its response immediately, and its connection is then
+muted); Kafka ClientQuotaManager, ClientRequestQuotaManager, Rate, SampledStat (`quota.window.num` 11,
+`quota.window.size.seconds` 1).
 """
 
 from __future__ import annotations
@@ -26,43 +28,46 @@ from streamlog.core.access.client_quotas import REQUEST_PERCENTAGE, Quota, Quota
 SAMPLE_MS: Final = 1_000
 WINDOW_MS: Final = 11 * SAMPLE_MS
 FULL_MS: Final = WINDOW_MS - SAMPLE_MS
-"""What is over of the window; the last sample is under way."""
+"""The time that the window's samples cover, excluding the last one, which is still in progress."""
 REQUEST_WAIT_MS_MAX: Final = SAMPLE_MS
-"""So long at most for the work that requests made."""
+"""The maximum throttle time for the request_percentage quota."""
 WAIT_MS_MAX: Final = (1 << 31) - 1
-"""What an answer can name."""
-THROTTLE_TIMES_KEPT: Final = 1_024
-FORGOTTEN_AFTER_MS: Final = 3_600_000
+"""The largest throttle time that fits in a response."""
+THROTTLE_TIMES_MAX: Final = 1_024
+IDLE_EXPIRY_MS: Final = 3_600_000
 USAGES_MAX: Final = 10_000
-"""Clients name themselves as they like: when there are more, only those are kept that may have to wait."""
+"""The number of usage entries that triggers eviction of those that were idle for a whole window.
+
+Clients choose their own ids, so the number of entries could otherwise be very large.
+"""
 
 
 class Usage:
-    """What those who share a quota use of it."""
+    """The combined usage of the clients that share one quota."""
 
     __slots__ = ("name", "quota", "used_ms", "_samples", "_throttled")
 
     def __init__(self, name: str, quota: float) -> None:
         self.name = name
-        """Which quota, by Kafka's name."""
+        """The quota's Kafka name."""
         self.quota = quota
         self.used_ms = 0
         self._samples: deque[_Sample] = deque()
-        self._throttled: deque[tuple[int, int]] = deque(maxlen=THROTTLE_TIMES_KEPT)
+        self._throttled: deque[tuple[int, int]] = deque(maxlen=THROTTLE_TIMES_MAX)
 
     def __repr__(self) -> str:
         return f"Usage({self.name}={self.quota}, {len(self._samples)} samples)"
 
     def rate(self, now_ms: int) -> float:
-        """What they use a second."""
+        """Return the usage per second."""
         return self._total(now_ms) * 1_000 / self._time_ms(now_ms)
 
     def left(self, now_ms: int) -> float:
-        """What can be used without waiting."""
+        """Return the amount that can still be used without being throttled."""
         return max(0.0, self.quota * FULL_MS / 1_000 - self._total(now_ms))
 
     def charge(self, amount: float, now_ms: int) -> int:
-        """So much was used; for how many ms whoever did so is to wait."""
+        """Record usage, and return the client's throttle time in milliseconds."""
         samples = self._samples
         if not samples or now_ms - samples[-1].begun_ms >= SAMPLE_MS:
             samples.append(_Sample(now_ms))
@@ -73,12 +78,12 @@ class Usage:
         return round(min(max(0, wait_ms), wait_ms_max))
 
     def throttled(self, wait_ms: int, now_ms: int) -> None:
-        """Somebody was told to wait so long."""
+        """Record that a client was throttled for `wait_ms`."""
         self._throttled.append((now_ms, wait_ms))
 
     def throttle_times(self, now_ms: int) -> list[int]:
-        """How long they were told to wait, each time within the window."""
-        return [wait_ms for told_ms, wait_ms in self._throttled if now_ms - told_ms < WINDOW_MS]
+        """Return the throttle times recorded within the window."""
+        return [wait_ms for throttled_ms, wait_ms in self._throttled if now_ms - throttled_ms < WINDOW_MS]
 
     def _total(self, now_ms: int) -> float:
         samples = self._samples
@@ -87,7 +92,7 @@ class Usage:
         return sum([sample.amount for sample in samples])
 
     def _time_ms(self, now_ms: int) -> int:
-        # Threads read the clock before they take the lock: a sample may have begun a little later than now.
+        # Threads read the clock before they take the lock, so a sample may start slightly after `now_ms`.
         elapsed_ms = max(0, now_ms - self._samples[0].begun_ms) if self._samples else 0
         return elapsed_ms if elapsed_ms >= FULL_MS else FULL_MS + elapsed_ms % SAMPLE_MS
 
@@ -101,36 +106,36 @@ class _Sample:
 
 
 class Throttling:
-    """Finds what counts for a client, of one broker. Those without a quota are not counted."""
+    """The quota usage of one broker's clients. Clients without a quota are not tracked."""
 
     def __init__(self, quotas: Callable[[], Quotas]) -> None:
-        """quotas: those that hold now."""
+        """Create the tracker. `quotas` returns the current quotas."""
         self._quotas = quotas
         self.usages: dict[tuple[str, str, str], Usage] = {}
-        """By quota, user and client id; "": any."""
-        self._looked_ms = 0
+        """The usage by (quota name, user, client id), where "" means any."""
+        self._evicted_ms = 0
 
     def __repr__(self) -> str:
         return f"Throttling({len(self.usages)} usages)"
 
     def usage(self, name: str, user: str, client_id: str, now_ms: int) -> Usage | None:
-        """What the clients of a user with this id use of a quota, with all who share it; None: there is none."""
+        """Return the usage that this user and client id count toward, or None if no quota applies."""
         found = find_quota(self._quotas(), name, user, client_id)
         if found is None:
             return None
         key = (name, found.user, found.client_id)
         usage = self.usages.get(key)
         if usage is None:
-            if now_ms - self._looked_ms >= SAMPLE_MS:
-                self.forget_unused(now_ms)
+            if now_ms - self._evicted_ms >= SAMPLE_MS:
+                self.evict_unused(now_ms)
             usage = self.usages[key] = Usage(name, found.limit)
         usage.quota = found.limit
         return usage
 
-    def forget_unused(self, now_ms: int) -> None:
-        """Drop what clients used who are gone, or have that quota no longer."""
-        self._looked_ms = now_ms
-        kept_ms = WINDOW_MS if len(self.usages) >= USAGES_MAX else FORGOTTEN_AFTER_MS
+    def evict_unused(self, now_ms: int) -> None:
+        """Remove the entries of idle clients, and of clients that the quota no longer applies to."""
+        self._evicted_ms = now_ms
+        kept_ms = WINDOW_MS if len(self.usages) >= USAGES_MAX else IDLE_EXPIRY_MS
         quotas = self._quotas()
         self.usages = {
             key: usage

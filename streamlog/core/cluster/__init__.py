@@ -1,1 +1,1 @@
-"""The rules of the cluster's metadata: the image folded from the metadata log, the controller's decisions."""
+"""Cluster metadata logic: the state replayed from the metadata log, and the controller's decisions."""

@@ -1,7 +1,7 @@
-"""What the metadata log keeps about clients: the values, and the records that change them.
+"""The metadata log's values and records for ACLs, client quotas and SCRAM credentials.
 
-`cluster_image` folds them; `acls`, `client_quotas` and `scram_credentials` decide about them.
-Fields are only added at the end, with a default: what is stored must stay readable.
+`cluster_image` applies these records. `acls`, `client_quotas` and `scram_credentials` create them. To keep
+stored data readable, add new fields only at the end and with a default.
 """
 
 # No `from __future__ import annotations`: see `cluster_image`.
@@ -12,7 +12,7 @@ import msgspec
 
 
 class Acl(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):
-    """Who may, or may not, do what with which resource; the numbers are Kafka's (`acls` names them)."""
+    """A rule that allows or denies an operation on a resource. The numbers are Kafka's codes (see `acls`)."""
 
     resource_type: int
     name: str
@@ -24,31 +24,34 @@ class Acl(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):
 
 
 class AclsChanged(msgspec.Struct, frozen=True, tag="acls", array_like=True):
-    """These ACLs hold from now on, and those no longer."""
+    """A record of created and deleted ACLs."""
 
     created: list[Acl]
     deleted: list[Acl] = []
 
 
 class ClientQuotas(msgspec.Struct, frozen=True, array_like=True):
-    """How much of each broker the clients of a user, of a client id, or of both may use."""
+    """The per-broker limits for a user, a client id or a combination of both."""
 
     user: str | None
-    """None: whoever it is; "": each user that has no quotas of its own (Kafka's default)."""
+    """The user. None means any user, and "" is the default for users without their own quotas."""
     client_id: str | None
-    """Likewise."""
+    """The client id. None and "" have the same meaning as for `user`."""
     limits: dict[str, float]
-    """By Kafka's names; `client_quotas` lists them."""
+    """The limits by their Kafka names, which are listed in `client_quotas`."""
 
 
 class ClientQuotasChanged(msgspec.Struct, frozen=True, tag="quotas", array_like=True):
-    """All limits of each of these, replacing the former ones; without limits it is gone."""
+    """A record that replaces all limits of each listed entity. An entity without limits is removed."""
 
     changed: list[ClientQuotas]
 
 
 class ScramCredential(msgspec.Struct, frozen=True, array_like=True):
-    """What the proofs of a user are checked with. The password cannot be told from it, though it can be guessed at."""
+    """The data used to verify a user's SCRAM proofs.
+
+    It does not contain the password, but an attacker who obtains it can test password guesses offline.
+    """
 
     user: str
     mechanism: str
@@ -63,25 +66,25 @@ class ScramCredential(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ScramCredentialsChanged(msgspec.Struct, frozen=True, tag="scram", array_like=True):
-    """These hold from now on, replacing former ones of the same user and mechanism; and those no longer."""
+    """A record of added, replaced and deleted credentials. Each user has one per mechanism."""
 
     upserted: list[ScramCredential]
     deleted: list[tuple[str, str]] = []
-    """User and mechanism."""
+    """(user, mechanism) pairs."""
 
 
 def fold_quotas(
     changed: Sequence[ClientQuotas], former: dict[tuple[str | None, str | None], dict[str, float]]
 ) -> dict[tuple[str | None, str | None], dict[str, float]]:
-    """By user and client id. Always another dict: who reads the former one meanwhile goes on with it."""
+    """Return the updated quotas by (user, client id), as a new dict so that readers are not affected."""
     after = former | {(one.user, one.client_id): one.limits for one in changed}
-    return {of_whom: limits for of_whom, limits in after.items() if limits}
+    return {entity: limits for entity, limits in after.items() if limits}
 
 
 def fold_credentials(
     change: ScramCredentialsChanged, former: dict[tuple[str, str], ScramCredential]
 ) -> dict[tuple[str, str], ScramCredential]:
-    """By user and mechanism. Likewise."""
+    """Return the updated credentials by (user, mechanism), as a new dict so that readers are not affected."""
     after = former | {(one.user, one.mechanism): one for one in change.upserted}
     for key in change.deleted:
         after.pop(key, None)

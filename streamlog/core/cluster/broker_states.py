@@ -1,4 +1,4 @@
-"""The controller's decisions about brokers: who registers, is fenced, comes back, shuts down (sans-I/O).
+"""The controller's decisions about broker registration, fencing and shutdown (sans-I/O).
 
                        register                    unfence
     (unknown) ---------------------> FENCED -----------------> ACTIVE
@@ -7,20 +7,22 @@
                                       |                             v
                                       +-------- fence ------ SHUTTING DOWN
 
- 1. A broker that is not active leaves all leaderships and in-sync sets at once, by the same decision; where it is the
-    last member it stays one, and the partition has no leader until it, and only it, comes back.
- 2. Each registration is a new life with a higher broker epoch, and begins fenced.
- 3. Fencing who is fenced already, or unfencing who is active, decides nothing.
+Invariants:
+ 1. A broker that becomes inactive loses all leaderships and leaves all ISRs in the same decision. The
+    exception is the last member of an ISR, which stays in the ISR. Unless there is an unclean election, that
+    partition has no leader until the broker returns.
+ 2. Each registration gets a higher broker epoch and starts in the fenced state.
+ 3. Fencing a fenced broker, or unfencing an active one, has no effect.
 
 Sources: Kafka `ReplicationControlManager.handleBrokerFenced`, `handleBrokerUnfenced`,
-`handleBrokerInControlledShutdown`, `generateLeaderAndIsrUpdates`; KIP-841. Kafka keeps the epoch of a registration
-that is repeated by the same incarnation; here there is no lost answer to repeat it for.
+`handleBrokerInControlledShutdown`, `generateLeaderAndIsrUpdates`; KIP-841. Kafka keeps the epoch when the
+same broker process retries its registration. That is unnecessary here, because the response cannot be lost.
 Not implemented: unregistering a broker.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -49,48 +51,49 @@ from streamlog.errors import BrokerIdNotRegisteredError, InvalidRequestError, St
 
 
 class Shutdown(msgspec.Struct, frozen=True):
-    """What a controlled shutdown begins with."""
+    """The controller's decision at the start of a controlled shutdown."""
 
     records: list[MetadataRecord]
     remaining: list[tuple[str, int]]
-    """Topic and partition of which this broker is the last in-sync replica: offline until it is back."""
+    """The partitions whose last in-sync replica is this broker. They are offline until it returns."""
 
 
-# -- who a broker is -------------------------------------------------------------------------------------------------
+# -- broker identity -----------------------------------------------------------------------------------------
 
 
 def registered_broker(image: ClusterImage, broker_id: int) -> BrokerImage:
-    """Raises BrokerIdNotRegisteredError."""
+    """Return a broker's registration. Raises BrokerIdNotRegisteredError if there is none."""
     registered = image.brokers.get(broker_id)
     if registered is None:
         raise BrokerIdNotRegisteredError(
-            f"no broker {broker_id!r}; allowed: {sorted(image.brokers)}", broker_id=broker_id
+            f"unknown broker {broker_id!r}; registered brokers: {sorted(image.brokers)}", broker_id=broker_id
         )
     return registered
 
 
 def check_broker_epoch(image: ClusterImage, broker_id: int, broker_epoch: int) -> None:
-    """Raises StaleBrokerEpochError for a message of a former life, or of nobody. Kafka `checkBrokerEpoch`."""
+    """Raise StaleBrokerEpochError unless the broker is registered with this epoch (`checkBrokerEpoch`)."""
     registered = image.brokers.get(broker_id)
     if registered is None or registered.broker_epoch != broker_epoch:
         known = "is not registered" if registered is None else f"has broker epoch {registered.broker_epoch}"
         raise StaleBrokerEpochError(
-            f"broker {broker_id} {known}; the message has {broker_epoch}. Register again",
+            f"broker {broker_id} {known}, but the request has broker epoch {broker_epoch}; register the broker again",
             broker_id=broker_id,
             broker_epoch=broker_epoch,
         )
 
 
 def elect_controller(image: ClusterImage, broker_id: int) -> ControllerElected:
-    """The broker that asked first takes over (`leases.LeaseTable.may_take_control` says who may ask)."""
+    """Make a broker the controller. `leases.LeaseTable.may_take_control` decides whether it is eligible."""
     return ControllerElected(broker_id, image.controller_epoch + 1)
 
 
 def new_terms(image: ClusterImage) -> list[MetadataRecord]:
-    """Every leader of several replicas begins a new term: the directory was opened anew.
+    """Increment the leader epoch of every replicated partition after the directory is reopened.
 
-    A loss of power may have taken the end of a leader's log and spared its followers': in its old epoch it would write
-    other records at offsets they hold, and nobody could tell. In Kafka each restart is an election.
+    After a power failure, a leader may have lost records that its followers still have. If it kept its epoch,
+    it would write different records at the same offsets, and the followers could not detect the divergence.
+    Kafka does not need this step, because there every restart causes an election.
     """
     changes = ChangedPartitions()
     for topic, number, partition in image.partitions():
@@ -104,18 +107,20 @@ def new_terms(image: ClusterImage) -> list[MetadataRecord]:
     return changes.records()
 
 
-# -- decisions -------------------------------------------------------------------------------------------------------
+# -- decisions -----------------------------------------------------------------------------------------------
 
 
 def register(
     image: ClusterImage, broker_id: int, incarnation: str, allows_unclean: AllowsUnclean = by_override
 ) -> list[MetadataRecord]:
-    """A broker begins a new life, fenced; whatever its former life led or was in sync with is over.
+    """Register a broker as fenced, with a new epoch, and remove it from its leaderships and ISRs.
 
-    Raises InvalidRequestError for an id that is none.
+    Raises InvalidRequestError if `broker_id` is not a non-negative integer.
     """
     if isinstance(broker_id, bool) or not isinstance(broker_id, int) or broker_id < 0:
-        raise InvalidRequestError(f"a broker's id is an int >= 0, not {broker_id!r}", broker_id=broker_id)
+        raise InvalidRequestError(
+            f"invalid broker id {broker_id!r}: expected an integer >= 0", broker_id=broker_id
+        )
     former = image.brokers.get(broker_id)
     broker_epoch = 1 if former is None else former.broker_epoch + 1
     return [
@@ -125,8 +130,9 @@ def register(
 
 
 def add_broker(image: ClusterImage, incarnation: str) -> list[MetadataRecord]:
-    """Register a broker under the next free id, fenced; the internal topics get replicas there while they have
-    fewer than three.
+    """Register a fenced broker under the next free id.
+
+    Internal topics with fewer than three replicas get a replica on the new broker.
     """
     from streamlog.core.cluster.reassignment import raise_internal_factors
 
@@ -140,7 +146,7 @@ def add_broker(image: ClusterImage, incarnation: str) -> list[MetadataRecord]:
 def fence(
     image: ClusterImage, broker_ids: Collection[int], allows_unclean: AllowsUnclean = by_override
 ) -> list[MetadataRecord]:
-    """Brokers whose sessions are over, all at once. Raises BrokerIdNotRegisteredError."""
+    """Fence brokers whose sessions have expired, in one decision. Raises BrokerIdNotRegisteredError."""
     fenced = [b for b in sorted(set(broker_ids)) if not registered_broker(image, b).fenced]
     records: list[MetadataRecord] = [BrokerFenced(b, image.brokers[b].broker_epoch) for b in fenced]
     return records + _leave(image, fenced, allows_unclean)
@@ -149,7 +155,7 @@ def fence(
 def unfence(
     image: ClusterImage, broker_ids: Collection[int], allows_unclean: AllowsUnclean = by_override
 ) -> list[MetadataRecord]:
-    """Brokers that are there (again): partitions without a leader get one where that is possible now.
+    """Unfence brokers, and elect leaders for the leaderless partitions that can now have one.
 
     Raises BrokerIdNotRegisteredError.
     """
@@ -164,7 +170,7 @@ def unfence(
 def controlled_shutdown(
     image: ClusterImage, broker_id: int, allows_unclean: AllowsUnclean = by_override
 ) -> Shutdown:
-    """Move away from a broker what can be moved, before it stops. Raises BrokerIdNotRegisteredError."""
+    """Move leaderships off a broker before it stops, where possible. Raises BrokerIdNotRegisteredError."""
     leaving = registered_broker(image, broker_id)
     records: list[MetadataRecord] = []
     if not leaving.shutting_down:
@@ -179,8 +185,9 @@ def controlled_shutdown(
 
 
 def catching_up(image: ClusterImage, broker_id: int) -> set[int]:
-    """The active replicas that are about to get in sync with a broker which is alone in sync for a partition. While there
-    are any, a controlled shutdown would leave that partition without a leader.
+    """Return the active followers of the partitions for which this broker is the only ISR member.
+
+    Until these followers catch up, a controlled shutdown would leave those partitions without a leader.
     """
     return {
         follower
@@ -194,9 +201,9 @@ def catching_up(image: ClusterImage, broker_id: int) -> set[int]:
 def elect_leaderless(
     image: ClusterImage, allows_unclean: AllowsUnclean, returning: Collection[int] = ()
 ) -> list[MetadataRecord]:
-    """Leaders for the partitions that have none: when brokers return, and when unclean elections become allowed.
+    """Elect leaders for leaderless partitions, when brokers return or unclean elections are enabled.
 
-    returning:  brokers that are active once this decision is taken.
+    `returning` lists the brokers that become active with this decision.
     """
     changes = ChangedPartitions()
     for topic, number, partition in image.partitions():
@@ -210,21 +217,34 @@ def elect_leaderless(
     return changes.records()
 
 
-def replace_lost(image: ClusterImage, lost: Collection[int]) -> list[MetadataRecord]:
-    """Brokers have lost their logs. Where nobody else is in sync, another replica takes their place: it has all there is
-    left, and would have to cut it off for a leader that has nothing.
+def replace_lost(
+    image: ClusterImage, lost: Collection[int], lagging: Mapping[int, Collection[int]] | None = None
+) -> list[MetadataRecord]:
+    """Remove replicas that have lost records from the ISRs.
+
+    If no in-sync replica remains, an out-of-sync replica becomes the leader. Otherwise it would have to
+    truncate its log to match an empty leader, which would destroy the only surviving records.
+
+    Args:
+        lost: The brokers whose whole store was lost.
+        lagging: For each log id, additional brokers that are missing records of that log.
     """
     changes = ChangedPartitions()
     for topic, number, partition in image.partitions():
+        isr = without(without(partition.isr, lost), (lagging or {}).get(partition.log_id, ()))
+        if isr == partition.isr:
+            continue
         left = without(partition.replicas, lost)
-        if left and not without(partition.isr, lost):
+        if isr or not left:
+            after = change_partition(partition, image.is_active, isr=isr or partition.isr[:1])
+        else:
             chosen = next((b for b in left if image.is_active(b)), left[0])
             after = change_partition(partition, image.is_active, isr=(chosen,), is_recovering=True)
-            changes.add(topic, number, after)
+        changes.add(topic, number, after)
     return changes.records()
 
 
-# -- leaving ---------------------------------------------------------------------------------------------------------
+# -- leaving -------------------------------------------------------------------------------------------------
 
 
 def _leave(image: ClusterImage, gone: Sequence[int], allows_unclean: AllowsUnclean) -> list[MetadataRecord]:
@@ -237,7 +257,7 @@ def _leave(image: ClusterImage, gone: Sequence[int], allows_unclean: AllowsUncle
 def _after_leaving(
     image: ClusterImage, gone: Sequence[int], allows_unclean: AllowsUnclean
 ) -> Iterator[tuple[TopicImage, int, PartitionImage]]:
-    """The partitions with one of `gone` in the in-sync set, as they are without them."""
+    """Yield each partition whose ISR contains a broker in `gone`, with those brokers removed."""
     leaving = frozenset(gone)
     for topic, number, partition in image.partitions() if leaving else ():
         if not leaving.isdisjoint(partition.isr):

@@ -1,30 +1,32 @@
-"""The cluster image: the fold of the metadata log's records (sans-I/O).
+"""The cluster image: the state computed by replaying the metadata log (sans-I/O).
 
-    metadata log   [BrokerRegistered, TopicCreated, PartitionsChanged, ...]  --apply, one by one-->  ClusterImage
+    metadata log   [BrokerRegistered, TopicCreated, PartitionsChanged, ...]  --apply each-->  ClusterImage
 
-The image is what every broker and client knows of the cluster: which brokers live, which topics and partitions exist,
-where their replicas are, who leads them and who is in sync. No decision edits it: decisions (`controller`,
-`broker_states`, `elections`, `isr_changes`, `reassignment`) return records, the metadata log appends them by
-compare-and-swap, and `ClusterImage.apply` is the only mutator. This is the role ZooKeeper had in old Kafka and the
-KRaft quorum has today. Records carry absolute values, so that applying one again changes nothing.
+The image is the cluster metadata that all brokers and clients share: the live brokers, the topics, and each
+partition's replicas, leader and ISR. Decisions (`topic_changes`, `broker_states`, `elections`, `isr_changes`,
+`reassignment`) never modify it. They return records, which are appended to the metadata log by
+compare-and-swap. Only `ClusterImage.apply` changes the image. In Kafka, the KRaft quorum (formerly ZooKeeper)
+keeps this metadata. Records carry new values rather than deltas, so applying them is idempotent.
 
-Invariants (checked by `ClusterImage.check_invariants`, which runs after each decision):
- 1. A log id belongs to at most one partition, is at least `FIRST_LOG_ID` and is below `next_log_id`: ids are
+Invariants (`ClusterImage.check_invariants` checks them after each change if there are fewer than 64 topics):
+ 1. A log id belongs to at most one partition, is at least `FIRST_LOG_ID` and is below `next_log_id`. Ids are
     never reused.
- 2. Partition numbers of a topic are dense from 0.
- 3. Replicas and ISR name a broker once; the ISR is never empty and lies within the replicas; so do `adding` and
-    `removing`.
- 4. The leader is in the ISR and active, or it is -1. It is -1 only while no member of the ISR is active.
- 5. A broker that is fenced or shutting down is in an ISR only as its last member.
-What holds between an image and the next (`partition_changes` sees to it): the partition epoch rises with each change
-of a partition, and its leader epoch rises whenever its leader changes, to -1 too.
+ 2. A topic's partitions are numbered consecutively from 0.
+ 3. The replica list and the ISR contain no duplicates. The ISR is never empty. The ISR, `adding` and
+    `removing` are subsets of the replicas.
+ 4. The leader is an active member of the ISR. It is -1 if and only if no ISR member is active.
+ 5. A broker that is fenced or shutting down stays in an ISR only if it is the sole member.
 
-Sources: Kafka `TopicsImage`, `PartitionRegistration`, `BrokerRegistration`; KIP-516 (topic ids), KIP-455 (adding,
-removing), KIP-704 (recovering leaders), KIP-841 (fenced and shutting down).
+Between one image and the next, `partition_changes` guarantees that the partition epoch increases with each
+change to a partition, and that the leader epoch increases whenever the leader changes, including to -1.
+
+Sources: Kafka `TopicsImage`, `PartitionRegistration`, `BrokerRegistration`; KIP-516 (topic ids), KIP-455
+(adding, removing), KIP-704 (recovering leaders), KIP-841 (fenced and shutting down).
 Not implemented: eligible leader replicas (KIP-966), racks, directories.
 """
 
-# No `from __future__ import annotations`: msgspec would have to evaluate every annotation, 0.5 ms at each start.
+# No `from __future__ import annotations`: msgspec would have to evaluate every annotation, which adds 0.5 ms
+# to each start.
 
 from collections.abc import Iterator, Sequence
 from typing import Final, Union
@@ -44,11 +46,11 @@ from streamlog.core.cluster.access_records import (
 from streamlog.errors import UnknownTopicOrPartitionError
 
 FIRST_LOG_ID: Final = 16
-"""Log ids below are reserved for environment-wide values."""
+"""The first log id for partitions. Lower ids are reserved for values that apply to the whole store."""
 
 NO_LEADER: Final = -1
 CLUSTER_DEFAULT: Final = ""
-"""The key of `ClusterImage.broker_configs` that holds for every broker (Kafka's empty resource name)."""
+"""The key in `ClusterImage.broker_configs` for cluster-wide defaults (Kafka's empty resource name)."""
 
 CONSUMER_OFFSETS_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
@@ -57,20 +59,20 @@ INTERNAL_TOPICS: Final = frozenset(
 )
 
 
-# -- what the image consists of --------------------------------------------------------------------------------------
-# The structs below are stored inside of records: fields are only added at the end, with a default.
+# -- parts of the image --------------------------------------------------------------------------------------
+# These structs are stored in records, so add new fields only at the end and with a default.
 
 
 class BrokerImage(msgspec.Struct, frozen=True, array_like=True):
-    """One broker as the controller knows it."""
+    """A broker's registration with the controller."""
 
     incarnation: str
     broker_epoch: int = 0
-    """Counts its lives; messages of a former life are refused (STALE_BROKER_EPOCH)."""
+    """Incremented each time the broker registers. Requests with an older epoch get STALE_BROKER_EPOCH."""
     fenced: bool = False
-    """Without a session: it leads nothing and is in no ISR, except as the last member."""
+    """Whether the broker has no session. It then leads nothing, and is in an ISR only as the sole member."""
     shutting_down: bool = False
-    """In controlled shutdown: still there, but as good as fenced. Ends with the next registration."""
+    """Whether the broker is in controlled shutdown. It is treated as fenced until it registers again."""
 
     @property
     def is_active(self) -> bool:
@@ -78,12 +80,14 @@ class BrokerImage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartitionImage(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One partition as the cluster knows it. `leader` is -1 where there is none."""
+    """A partition's metadata. `leader` is -1 if it has no leader."""
 
     log_id: int
     replicas: tuple[int, ...]
-    """In assignment order; the first is the preferred leader. During a reassignment: the targets, then those that
-    are to leave."""
+    """The replicas in assignment order, starting with the preferred leader.
+
+    During a reassignment, the target replicas come first, followed by those being removed.
+    """
     isr: tuple[int, ...]
     leader: int
     leader_epoch: int
@@ -91,7 +95,7 @@ class PartitionImage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     is_recovering: bool = False
-    """The leader was elected uncleanly and has not said yet that it is done with that."""
+    """Whether the leader was elected uncleanly and has not yet reported that it has recovered."""
 
     @property
     def is_reassigning(self) -> bool:
@@ -99,12 +103,12 @@ class PartitionImage(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def targets(self) -> tuple[int, ...]:
-        """The replicas once the reassignment under way, if any, is through."""
+        """The replicas that the partition will have after any reassignment in progress completes."""
         return tuple(broker for broker in self.replicas if broker not in self.removing)
 
 
 class TopicImage(msgspec.Struct, frozen=True, gc=False):
-    """One topic: immutable, replaced as a whole by each change."""
+    """A topic's metadata. It is immutable and is replaced as a whole on each change."""
 
     name: str
     topic_id: str
@@ -116,11 +120,11 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
         return self.name in INTERNAL_TOPICS
 
 
-# -- metadata records ------------------------------------------------------------------------------------------------
+# -- metadata records ----------------------------------------------------------------------------------------
 
 
 class BrokerRegistered(msgspec.Struct, frozen=True, tag="broker", array_like=True):
-    """A broker joined the cluster, or came back: a new life, no longer shutting down."""
+    """A broker joined the cluster or restarted. This also ends a controlled shutdown."""
 
     broker_id: int
     incarnation: str
@@ -129,21 +133,21 @@ class BrokerRegistered(msgspec.Struct, frozen=True, tag="broker", array_like=Tru
 
 
 class BrokerFenced(msgspec.Struct, frozen=True, tag="fenced", array_like=True):
-    """The broker's session is over."""
+    """The broker's session has expired."""
 
     broker_id: int
     broker_epoch: int
 
 
 class BrokerUnfenced(msgspec.Struct, frozen=True, tag="unfenced", array_like=True):
-    """The broker is back and may lead."""
+    """The broker has a session again and can be a leader."""
 
     broker_id: int
     broker_epoch: int
 
 
 class BrokerShuttingDown(msgspec.Struct, frozen=True, tag="shutting-down", array_like=True):
-    """The broker asked to leave in an orderly way."""
+    """The broker requested a controlled shutdown."""
 
     broker_id: int
     broker_epoch: int
@@ -157,7 +161,7 @@ class ControllerElected(msgspec.Struct, frozen=True, tag="controller", array_lik
 
 
 class TopicCreated(msgspec.Struct, frozen=True, tag="topic", array_like=True):
-    """A topic with its partitions; partition `n` has log id `first_log_id + n`."""
+    """A topic was created. Partition `n` has log id `first_log_id + n`."""
 
     name: str
     topic_id: str
@@ -165,11 +169,11 @@ class TopicCreated(msgspec.Struct, frozen=True, tag="topic", array_like=True):
     assignments: list[list[int]]
     config: dict[str, str]
     inactive: list[int] = []
-    """Brokers that were fenced or shutting down: their replicas begin outside of the ISR."""
+    """The brokers that were fenced or shutting down. Their replicas start outside the ISR."""
 
 
 class PartitionsAdded(msgspec.Struct, frozen=True, tag="partitions", array_like=True):
-    """A topic grew; the new partitions follow the old ones."""
+    """Partitions were added to a topic, after the existing ones."""
 
     topic_id: str
     name: str
@@ -179,7 +183,7 @@ class PartitionsAdded(msgspec.Struct, frozen=True, tag="partitions", array_like=
 
 
 class PartitionChange(msgspec.Struct, frozen=True, array_like=True):
-    """What one partition looks like after a change."""
+    """The new state of one partition."""
 
     name: str
     topic_id: str
@@ -188,20 +192,20 @@ class PartitionChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartitionsChanged(msgspec.Struct, frozen=True, tag="changed", array_like=True):
-    """Leaders, in-sync sets or assignments changed, all by one decision."""
+    """One decision changed the leaders, ISRs or assignments of these partitions."""
 
     changes: list[PartitionChange]
 
 
 class TopicDeleted(msgspec.Struct, frozen=True, tag="deleted", array_like=True):
-    """A topic is gone; its log ids are never used again."""
+    """A topic was deleted. Its log ids are never reused."""
 
     topic_id: str
     name: str
 
 
 class TopicConfigChanged(msgspec.Struct, frozen=True, tag="config", array_like=True):
-    """All overrides of a topic, replacing the former ones."""
+    """The complete set of a topic's config overrides, which replaces the previous set."""
 
     topic_id: str
     name: str
@@ -209,26 +213,26 @@ class TopicConfigChanged(msgspec.Struct, frozen=True, tag="config", array_like=T
 
 
 class ConfigChanged(msgspec.Struct, frozen=True, tag="broker-config", array_like=True):
-    """All dynamic options of a broker, or (id "") of the cluster, replacing the former ones."""
+    """The complete set of dynamic options for a broker, or for the cluster if the id is ""."""
 
     broker_id: str
     config: dict[str, str]
 
 
 class ProducerIdsAllocated(msgspec.Struct, frozen=True, tag="producer-ids", array_like=True):
-    """Producer ids below this one are given away (KIP-730)."""
+    """All producer ids below `next_producer_id` have been allocated (KIP-730)."""
 
     next_producer_id: int
 
 
 class ImageCheckpoint(msgspec.Struct, frozen=True, tag="image", array_like=True):
-    """The whole image at one offset: what a new replay may start from."""
+    """A snapshot of the whole image at one offset, from which a replay can start."""
 
     controller_id: int
     controller_epoch: int
     next_log_id: int
     brokers: dict[int, str | BrokerImage]
-    """The incarnation alone is how it was stored before brokers could be fenced."""
+    """The brokers by id. Older checkpoints store only the incarnation string."""
     topics: list[tuple[str, str, dict[str, str], list[PartitionImage]]]
     broker_configs: dict[str, dict[str, str]] = {}
     next_producer_id: int = 0
@@ -257,11 +261,11 @@ MetadataRecord = Union[  # noqa: UP007
 ]
 
 
-# -- the image -------------------------------------------------------------------------------------------------------
+# -- the image -----------------------------------------------------------------------------------------------
 
 
 class ClusterImage:
-    """The fold of the metadata log. Only `apply` changes it; the values inside are immutable."""
+    """The current cluster metadata. Only `apply` changes it; the values inside are immutable."""
 
     def __init__(self) -> None:
         self.brokers: dict[int, BrokerImage] = {}
@@ -281,10 +285,10 @@ class ClusterImage:
     def __repr__(self) -> str:
         return f"ClusterImage(brokers={sorted(self.brokers)}, topics={len(self.topics)}, controller={self.controller_id})"
 
-    # -- queries -----------------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------
 
     def topic(self, name: str) -> TopicImage:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return a topic's metadata. Raises UnknownTopicOrPartitionError."""
         image = self.topics.get(name)
         if image is None:
             raise UnknownTopicOrPartitionError(
@@ -295,31 +299,31 @@ class ClusterImage:
         return image
 
     def partition(self, name: str, number: int) -> PartitionImage:
-        """Raises UnknownTopicOrPartitionError."""
+        """Return a partition's metadata. Raises UnknownTopicOrPartitionError."""
         topic = self.topics.get(name) or self.topic(name)
         partitions = topic.partitions
         if not 0 <= number < len(partitions):
             raise UnknownTopicOrPartitionError(
-                f"topic {name!r} has no partition {number}; allowed: 0 to {len(partitions) - 1}",
+                f"topic {name!r} has no partition {number}; valid partitions: 0 to {len(partitions) - 1}",
                 topic=name,
                 partition=number,
             )
         return partitions[number]
 
     def partitions(self) -> Iterator[tuple[TopicImage, int, PartitionImage]]:
-        """All partitions, topics in the order of their creation."""
+        """Yield all partitions, with topics in creation order."""
         for topic in list(self.topics.values()):
             for number, partition in enumerate(topic.partitions):
                 yield topic, number, partition
 
     def log_ids(self, broker_id: int | None = None) -> Iterator[int]:
-        """Of all logs, or of those that a broker has a replica of."""
+        """Yield the ids of all logs, or only of those with a replica on `broker_id`."""
         for _, _, partition in self.partitions():
             if broker_id is None or broker_id in partition.replicas:
                 yield partition.log_id
 
     def is_active(self, broker_id: int) -> bool:
-        """Registered, not fenced, not shutting down: it may lead and be in an ISR."""
+        """Return whether the broker can lead and join ISRs: it is registered, unfenced and not stopping."""
         broker = self.brokers.get(broker_id)
         return broker is not None and broker.is_active
 
@@ -329,10 +333,10 @@ class ClusterImage:
     def inactive_brokers(self) -> list[int]:
         return sorted(broker_id for broker_id, broker in list(self.brokers.items()) if not broker.is_active)
 
-    # -- folding -----------------------------------------------------------------------------------------------------
+    # -- folding ---------------------------------------------------------------------------------------------
 
     def apply(self, record: MetadataRecord) -> None:
-        """Fold one record. Applying the same record twice leaves the image as applying it once."""
+        """Apply one record to the image. This method is idempotent."""
         match record:
             case PartitionsChanged():
                 self._apply_partitions_changed(record)
@@ -371,7 +375,7 @@ class ClusterImage:
                 self._apply_broker(record)
 
     def _topic_of(self, name: str, topic_id: str) -> TopicImage | None:
-        """None where a record is of a former topic of that name."""
+        """Return the topic with this name and id, or None if it was deleted or recreated."""
         image = self.topics.get(name)
         return image if image is not None and image.topic_id == topic_id else None
 
@@ -389,7 +393,7 @@ class ClusterImage:
             return
         broker = self.brokers.get(record.broker_id)
         if broker is None or broker.broker_epoch != record.broker_epoch:
-            return  # of a former life
+            return  # the record belongs to an earlier registration
         match record:
             case BrokerFenced():
                 broker = msgspec.structs.replace(broker, fenced=True)
@@ -408,7 +412,7 @@ class ClusterImage:
         self.next_log_id = max(self.next_log_id, record.first_log_id + len(record.assignments))
 
     def _apply_partitions_changed(self, record: PartitionsChanged) -> None:
-        # A decision may change every partition of a topic: each topic is rebuilt once.
+        # A decision may change every partition of a topic, so rebuild each topic only once.
         changed: dict[str, tuple[TopicImage, list[PartitionImage]]] = {}
         for change in record.changes:
             if change.name not in changed:
@@ -422,7 +426,7 @@ class ClusterImage:
         for name, (image, partitions) in changed.items():
             self.topics[name] = msgspec.structs.replace(image, partitions=tuple(partitions))
 
-    # -- the checkpoint ----------------------------------------------------------------------------------------------
+    # -- the checkpoint --------------------------------------------------------------------------------------
 
     def _apply_checkpoint(self, record: ImageCheckpoint) -> None:
         self.controller_id, self.controller_epoch = record.controller_id, record.controller_epoch
@@ -441,7 +445,7 @@ class ClusterImage:
             self._put_topic(TopicImage(name, topic_id, config, tuple(partitions)))
 
     def checkpoint(self) -> ImageCheckpoint:
-        """The image as one record, such that applying it to an empty image gives this one."""
+        """Return the image as one record that reproduces it when applied to an empty image."""
         return ImageCheckpoint(
             self.controller_id,
             self.controller_epoch,
@@ -454,11 +458,11 @@ class ClusterImage:
             dict(self.broker_configs),
             self.next_producer_id,
             sorted(self.acls),
-            [ClientQuotas(*of_whom, limits) for of_whom, limits in self.client_quotas.items()],
+            [ClientQuotas(*entity, limits) for entity, limits in self.client_quotas.items()],
             list(self.scram_credentials.values()),
         )
 
-    # -- checking ----------------------------------------------------------------------------------------------------
+    # -- checking --------------------------------------------------------------------------------------------
 
     def check_invariants(self) -> None:
         seen: set[int] = set()

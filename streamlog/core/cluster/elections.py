@@ -1,13 +1,13 @@
-"""Elections that somebody asks for: a preferred leader, an unclean one, leadership given back (sans-I/O).
+"""Leader elections on request: preferred, unclean, and automatic leader rebalancing (sans-I/O).
 
-Elections that follow from a broker's coming and going are in `broker_states`; how a leader is chosen is in
+Elections caused by brokers joining or leaving are in `broker_states`. The choice of leader is in
 `partition_changes`.
 
     elect_leaders(image, [("orders", 0), ...], Election.PREFERRED) --> Outcome(records, errors by partition)
 
-Sources: Kafka `ReplicationControlManager.electLeaders` (what it refuses, in this order), KIP-460 (unclean elections by
-hand, whatever the topic's option says); the imbalance by broker is that of `KafkaController` before KRaft, which
-does without `leader.imbalance.per.broker.percentage`.
+Sources: Kafka `ReplicationControlManager.electLeaders` (the errors and their order), KIP-460 (manual unclean
+elections ignore the topic's option). The per-broker imbalance follows the pre-KRaft `KafkaController`, since
+KRaft does not use `leader.imbalance.per.broker.percentage`.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from streamlog.errors import (
 def elect_leaders(
     image: ClusterImage, partitions: Iterable[tuple[str, int]] | None, election: Election | str
 ) -> Outcome:
-    """Elect the preferred leader, or with "unclean" any leader, of each partition; None: of all.
+    """Elect the preferred leader of each partition, or any live replica if `election` is "unclean".
 
-    Of all, those that need no election are no errors.
+    If `partitions` is None, all partitions are considered, and those that need no election are not reported
+    as errors. The per-partition errors are UnknownTopicOrPartitionError, ElectionNotNeededError,
+    PreferredLeaderNotAvailableError and EligibleLeadersNotAvailableError.
 
-    Raises   InvalidRequestError for another kind of election.
-    Errors   UnknownTopicOrPartitionError, ElectionNotNeededError, PreferredLeaderNotAvailableError,
-             EligibleLeadersNotAvailableError.
+    Raises InvalidRequestError for any other election type.
     """
     kind = election_of(election)
     wanted = partitions
@@ -55,17 +55,20 @@ def elect_leaders(
 
 
 def election_of(election: Election | str) -> Election:
-    """Raises InvalidRequestError for what clients cannot ask for."""
+    """Parse an election type. Raises InvalidRequestError unless it is "preferred" or "unclean"."""
     for kind in (Election.PREFERRED, Election.UNCLEAN):
         if election in (kind, kind.value):
             return kind
-    raise InvalidRequestError(f"election={election!r}: allowed: 'preferred', 'unclean'", election=election)
+    raise InvalidRequestError(
+        f"invalid election={election!r}: expected 'preferred' or 'unclean'", election=election
+    )
 
 
 def imbalanced_partitions(image: ClusterImage, percentage: int) -> list[tuple[str, int]]:
-    """The partitions whose leadership is to be given back to their preferred replica: `elect_leaders` can.
+    """Return the partitions that `elect_leaders` should move back to their preferred replica.
 
-    percentage:  a broker that lacks at most so much of the leaderships it is preferred for is left alone.
+    A broker is skipped unless other brokers lead more than `percentage` percent of the partitions for which
+    it is the preferred leader.
     """
     preferred_by: dict[int, int] = {}
     lost: dict[int, list[tuple[str, int, PartitionImage]]] = {}
@@ -89,7 +92,7 @@ def _elected(
     preferred = partition.replicas[0]
     facts = {"topic": name, "partition": number, "leader": partition.leader}
     if partition.leader == preferred or (election is Election.UNCLEAN and partition.leader != NO_LEADER):
-        raise ElectionNotNeededError(f"{name}-{number} is led by broker {partition.leader} already", **facts)
+        raise ElectionNotNeededError(f"{name}-{number} is already led by broker {partition.leader}", **facts)
     after = change_partition(partition, image.is_active, election)
     if after is not partition:
         return after

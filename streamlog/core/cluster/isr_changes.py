@@ -1,16 +1,18 @@
-"""The in-sync set of a partition, as its leader proposes it and the controller decides (sans-I/O).
+"""ISR changes, which a partition's leader proposes and the controller decides (sans-I/O).
 
     leader                              controller
       | AlterPartition(ISR, leader epoch, partition epoch)
-      |------------------------------------>|  compare: is that the partition the leader knows?
-      |<------------------------------------|  swap: the ISR, and with it perhaps a finished reassignment
-      |   the partition as it is now, or an error
+      |------------------------------------>|  compare: do the leader's epochs match?
+      |<------------------------------------|  swap: set the ISR, which may complete a reassignment
+      |   the new partition state, or an error
 
-A leader has one proposal in flight; the partition epoch makes it a compare-and-swap. A proposal that completes a
-reassignment may cost the proposer its leadership: then there are records *and* an error.
+A leader has at most one proposal in flight. The controller accepts it only if the partition epoch is still
+current (compare-and-swap). A proposal that completes a reassignment can move leadership away from the
+proposer. The result then has both records and an error.
 
-Sources: KIP-497 (AlterPartition), KIP-704 (recovering), KIP-841 (ineligible replicas), KIP-903 (their broker epochs);
-Kafka `ReplicationControlManager.alterPartition` and `validateAlterPartitionData`, whose precedence of errors is kept.
+Sources: KIP-497 (AlterPartition), KIP-704 (recovering), KIP-841 (ineligible replicas), KIP-903 (their broker
+epochs); Kafka `ReplicationControlManager.alterPartition` and `validateAlterPartitionData`, whose error
+precedence is kept.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from streamlog.errors import (
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """AlterPartition of one partition."""
+    """An AlterPartition request for one partition."""
 
     broker_id: int
     broker_epoch: int
@@ -52,33 +54,34 @@ class Proposal(msgspec.Struct, frozen=True):
     is_recovering: bool = False
     """False ends the recovery of a leader that was elected uncleanly."""
     broker_epochs: Mapping[int, int] = {}
-    """The lives in which the followers fetched what makes them eligible, as far as the leader knows (KIP-903)."""
+    """Each follower's broker epoch at the time it caught up, as far as the leader knows (KIP-903)."""
 
 
 class Alteration(msgspec.Struct, frozen=True):
-    """What became of a proposal that was not refused."""
+    """The result of an accepted proposal."""
 
     records: list[MetadataRecord]
     partition: PartitionImage
-    """As it is once the records are applied."""
+    """The partition's state after the records are applied."""
     error: NewLeaderElectedError | None = None
-    """The answer where the change was made and made somebody else the leader."""
+    """The error to respond with if the change made another broker the leader."""
 
 
 def alter_partition(
     image: ClusterImage, proposal: Proposal, allows_unclean: AllowsUnclean = by_override
 ) -> Alteration:
-    """Decide a proposal.
+    """Validate a proposal and return the resulting change.
 
     Raises, in this order: StaleBrokerEpochError, UnknownTopicIdError, UnknownTopicOrPartitionError,
-    NotControllerError (the leader knows more than this controller), FencedLeaderEpochError, InvalidRequestError
-    (not the leader), InvalidUpdateVersionError, InvalidRequestError (no possible ISR), IneligibleReplicaError.
+    NotControllerError (the leader has newer epochs than this controller), FencedLeaderEpochError,
+    InvalidRequestError (not the leader), InvalidUpdateVersionError, InvalidRequestError (invalid ISR),
+    IneligibleReplicaError.
     """
     check_broker_epoch(image, proposal.broker_id, proposal.broker_epoch)
     name = image.topic_names.get(proposal.topic_id)
     if name is None:
         raise UnknownTopicIdError(
-            f"no topic has the id {proposal.topic_id}; it was deleted", topic_id=proposal.topic_id
+            f"unknown topic id {proposal.topic_id}: the topic was deleted", topic_id=proposal.topic_id
         )
     topic, partition = image.topic(name), image.partition(name, proposal.number)
     where = f"{name}-{proposal.number}"
@@ -97,7 +100,7 @@ def alter_partition(
     error = None
     if after.leader != proposal.broker_id:
         error = NewLeaderElectedError(
-            f"{where}: the proposal completed a reassignment; broker {after.leader} leads now",
+            f"{where}: the proposal completed a reassignment; broker {after.leader} is now the leader",
             topic=name,
             partition=proposal.number,
             leader=after.leader,
@@ -106,36 +109,36 @@ def alter_partition(
 
 
 def _check_epochs(where: str, partition: PartitionImage, proposal: Proposal) -> None:
-    have = (proposal.leader_epoch, proposal.partition_epoch)
+    proposed = (proposal.leader_epoch, proposal.partition_epoch)
     known = (partition.leader_epoch, partition.partition_epoch)
-    says = f"{where}: the proposal has (leader epoch, partition epoch) {have}, the controller {known}"
+    mismatch = f"{where}: the proposal has (leader epoch, partition epoch) {proposed}, but the controller has {known}"
     facts = {"leader_epoch": partition.leader_epoch, "partition_epoch": partition.partition_epoch}
     if proposal.leader_epoch > partition.leader_epoch or proposal.partition_epoch > partition.partition_epoch:
-        raise NotControllerError(f"{says}: ask the present controller", **facts)
+        raise NotControllerError(f"{mismatch}; send it to the current controller", **facts)
     if proposal.leader_epoch < partition.leader_epoch:
-        raise FencedLeaderEpochError(f"{says}: look up the leader", **facts)
+        raise FencedLeaderEpochError(f"{mismatch}; look up the current leader", **facts)
     if proposal.broker_id != partition.leader:
         raise InvalidRequestError(
-            f"{where}: broker {proposal.broker_id} proposes an ISR, but broker {partition.leader} leads",
+            f"{where}: broker {proposal.broker_id} proposed an ISR, but the leader is broker {partition.leader}",
             **facts,
         )
     if proposal.partition_epoch < partition.partition_epoch:
-        raise InvalidUpdateVersionError(f"{says}: take over the partition, then propose again", **facts)
+        raise InvalidUpdateVersionError(f"{mismatch}; refresh the partition state and retry", **facts)
 
 
 def _check_isr(where: str, partition: PartitionImage, proposal: Proposal) -> None:
     isr = proposal.isr
     reason = ""
     if not isr or len(set(isr)) != len(isr) or not set(isr) <= set(partition.replicas):
-        reason = f"allowed: some of the replicas {list(partition.replicas)}, each once"
+        reason = f"expected a non-empty subset of the replicas {list(partition.replicas)} without duplicates"
     elif proposal.broker_id not in isr:
-        reason = f"the leader {proposal.broker_id} is not in it"
+        reason = f"it does not include the leader {proposal.broker_id}"
     elif proposal.is_recovering and len(isr) > 1:
-        reason = "a leader that is recovering is alone in it"
+        reason = "a recovering leader must be its only member"
     elif proposal.is_recovering and not partition.is_recovering:
-        reason = "the leader has recovered already"
+        reason = "the leader has already recovered"
     if reason:
-        raise InvalidRequestError(f"{where}: the ISR {list(isr)} is not possible: {reason}", isr=list(isr))
+        raise InvalidRequestError(f"{where}: invalid ISR {list(isr)}: {reason}", isr=list(isr))
 
 
 def _check_eligible(where: str, image: ClusterImage, proposal: Proposal) -> None:

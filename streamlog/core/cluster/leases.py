@@ -1,20 +1,26 @@
-"""Leases: which brokers have been heard of lately, and who may be the controller (sans-I/O).
+"""Broker leases, which determine the live brokers and which one may be the controller (sans-I/O).
 
     heartbeat    renew(broker 1)  |------------- session timeout -------------|
-    judge        look    look     look     look     look     look     look    |look: expired -> [1]
+    monitor      check   check    check    check    check    check    check   |check: expired -> [1]
 
-The table is volatile: it stands beside the metadata log and is filled anew at each opening (`renew` for every broker
-that the image has as unfenced). It says who is silent; what follows from that is in `broker_states.fence`.
+The table is kept in memory alongside the metadata log. It is rebuilt each time the directory is opened, by
+calling `renew` for every unfenced broker in the image. The monitor is the code that checks the table
+periodically. The table only reports expired leases; `broker_states.fence` acts on them.
 
- 1. A lease is over when the judge has *watched* a whole session timeout of silence. Time in which nobody looked (a
-    debugger, a suspended laptop, a starved thread) is not held against anybody: between two looks at most
-    `look_interval_ms` counts. So a judge that was itself late extends its sessions instead of fencing everybody.
- 2. A broken connection (`drop`) ends a lease at once. What is over stays over until it is renewed: `expired` is a
-    level, not an edge, so a new controller learns what the one before it did not live to fence.
- 3. The controller keeps its role while its lease lasts; then the live broker that asks first may take it.
+Invariants:
+ 1. A lease expires only after the monitor has observed a full session timeout without a renewal. If a check
+    comes later than `check_interval_ms` after the previous one, the extra time does not count. A monitor that
+    was paused (debugger, suspended laptop, starved thread) therefore extends the sessions instead of fencing
+    every broker.
+ 2. A broken connection (`drop`) ends a lease immediately. `expired` keeps reporting a lease until it is
+    renewed (it is level-triggered), so a new controller finds the brokers that its predecessor had not yet
+    fenced.
+ 3. The controller keeps its role while its lease is valid. After that, the first live broker that requests
+    the role gets it.
 
 Sources: Kafka `BrokerHeartbeatManager`, `BrokerHeartbeatTracker`; `broker.session.timeout.ms`,
-`broker.heartbeat.interval.ms`. Rule 1 is streamlog's: in Kafka the judge is another machine.
+`broker.heartbeat.interval.ms`. Invariant 1 is specific to streamlog. In Kafka the monitor runs on a different
+machine, so it is not paused together with the brokers.
 """
 
 from __future__ import annotations
@@ -23,69 +29,69 @@ _BROKEN_MS = -1
 
 
 class LeaseTable:
-    """When the lease of each broker ends, by the judge's own clock."""
+    """The expiry time of each broker's lease, on the monitor's clock."""
 
-    __slots__ = ("_ends_ms", "_looked_ms", "look_interval_ms", "session_timeout_ms")
+    __slots__ = ("_ends_ms", "_checked_ms", "check_interval_ms", "session_timeout_ms")
 
-    def __init__(self, session_timeout_ms: int, look_interval_ms: int) -> None:
-        """look_interval_ms: how often the judge means to look; the brokers' heartbeat interval is a good choice."""
-        assert 0 < look_interval_ms <= session_timeout_ms, (look_interval_ms, session_timeout_ms)
+    def __init__(self, session_timeout_ms: int, check_interval_ms: int) -> None:
+        """Create a table that is checked every `check_interval_ms`, typically the heartbeat interval."""
+        assert 0 < check_interval_ms <= session_timeout_ms, (check_interval_ms, session_timeout_ms)
         self.session_timeout_ms = session_timeout_ms
-        self.look_interval_ms = look_interval_ms
+        self.check_interval_ms = check_interval_ms
         self._ends_ms: dict[int, int] = {}
-        self._looked_ms: int | None = None
+        self._checked_ms: int | None = None
 
     def __repr__(self) -> str:
-        return f"LeaseTable({self._ends_ms}, looked_ms={self._looked_ms})"
+        return f"LeaseTable({self._ends_ms}, checked_ms={self._checked_ms})"
 
-    # -- the brokers' side -------------------------------------------------------------------------------------------
+    # -- the brokers' side -----------------------------------------------------------------------------------
 
     def renew(self, broker_id: int, now_ms: int) -> None:
-        """The broker was heard of. The first one begins the watch."""
-        if self._looked_ms is None:
-            self._looked_ms = now_ms
+        """Renew a broker's lease. The first renewal starts the monitoring."""
+        if self._checked_ms is None:
+            self._checked_ms = now_ms
         self._ends_ms[broker_id] = now_ms + self.session_timeout_ms
 
     def drop(self, broker_id: int) -> None:
-        """The broker's connection broke: everybody knows at once."""
+        """End a broker's lease immediately, because its connection broke."""
         self._ends_ms[broker_id] = _BROKEN_MS
 
-    # -- the judge's side --------------------------------------------------------------------------------------------
+    # -- the monitor's side ----------------------------------------------------------------------------------
 
     def expired(self, now_ms: int) -> list[int]:
-        """Look: the brokers whose leases are over, until they renew them."""
-        self._look(now_ms)
+        """Check the leases, and return the brokers whose leases have expired and not been renewed."""
+        self._check(now_ms)
         return sorted(broker_id for broker_id, end_ms in self._ends_ms.items() if end_ms <= now_ms)
 
     def live(self, now_ms: int) -> list[int]:
-        """Look: the brokers whose leases last."""
-        self._look(now_ms)
+        """Check the leases, and return the brokers whose leases are valid."""
+        self._check(now_ms)
         return sorted(broker_id for broker_id, end_ms in self._ends_ms.items() if end_ms > now_ms)
 
     def next_deadline_ms(self) -> int | None:
-        """When to look again at the latest; None while no lease can end.
+        """Return the latest time for the next check, or None if no lease can expire.
 
-        The end of the next lease, unless that is further away than the judge may stay absent.
+        This is the next lease expiry or the end of the check interval, whichever comes first.
         """
-        looked_ms = self._looked_ms
-        if looked_ms is None:
+        checked_ms = self._checked_ms
+        if checked_ms is None:
             return None
-        ends_ms = [end_ms for end_ms in self._ends_ms.values() if end_ms > looked_ms]
-        return min(*ends_ms, looked_ms + self.look_interval_ms) if ends_ms else None
+        ends_ms = [end_ms for end_ms in self._ends_ms.values() if end_ms > checked_ms]
+        return min(*ends_ms, checked_ms + self.check_interval_ms) if ends_ms else None
 
     def may_take_control(self, broker_id: int, controller_id: int, now_ms: int) -> bool:
-        """Whether a broker that asks becomes (or stays) the controller: it is live and the present one is not."""
+        """Return whether a broker is live and no other live broker is the controller."""
         live = self.live(now_ms)
         return broker_id in live and (controller_id == broker_id or controller_id not in live)
 
-    def _look(self, now_ms: int) -> None:
-        looked_ms = self._looked_ms
-        if looked_ms is None or now_ms <= looked_ms:
+    def _check(self, now_ms: int) -> None:
+        checked_ms = self._checked_ms
+        if checked_ms is None or now_ms <= checked_ms:
             return
-        self._looked_ms = now_ms
-        late_ms = now_ms - looked_ms - self.look_interval_ms
+        self._checked_ms = now_ms
+        late_ms = now_ms - checked_ms - self.check_interval_ms
         if late_ms <= 0:
             return
         for broker_id, end_ms in self._ends_ms.items():
-            # What was over stays over: it gains less than has passed.
+            # An expired lease stays expired, because it is extended by less than the elapsed time.
             self._ends_ms[broker_id] = min(end_ms + late_ms, now_ms + self.session_timeout_ms)

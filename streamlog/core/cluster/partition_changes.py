@@ -1,17 +1,19 @@
-"""How one partition changes: who leads it, who is in sync, where its replicas are (sans-I/O).
+"""Change one partition's leader, ISR or replica assignment (sans-I/O).
 
-    PartitionImage + what shall be different --change_partition--> PartitionImage, with the epochs it deserves
+    PartitionImage + requested changes --change_partition--> PartitionImage with updated epochs
 
-Every decision about leaders, in-sync sets and assignments goes through `change_partition` (but for
-`broker_states.new_terms`, which only begins a new leader epoch), which in this order
- 1. completes a reassignment whose targets are all in the in-sync set,
- 2. chooses the leader (`choose_leader`: the table in `tests/core/cluster/test_partition_changes.py`),
- 3. keeps the last member of an in-sync set that would become empty: only it can come back without loss,
- 4. counts: the partition epoch with each change; the leader epoch whenever the leader changes (to -1 too), and when
-    a replica leaves the assignment, so that what it still sends is refused.
+Every decision about leaders, ISRs and assignments uses `change_partition`, except `broker_states.new_terms`,
+which only starts a new leader epoch. `change_partition` takes these steps in order:
+ 1. It completes a reassignment whose target replicas are all in the ISR.
+ 2. It chooses the leader (`choose_leader`; see the table in `tests/core/cluster/test_partition_changes.py`).
+ 3. It keeps the last member of an ISR that would become empty, because only that replica can return without
+    data loss.
+ 4. It increments the partition epoch on any change. It increments the leader epoch when the leader changes,
+    including to -1 (no leader). It also does so when a replica leaves the assignment, so that delayed
+    requests from that replica are rejected.
 
-Source: Kafka `PartitionChangeBuilder` (without eligible leader replicas), `PartitionReassignmentReplicas`; the leader
-epoch is not raised when the in-sync set shrinks (KAFKA-15021).
+Source: Kafka `PartitionChangeBuilder` (without eligible leader replicas), `PartitionReassignmentReplicas`.
+The leader epoch is not incremented when the ISR shrinks (KAFKA-15021).
 Not implemented: eligible leader replicas and the last known leader (KIP-966).
 """
 
@@ -37,23 +39,23 @@ CHANGES_PER_RECORD_MAX: Final = 10_000
 
 IsActive = Callable[[int], bool]
 AllowsUnclean = Callable[[TopicImage], bool]
-"""Whether a topic takes a leader that is not in sync: its own option, else the cluster's default."""
+"""A predicate for whether a topic allows unclean elections, by its own option or the cluster default."""
 
 
 def by_override(topic: TopicImage) -> bool:
-    """`AllowsUnclean` of a cluster whose default is Kafka's: no."""
+    """Return whether the topic itself enables unclean elections. This is the default `AllowsUnclean`."""
     return topic.config.get("unclean.leader.election.enable") == "true"
 
 
 class Election(Enum):
-    """What a leader may be chosen for, and from what."""
+    """The type of a leader election, which determines the candidates and their order."""
 
     ONLINE = "online"
-    """From the in-sync set; whoever leads and may go on leads on."""
+    """Keep the current leader if it is still eligible. Otherwise choose from the ISR."""
     PREFERRED = "preferred"
-    """From the in-sync set, the first replica of the assignment before the present leader."""
+    """Choose from the ISR. Try the first assigned replica first, and then the current leader."""
     UNCLEAN = "unclean"
-    """As ONLINE, and any active replica rather than none: acknowledged records may be lost."""
+    """Like ONLINE, but fall back to any active replica. Acknowledged records may be lost."""
 
 
 def online_or_unclean(topic: TopicImage, allows_unclean: AllowsUnclean) -> Election:
@@ -61,11 +63,11 @@ def online_or_unclean(topic: TopicImage, allows_unclean: AllowsUnclean) -> Elect
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """A decision about several partitions, each of which may be refused for itself."""
+    """A decision about several partitions, each of which can fail independently."""
 
     records: list[MetadataRecord]
     errors: dict[tuple[str, int], StreamlogError]
-    """By topic and partition. What is not in here was done, or needed no change."""
+    """The errors by (topic, partition). All other partitions were changed or needed no change."""
 
 
 def change_partition(
@@ -79,10 +81,11 @@ def change_partition(
     removing: Sequence[int] | None = None,
     is_recovering: bool | None = None,
 ) -> PartitionImage:
-    """The partition after a change; `partition` itself if nothing changes.
+    """Return the partition after a change, or the same object if nothing changes.
 
-    is_active:  who may lead once the decision is taken (a broker that is just being fenced may not).
-    isr:        may be empty: then the last member stays, and nobody leads.
+    Args:
+        is_active: Returns whether a broker may lead after this decision. A broker being fenced may not.
+        isr: The new ISR. If it is empty, the last member stays and the partition has no leader.
     """
     new_isr = tuple(partition.isr if isr is None else isr)
     new_replicas = tuple(partition.replicas if replicas is None else replicas)
@@ -98,7 +101,7 @@ def change_partition(
     if is_unclean:
         new_isr, new_recovering = (leader,), True
     elif not new_isr:
-        # Several may go at once; the leader's log is the longest.
+        # Several members may leave together. Keep the leader, whose log is the longest.
         new_isr = (partition.leader,) if partition.leader in partition.isr else partition.isr[:1]
     has_lost = not set(new_replicas).issuperset(partition.replicas)
     changed = PartitionImage(
@@ -120,7 +123,7 @@ def change_partition(
 def choose_leader(
     leader: int, replicas: Sequence[int], isr: Collection[int], is_active: IsActive, election: Election
 ) -> tuple[int, bool]:
-    """The leader (-1: nobody can) and whether it is an unclean one."""
+    """Return the leader, or -1 if there is no candidate, and whether the election was unclean."""
     if election is Election.PREFERRED:
         candidates = (replicas[0], leader, *replicas)
     else:
@@ -140,13 +143,13 @@ def without(broker_ids: Sequence[int], gone: Collection[int]) -> tuple[int, ...]
 
 
 class ChangedPartitions:
-    """Gathers what a decision changes, for as few records as possible."""
+    """A collector that packs a decision's partition changes into as few records as possible."""
 
     def __init__(self) -> None:
         self._changes: list[PartitionChange] = []
 
     def add(self, topic: TopicImage, number: int, after: PartitionImage) -> None:
-        """The same object as before is no change."""
+        """Add a partition's new state, unless it is the same object as the current state."""
         if after is not topic.partitions[number]:
             self._changes.append(PartitionChange(topic.name, topic.topic_id, number, after))
 

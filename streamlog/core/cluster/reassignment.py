@@ -1,19 +1,23 @@
-"""Moving the replicas of partitions from brokers to brokers (sans-I/O).
+"""Partition reassignment: move replicas between brokers (sans-I/O).
 
-    replicas (0, 1)  --reassign to (2, 1)-->  replicas (2, 1, 0)  adding (2)  removing (0)     2 copies the log
-                                                      |
-                     2 is in sync (isr_changes) ------+--> replicas (2, 1)                     0 drops it
-                     cancel --------------------------+--> replicas (1, 0)                     2 drops it
+    replicas (0, 1) --reassign to (2, 1)--> replicas (2, 1, 0)  adding (2)  removing (0)    2 copies the log
+                                                    |
+                   2 is in sync (isr_changes) ------+--> replicas (2, 1)                    0 deletes its log
+                   cancel --------------------------+--> replicas (1, 0)                    2 deletes its log
 
- 1. The replicas of before keep the partition until all targets are in sync; then those that are to leave go, all by
-    one decision (`partition_changes` completes it, whoever's decision makes it complete).
- 2. Another reassignment may replace one under way. What only the replaced one wanted goes at once, unless nobody else
-    is in sync: then it stays to the end, in `adding` (it is none of the replicas of before) and in `removing`.
- 3. Cancelling gives back the replicas of before.
+Rules:
+ 1. The original replicas keep the partition until all target replicas are in sync. The old replicas are then
+    removed together. `partition_changes` does this in the same change that adds the last target to the ISR.
+ 2. A new reassignment can replace one in progress. Replicas that the old reassignment added and the new one
+    does not need are removed immediately, unless no other replica is in sync. In that case they stay until
+    the new one completes, listed both in `adding` (they are not original replicas) and in `removing`.
+ 3. Canceling restores the original replicas.
 
-Sources: KIP-455; Kafka `changePartitionReassignment`, `cancelPartitionReassignment`, `PartitionReassignmentRevert`.
-Kafka's KRaft controller forgets what was there before when a reassignment is replaced; rule 2 keeps KIP-455's.
-Not implemented: throttles; forbidding a change of the replication factor (KIP-860).
+Sources: KIP-455; Kafka `changePartitionReassignment`, `cancelPartitionReassignment`,
+`PartitionReassignmentRevert`. Kafka's KRaft controller loses track of the original replicas when a
+reassignment is replaced; rule 2 follows KIP-455 instead.
+Not implemented: throttles. Forbidding a change of the replication factor (KIP-860) is handled in
+`wire.handlers.administration`.
 """
 
 from __future__ import annotations
@@ -53,10 +57,12 @@ def reassign(
     targets: Mapping[int, Sequence[int] | None],
     allows_unclean: AllowsUnclean = by_override,
 ) -> Outcome:
-    """Begin moving each partition in `targets` to those brokers (the first is the preferred leader); None cancels.
+    """Start moving each partition in `targets` to the given brokers, or cancel its move if given None.
 
-    Raises   UnknownTopicOrPartitionError for the topic.
-    Errors   UnknownTopicOrPartitionError, InvalidReplicaAssignmentError, NoReassignmentInProgressError.
+    The first broker is the preferred leader. The per-partition errors are UnknownTopicOrPartitionError,
+    InvalidReplicaAssignmentError and NoReassignmentInProgressError.
+
+    Raises UnknownTopicOrPartitionError if the topic does not exist.
     """
     topic = image.topic(name)
     changes, errors = ChangedPartitions(), dict[tuple[str, int], StreamlogError]()
@@ -76,7 +82,10 @@ def reassign(
 
 
 def raise_internal_factors(image: ClusterImage, brokers: Sequence[int]) -> list[MetadataRecord]:
-    """Give internal topics replicas on more of `brokers`, until they have three; what is being moved is left alone."""
+    """Raise the replication factor of internal topics to at most three, adding replicas on `brokers`.
+
+    Partitions that are being reassigned are skipped.
+    """
     changes = ChangedPartitions()
     ordered = sorted(brokers)
     for topic, number, partition in image.partitions():
@@ -84,8 +93,8 @@ def raise_internal_factors(image: ClusterImage, brokers: Sequence[int]) -> list[
         if topic.name not in INTERNAL_TOPICS or partition.is_reassigning or lacking <= 0:
             continue
         others = without(ordered, partition.replicas)
-        turned = [others[(number + step) % len(others)] for step in range(len(others))]
-        chosen = sorted(turned, key=lambda broker_id: not image.is_active(broker_id))[:lacking]
+        rotated = [others[(number + step) % len(others)] for step in range(len(others))]
+        chosen = sorted(rotated, key=lambda broker_id: not image.is_active(broker_id))[:lacking]
         after = change_partition(
             partition, image.is_active, replicas=(*partition.replicas, *chosen), adding=chosen
         )
@@ -134,14 +143,14 @@ def _cancelled(
     isr = without(partition.isr, partition.adding)
     is_recovering = partition.is_recovering
     if not isr:
-        # Kafka: whoever of before takes over has not all that was acknowledged.
+        # As in Kafka, this is an unclean election: no original replica has all acknowledged records.
         if not allows_unclean(topic):
             raise InvalidReplicaAssignmentError(
-                f"the reassignment of {where} cannot be cancelled: of its replicas before, {list(before)}, none is "
+                f"the reassignment of {where} cannot be cancelled: none of its original replicas {list(before)} is "
                 "in sync, and unclean.leader.election.enable is false",
                 **facts,
             )
-        isr, is_recovering = before[:1], True  # the election finds another where that one is not alive
+        isr, is_recovering = before[:1], True  # if that broker is down, the election picks another
     return change_partition(
         partition,
         image.is_active,

@@ -1,1 +1,1 @@
-"""The rules of consumer groups: members, generations, assignments, offsets, and the bytes they are stored as."""
+"""Consumer group logic: members, generations, assignments, offsets and their stored format."""

@@ -1,36 +1,42 @@
-"""Who reads which partition: the assignors a group's leader runs.
+"""Partition assignors, which the group leader runs to distribute partitions among the members.
 
-    two topics, t0p0 t0p1 t0p2 and t1p0 t1p1 t1p2; two members read both
-      range        C0: t0p0 t0p1 t1p0 t1p1   C1: t0p2 t1p2         topic by topic, neighbours together
-      roundrobin   C0: t0p0 t0p2 t1p1        C1: t0p1 t1p0 t1p2    dealt like cards
-      sticky                                 as even as it can be; who has something keeps it
-      cooperative-sticky                     the same, but a partition that moves is left out for one round:
-                                             its owner gives it up, joins again, then somebody else gets it
+    Two members subscribe to two topics, with partitions t0p0 t0p1 t0p2 and t1p0 t1p1 t1p2:
 
-How sticky works. (1) Claims: every member keeps what it had, if it still exists and is subscribed; of two
-claims to one partition the newer generation counts, of two in one generation neither. (2) What nobody holds
-goes, scarcest first, to the least loaded member that may have it. (3) While there is a chain of members a
--> b -> ... -> z, each holding a partition the next may have, and a holds at least two more than z, one
-partition is passed along each step of the shortest such chain. When no such chain is left the loads are as
-even as any assignment can make them (a cost-reducing path is the only thing an assignment can lack: Harvey,
-Ladner, Lovasz, Tamir, "Semi-matchings for bipartite graphs and load balancing").
+      range        C0: t0p0 t0p1 t1p0 t1p1   C1: t0p2 t1p2         contiguous ranges, per topic
+      roundrobin   C0: t0p0 t0p2 t1p1        C1: t0p1 t1p0 t1p2    one partition to each member in rotation
+      sticky               as balanced as possible, preserving existing assignments
+      cooperative-sticky   like sticky, but a partition that moves is unassigned for one round: its owner
+                           revokes it and rejoins, and the next round assigns it to another member
 
-Invariants (checked by the tests against a naive model, over all small cases):
- 1. Every partition of a topic with a subscriber is assigned exactly once, to a subscriber (cooperative: at
-    most once, and in the next round once).
- 2. cooperative-sticky never gives a member a partition it does not hold while another one claims it.
- 3. sticky: no assignment has a smaller sum of squared loads; with equal subscriptions none moves fewer
+The sticky algorithm has three steps:
+ 1. Each member keeps the partitions it claims to own, if they still exist and it still subscribes to them. If
+    two members claim a partition, the newer generation wins. If the generations are equal, neither does.
+ 2. Each unowned partition goes to the least loaded subscriber, starting with the topics that have the fewest
+    subscribers.
+ 3. The assignor searches for a chain of members A -> B -> ... -> Z in which each holds a partition that the
+    next subscribes to, and A holds at least two more partitions than Z. It moves one partition along each
+    link of the shortest such chain, and repeats. When no chain is left the loads are optimally balanced,
+    because an assignment is optimal exactly if it has no cost-reducing path (Harvey, Ladner, Lovasz, Tamir,
+    "Semi-matchings for bipartite graphs and load balancing").
+
+Invariants (the tests check them against a naive model, over all small cases):
+ 1. Every partition of a subscribed topic is assigned to exactly one subscriber. With cooperative-sticky it is
+    assigned to at most one, and to exactly one in the next round.
+ 2. cooperative-sticky never gives a member a new partition while another member claims it.
+ 3. sticky minimizes the sum of squared loads. With identical subscriptions it also moves the fewest
     partitions.
- 4. The result depends on the arguments only, not on the order of the members' dict.
+ 4. The result depends only on the arguments, and not on the order of the members' dict.
 
-Members come in the order of group.instance.id (they first), then of member id. Topics that do not exist are
-ignored.
+Static members are ordered first, by group.instance.id, followed by the others by member id. Topics that do
+not exist are ignored.
 
-Cost of 100 members x 1,000 partitions in 10 topics: range 1, roundrobin 1, sticky 4 ms; in 1,000 topics,
-one member owning all before: range 40, roundrobin 13, sticky 50 ms (tests/core/group/test_assignor.py bounds it).
+With 100 members and 1,000 partitions in 10 topics, range and roundrobin take 1 ms and sticky takes 4 ms. With
+1,000 topics, all previously owned by one member, they take 40, 13 and 50 ms.
+`tests/core/group/test_assignor.py` checks an upper bound.
+
 Sources: RangeAssignor, RoundRobinAssignor, AbstractStickyAssignor, CooperativeStickyAssignor; KIP-54,
 KIP-341, KIP-429.
-Not implemented: rack awareness (KIP-881: racks are carried, not used).
+Not implemented: rack awareness (KIP-881). Racks are passed along but not used.
 """
 
 from __future__ import annotations
@@ -51,35 +57,36 @@ from streamlog.core.group.consumer_protocol import (
 from streamlog.record import TopicPartition
 
 Assignments = dict[str, list[TopicPartition]]
-"""Member id -> its partitions, every member named."""
+"""The partitions assigned to each member id. Every member has an entry."""
 
 AssignFunction = Callable[[Mapping[str, int], Mapping[str, Subscription]], Assignments]
 
 
 class RebalanceProtocol(Enum):
     EAGER = 0
-    """A member gives up everything before it joins."""
+    """A member revokes all of its partitions before it joins."""
     COOPERATIVE = 1
-    """A member keeps what it has and gives up only what moves."""
+    """A member keeps its partitions during a rebalance and revokes only those that move."""
 
 
 class Assignor(msgspec.Struct, frozen=True):
-    """One strategy, by Kafka's name."""
+    """An assignment strategy, identified by its Kafka name."""
 
     name: str
     protocol: RebalanceProtocol
     assign: AssignFunction
-    """(partitions by topic, subscriptions by member id) -> partitions by member id."""
+    """Computes the assignments from each topic's partition count and each member's subscription."""
 
     def user_data(self, owned: Sequence[TopicPartition], generation: int) -> bytes | None:
-        """What a member of this strategy adds to its subscription."""
+        """Return the user data that a member adds to its subscription for this strategy."""
         if self.name == "sticky":
             return encode_sticky_user_data(owned, generation)
-        return None  # cooperative-sticky: the subscription itself carries both since v2
+        # cooperative-sticky needs none, because a v2 subscription has fields for `owned` and `generation`.
+        return None
 
 
 def member_order(subscriptions: Mapping[str, Subscription]) -> list[str]:
-    """Static members by their instance id, then the others by member id: restarts must not reshuffle."""
+    """Sort static members by instance id, then the others by member id, so restarts keep the order."""
 
     def order(member_id: str) -> tuple[bool, str, str]:
         instance_id = subscriptions[member_id].group_instance_id
@@ -91,7 +98,7 @@ def member_order(subscriptions: Mapping[str, Subscription]) -> list[str]:
 def _members_by_topic(
     partitions: Mapping[str, int], subscriptions: Mapping[str, Subscription]
 ) -> dict[str, list[str]]:
-    """The subscribers of each topic that exists; topics by name, members in their order."""
+    """Return the subscribers of each existing topic, in member order, with topics sorted by name."""
     members: dict[str, list[str]] = {}
     for member_id in member_order(subscriptions):
         for topic in dict.fromkeys(subscriptions[member_id].topics):
@@ -104,9 +111,10 @@ def _members_by_topic(
 
 
 def assign_range(partitions: Mapping[str, int], subscriptions: Mapping[str, Subscription]) -> Assignments:
-    """Each topic cut into runs of neighbours; the first members get one more where it does not come out even.
+    """Split each topic into contiguous ranges. If they are uneven, the first members get one more.
 
-    Topics with the same partitions and subscribers are cut alike, so that joins find their partner partition.
+    Topics with the same partition count and subscribers are split the same way, so co-partitioned topics can
+    be joined.
     """
     assignments: Assignments = {member_id: [] for member_id in member_order(subscriptions)}
     for topic, members in _members_by_topic(partitions, subscriptions).items():
@@ -122,7 +130,7 @@ def assign_range(partitions: Mapping[str, int], subscriptions: Mapping[str, Subs
 def assign_round_robin(
     partitions: Mapping[str, int], subscriptions: Mapping[str, Subscription]
 ) -> Assignments:
-    """All partitions in order, dealt to the members in order, stepping over those that do not subscribe."""
+    """Assign the partitions to the members in rotation, skipping members that do not subscribe."""
     order = member_order(subscriptions)
     assignments: Assignments = {member_id: [] for member_id in order}
     position = 0
@@ -140,10 +148,10 @@ def assign_round_robin(
 
 
 def assign_sticky(partitions: Mapping[str, int], subscriptions: Mapping[str, Subscription]) -> Assignments:
-    """As balanced as possible, and of what was assigned before, as much as possible stays."""
+    """Balance the partitions as evenly as possible while preserving as many assignments as possible."""
     claims: dict[str, tuple[Sequence[TopicPartition], int]] = {}
     for member_id, subscription in subscriptions.items():
-        # Eager members own nothing when they join: what they had is in the user data only.
+        # Eager members own nothing when they join, so their previous assignment is only in the user data.
         previous, generation = decode_sticky_user_data(subscription.user_data)
         if not previous and subscription.owned:
             previous, generation = subscription.owned, subscription.generation
@@ -154,10 +162,10 @@ def assign_sticky(partitions: Mapping[str, int], subscriptions: Mapping[str, Sub
 def assign_cooperative_sticky(
     partitions: Mapping[str, int], subscriptions: Mapping[str, Subscription]
 ) -> Assignments:
-    """The sticky assignment without the partitions that somebody else still holds.
+    """Compute the sticky assignment, omitting partitions that another member still holds.
 
-    Those are assigned to nobody in this round. Their owners see that they lost them, revoke them and join
-    again (KIP-429); that round gives them away.
+    Those partitions stay unassigned in this round. Their owners notice that they lost them, revoke them and
+    rejoin (KIP-429), and the next round assigns them.
     """
     claims: dict[str, tuple[Sequence[TopicPartition], int]] = {}
     holders: dict[TopicPartition, set[str]] = {}
@@ -169,7 +177,8 @@ def assign_cooperative_sticky(
         for partition in subscription.owned:
             holders.setdefault(partition, set()).add(member_id)
     target = _StickyBalance(partitions, subscriptions, claims).run()
-    # A claim that won against an older one stays: taking it away would only make one more partition move.
+    # A member that already holds its target partition keeps it, even if another member has an older claim to
+    # it. Revoking it would only cause an extra move.
     return {
         member_id: [partition for partition in assigned if member_id in holders.get(partition, {member_id})]
         for member_id, assigned in target.items()
@@ -177,7 +186,7 @@ def assign_cooperative_sticky(
 
 
 class _StickyBalance:
-    """One run of the sticky algorithm (module doc). Members are numbers here, in member order."""
+    """One run of the sticky algorithm (see the module docstring). Members are indexes in member order."""
 
     def __init__(
         self,
@@ -193,8 +202,8 @@ class _StickyBalance:
             for topic, members in _members_by_topic(partitions, subscriptions).items()
         }
         self._loads = [0] * len(self._member_ids)
-        # What each member holds: topic -> partition numbers, the last assigned last (they move first:
-        # nobody reads them yet).
+        # For each member, topic -> partition numbers in order of assignment. The most recently assigned
+        # partitions are moved first, because no consumer is reading them yet.
         self._held: list[dict[str, list[int]]] = [{} for _ in self._member_ids]
         self._claims = [claims[member_id] for member_id in self._member_ids]
 
@@ -209,7 +218,7 @@ class _StickyBalance:
         }
 
     def _keep_claims(self) -> dict[TopicPartition, int]:
-        """Step 1. Returns the owner of each claimed partition."""
+        """Keep the valid claims (step 1), and return the owner of each kept partition."""
         owners: dict[TopicPartition, int] = {}
         generations: dict[TopicPartition, int] = {}
         disputed: set[TopicPartition] = set()
@@ -233,7 +242,7 @@ class _StickyBalance:
         return kept
 
     def _assign_unclaimed(self, kept: Mapping[TopicPartition, int]) -> None:
-        """Step 2. Topics with few subscribers first: their partitions have the least choice."""
+        """Assign the remaining partitions (step 2), starting with the most constrained topics."""
         loads = self._loads
         for topic in sorted(self._subscribers, key=lambda topic: (len(self._subscribers[topic]), topic)):
             subscribers = self._subscribers[topic]
@@ -242,17 +251,18 @@ class _StickyBalance:
                     self._give(min(subscribers, key=loads.__getitem__), topic, number)
 
     def _even_out(self) -> None:
-        """Step 3. The most loaded member passes on until no chain from it helps; then the next.
+        """Balance the loads by moving partitions along chains, starting from the most loaded member (step 3).
 
-        `settled`: members no chain can start from or pass through any more. All that a settled member
-        reaches is settled, with a load at most one less than its own, so nobody with as much or less gains
-        by a chain through it.
+        If no chain from that member improves the balance, it and all members reachable from it are `settled`.
+        Each of them has at most one partition fewer than that member. The other members have no more
+        partitions than that member, so moving one of their partitions to a settled member cannot improve the
+        balance. Later searches therefore skip settled members.
         """
         loads = self._loads
         settled: set[int] = set()
         unsettled = list(range(len(loads)))
         while unsettled:
-            source = max(unsettled, key=loads.__getitem__)  # the first of equals
+            source = max(unsettled, key=loads.__getitem__)  # on a tie, the first in member order
             chain, reached = self._chain(source, settled)
             if chain:
                 for giver, topic, taker in chain:
@@ -265,7 +275,10 @@ class _StickyBalance:
                 unsettled = [member for member in unsettled if member not in settled]
 
     def _chain(self, source: int, settled: set[int]) -> tuple[list[tuple[int, str, int]], Iterable[int]]:
-        """The shortest chain (giver, topic, taker) to a member with two less; else all that was reached."""
+        """Find the shortest chain of (giver, topic, taker) to a member with at least two fewer partitions.
+
+        If there is none, return an empty chain and all members that were reached.
+        """
         loads, load_max = self._loads, self._loads[source] - 2
         came_from: dict[int, tuple[int, str]] = {source: (source, "")}
         seen_topics: set[str] = set()
@@ -290,7 +303,7 @@ class _StickyBalance:
 
     @staticmethod
     def _walk_back(target: int, came_from: Mapping[int, tuple[int, str]]) -> list[tuple[int, str, int]]:
-        """The chain, last step first: each taker has room before it is given something."""
+        """Return the chain in reverse order, so that each member gives a partition before it takes one."""
         chain: list[tuple[int, str, int]] = []
         taker = target
         while came_from[taker][0] != taker:

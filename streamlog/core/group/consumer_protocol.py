@@ -1,21 +1,18 @@
-"""What consumers tell each other through the group: subscription and assignment bytes (Kafka's
-ConsumerProtocol).
+"""Encode and decode consumer subscriptions and assignments (Kafka's ConsumerProtocol).
 
-The coordinator carries these bytes without needing them, so that any Kafka client can sit in the same
-group; the leader's assignor reads the subscriptions and writes the assignments.
+The coordinator passes these bytes along without depending on them, so any Kafka client can join the same
+group. The leader's assignor reads the subscriptions and writes the assignments.
 
     subscription v0   int16 version | [string] topics | bytes? user_data
                  v1   | [string topic, [int32] partitions] owned_partitions
                  v2   | int32 generation
                  v3   | string? rack
     assignment v0-v3  int16 version | [string topic, [int32] partitions] assigned | bytes? user_data
+    `sticky` user data               [string topic, [int32] partitions] previous assignment | int32 generation
+    `cooperative-sticky` user data   int32 generation (read if the subscription is older than v2)
 
-    user data of `sticky`               [string topic, [int32] partitions] previous assignment | int32
-    generation user data of `cooperative-sticky`   int32 generation (read where the subscription is older
-    than v2)
-
-A version above ours is read as ours: newer versions only add fields at the end. Data that is cut short
-raises ValueError.
+Newer versions only append fields, so they are decoded as the latest supported version. Truncated data raises
+ValueError.
 
 Sources: ConsumerProtocolSubscription.json, ConsumerProtocolAssignment.json, StickyAssignor.java (user
 data); KIP-429 (owned partitions), KIP-792 (generation), KIP-881 (rack).
@@ -37,17 +34,17 @@ NO_GENERATION: Final = -1
 
 
 class Subscription(msgspec.Struct, frozen=True, gc=False):
-    """What one member wants, and what it had."""
+    """The topics that a member subscribes to, and its previous assignment."""
 
     topics: tuple[str, ...]
     user_data: bytes | None = None
     owned: tuple[TopicPartition, ...] = ()
-    """The partitions the member still holds (cooperative) when it joins."""
+    """The partitions that a cooperative member still owns when it joins."""
     generation: int = NO_GENERATION
-    """The generation in which it was given them: of two claims the newer counts."""
+    """The generation in which `owned` was assigned. If two claims conflict, the newer one wins."""
     rack: str | None = None
     group_instance_id: str | None = None
-    """Not part of the bytes: the leader learns it from JoinGroup and sorts members by it."""
+    """The instance id, used to sort members. It is not encoded: the leader gets it from JoinGroup."""
 
 
 class Assignment(msgspec.Struct, frozen=True, gc=False):
@@ -93,7 +90,7 @@ def encode_assignment(assignment: Assignment, version: int = ASSIGNMENT_VERSION_
 
 
 def decode_assignment(data: bytes) -> Assignment:
-    """The assignment in the bytes; no bytes at all (a member the leader forgot) is an empty one."""
+    """Decode an assignment. A member that the leader omitted gets empty data, which means no partitions."""
     if not data:
         return Assignment()
     reader = TypesReader(data)
@@ -103,8 +100,7 @@ def decode_assignment(data: bytes) -> Assignment:
 
 
 def encode_sticky_user_data(previous: Sequence[TopicPartition], generation: int) -> bytes:
-    """What a member of a `sticky` group sends along: eager members own nothing when they join, so it goes
-    here."""
+    """Encode the `sticky` user data. It carries the previous assignment, which eager members revoke."""
     writer = TypesWriter()
     _write_partitions(writer, previous)
     writer.int32(generation)
@@ -112,8 +108,10 @@ def encode_sticky_user_data(previous: Sequence[TopicPartition], generation: int)
 
 
 def decode_sticky_user_data(data: bytes | None) -> tuple[tuple[TopicPartition, ...], int]:
-    """(previous assignment, its generation). Unreadable data counts as none, as in StickyAssignor: it is
-    only a hint."""
+    """Return the previous assignment and its generation.
+
+    The data is only a hint, so invalid data is treated as absent, as in StickyAssignor.
+    """
     if not data:
         return (), NO_GENERATION
     reader = TypesReader(data)
@@ -125,16 +123,14 @@ def decode_sticky_user_data(data: bytes | None) -> tuple[tuple[TopicPartition, .
 
 
 def decode_cooperative_user_data(data: bytes | None) -> int:
-    """The generation a client older than subscription v2 hides in the user data; NO_GENERATION where there
-    is none."""
+    """Return the generation that clients before subscription v2 put in the user data, or NO_GENERATION."""
     if not data or len(data) != 4:
         return NO_GENERATION
     return TypesReader(data).int32()
 
 
 def subscribed_topics(protocols: Iterable[tuple[str, bytes]]) -> frozenset[str] | None:
-    """The topics a member's subscriptions name; None where some are not of this protocol, so that nobody
-    can tell."""
+    """Return the topics in a member's subscriptions, or None if any subscription cannot be decoded."""
     topics: set[str] = set()
     for _, metadata in protocols:
         try:
@@ -147,7 +143,7 @@ def subscribed_topics(protocols: Iterable[tuple[str, bytes]]) -> frozenset[str] 
 def _version(reader: TypesReader) -> int:
     version = reader.int16()
     if version < 0:
-        raise ValueError(f"version {version} of a consumer protocol value")
+        raise ValueError(f"invalid consumer protocol version {version}")
     return version
 
 

@@ -1,15 +1,16 @@
-"""One decision about a group in the making: a copy of its state, and what will leave the machine with it.
+"""A group decision under construction: a copy of the group's state, and the effects collected so far.
 
-    GroupMachine.handle ---> GroupDraft(copy of the state) ---> rules in group_membership, group_offsets
-    ---> finish()
+    GroupMachine.handle --> GroupDraft(copy of state) --> group_membership, group_offsets, ... --> finish()
 
-The rules change the draft freely; the machine itself stays as it was until `apply`. Invariants of a draft:
- 1. `become` is the only way to another state of the group, and asserts the table of transitions.
- 2. A parked request is answered exactly once: `answer_join` and `answer_sync` unpark it.
- 3. A decision holds at most one group record, written from the finished state.
+The rules modify the draft freely. The machine itself does not change until `apply`.
 
-Sources: Kafka GroupMetadataManager (classic part), which spreads this over callbacks and timers.
-Not implemented: nothing of its own.
+Invariants:
+ 1. The group's state changes only through `become`, which checks the transition table.
+ 2. A parked request (one that waits for a later decision) is answered exactly once, because `reply_to_join`
+    and `reply_to_sync` unpark it.
+ 3. A decision contains at most one group record, which is built from the final state.
+
+Sources: Kafka GroupMetadataManager (classic groups), which spreads this logic over callbacks and timers.
 """
 
 from __future__ import annotations
@@ -38,28 +39,28 @@ from streamlog.record import TopicPartition
 
 
 class GroupChanged(msgspec.Struct, frozen=True, gc=False):
-    """The whole new state of the group. Applied a second time, it is recognised by its version."""
+    """The complete new state of the group. Its version shows whether it has already been applied."""
 
     state: GroupState
 
 
 class SessionExtended(msgspec.Struct, frozen=True, gc=False):
-    """A member has given a sign of life, and nothing else has changed."""
+    """A change that only extends one member's session."""
 
     member_id: str
     deadline_ms: int
 
 
 class OffsetsStored(msgspec.Struct, frozen=True, gc=False):
-    """Committed offsets; None: forgotten."""
+    """A change to committed offsets. A value of None deletes the offset."""
 
     offsets: dict[TopicPartition, CommittedOffset | None]
     counted_as: str = ""
-    """What happened to them, as the metrics tell it: "commit", "expiration", "deletion"."""
+    """The kind of change, for the metrics: "commit", "expiration" or "deletion"."""
 
 
 class OffsetsHeld(msgspec.Struct, frozen=True, gc=False):
-    """Offsets that a producer's open transaction commits: they count with its marker."""
+    """Offsets committed in a producer's open transaction. They take effect with its commit marker."""
 
     producer_id: int
     records: list[tuple[Key, Value]]
@@ -69,12 +70,12 @@ GroupChange: TypeAlias = GroupChanged | SessionExtended | OffsetsStored | Offset
 
 
 class GroupDraft(msgspec.Struct):
-    """The state of a group while one event is decided."""
+    """The working state of a group while one event is handled."""
 
     group_id: str
     base: GroupState
     group: GroupState
-    """A copy of the base, or the base itself where a rule only reads it."""
+    """A copy of `base`, or `base` itself if the rule does not modify the state."""
     limits: GroupLimits
     new_member_id: Callable[[str], str]
     now_ms: int
@@ -105,21 +106,21 @@ class GroupDraft(msgspec.Struct):
 
     # -- effects -------------------------------------------------------------------------------------------
 
-    def reply(self, token: int, answer: object | StreamlogError) -> None:
-        self.replies.append((token, answer))
+    def reply(self, token: int, reply: object | StreamlogError) -> None:
+        self.replies.append((token, reply))
 
     def store_group(self) -> None:
-        """Let the group record go with this decision."""
+        """Include the group record in this decision."""
         self.is_group_record_due = True
 
-    def forget_group(self) -> None:
-        """Let the log forget who is in the group."""
+    def tombstone_group(self) -> None:
+        """Write a tombstone for the group record, if one is stored."""
         if self.group.is_stored:
             self.records.append((encode_group_key(self.group_id), None))
             self.group.is_stored = False
             self.uses_reserve = True
 
-    def forget_offsets(self, partitions: Iterable[TopicPartition]) -> None:
+    def tombstone_offsets(self, partitions: Iterable[TopicPartition]) -> None:
         for partition in partitions:
             self.records.append((encode_offset_key(self.group_id, partition), None))
             self.offsets[partition] = None
@@ -136,29 +137,32 @@ class GroupDraft(msgspec.Struct):
         return member
 
     def start_session(self, member: Member) -> None:
-        """The member lives. A parked member owes no sign of life, a new one cannot give any."""
+        """Restart the member's session timer.
+
+        Do nothing if the member is new or has a parked join or sync, because it cannot send heartbeats then.
+        """
         if not member.is_parked and not member.is_new:
             self.group.sessions[member.member_id] = self.now_ms + member.session_timeout_ms
 
     def extend_session(self, member: Member) -> None:
-        """The same where that is all there is to change."""
+        """Restart the session like `start_session`, for events that leave the group state unmodified."""
         if not (member.is_joining or member.is_new) and member.sync_token is None:
             self.changes.append(SessionExtended(member.member_id, self.now_ms + member.session_timeout_ms))
 
-    def answer_join(self, member: Member, answer: object | StreamlogError) -> Member:
-        """Answer the member's parked join, if there is one. Its session begins."""
+    def reply_to_join(self, member: Member, reply: object | StreamlogError) -> Member:
+        """Answer the member's parked join, if any, and start its session."""
         if member.is_joining:
             assert member.join_token is not None, f"{member.member_id} joins without a token"
-            self.reply(member.join_token, answer)
+            self.reply(member.join_token, reply)
         member = self.put(msgspec.structs.replace(member, is_joining=False, is_new=False))
         self.start_session(member)
         return member
 
-    def answer_sync(self, member: Member, answer: object | StreamlogError) -> Member:
-        """Answer the member's parked sync, if there is one. Its session begins anew."""
+    def reply_to_sync(self, member: Member, reply: object | StreamlogError) -> Member:
+        """Answer the member's parked sync, if any, and restart its session."""
         if member.sync_token is None:
             return member
-        self.reply(member.sync_token, answer)
+        self.reply(member.sync_token, reply)
         member = self.put(msgspec.structs.replace(member, sync_token=None))
         self.start_session(member)
         return member
@@ -169,13 +173,13 @@ class GroupDraft(msgspec.Struct):
             self.group.sync_deadline_ms = None
 
     def remove(self, member_id: str) -> None:
-        """Take the member out. What it waits for is answered: it may join as somebody new."""
+        """Remove a member. Its parked requests fail with UnknownMemberIdError, so it can rejoin as new."""
         group = self.group
         member = group.members[member_id]
         error = UnknownMemberIdError(
-            f"{member_id} is no longer in group {self.group_id}", member_id=member_id
+            f"member {member_id} is no longer in group {self.group_id}", member_id=member_id
         )
-        member = self.answer_sync(self.answer_join(member, error), error)
+        member = self.reply_to_sync(self.reply_to_join(member, error), error)
         del group.members[member_id]
         group.sessions.pop(member_id, None)
         self.stop_awaiting_sync(member_id)
@@ -186,13 +190,14 @@ class GroupDraft(msgspec.Struct):
             group.leader = next(iter(group.members), None)
 
     def validate_member(self, member_id: str, group_instance_id: str | None) -> StreamlogError | None:
-        """Is this a member, and the one that holds its instance id? (ClassicGroup.validateMember)"""
+        """Return an error unless the member exists and owns its instance id (ClassicGroup.validateMember)."""
         group = self.group
         if group_instance_id is not None:
             holder = group.static_members.get(group_instance_id)
             if holder is not None and holder != member_id:
                 return FencedInstanceIdError(
-                    f"{group_instance_id} in group {self.group_id} is now {holder}, not {member_id}",
+                    f"group instance id {group_instance_id} in group {self.group_id} now belongs to member {holder}, "
+                    f"not {member_id}",
                     group_instance_id=group_instance_id,
                     member_id=member_id,
                 )
@@ -206,10 +211,10 @@ class GroupDraft(msgspec.Struct):
     def illegal_generation(self, generation: int) -> StreamlogError:
         actual = self.group.generation
         return IllegalGenerationError(
-            f"generation {generation} of group {self.group_id}, which is in generation {actual}",
+            f"invalid generation {generation}: group {self.group_id} is in generation {actual}",
             generation=generation,
             current_generation=actual,
         )
 
     def rebalancing(self) -> StreamlogError:
-        return RebalanceInProgressError(f"group {self.group_id} is rebalancing: join again")
+        return RebalanceInProgressError(f"group {self.group_id} is rebalancing; rejoin the group")

@@ -1,12 +1,13 @@
-"""What may happen to a group, and what it answers: plain values with Kafka's fields.
+"""The events that a group handles and its replies, as plain values with Kafka's fields.
 
-Every request carries a `token`, a number the host chose. The answer, now or in a later decision, names the
-token. The same request handed in twice (a turn that was interrupted) has the same token and is harmless.
-Answers are the `...Reply` values below or a `StreamlogError`.
+The host is the coordinator that runs the group's state machine. It gives every request a `token`, a number
+that identifies the matching response, which may come immediately or while a later event is handled. If the
+broker is interrupted (Ctrl-C) while it handles a request, the request is resubmitted with the same token and
+has no further effect. A response is one of the `...Reply` values below or a `StreamlogError`.
 
 Sources: JoinGroupRequest.json, SyncGroupRequest.json, HeartbeatRequest.json, LeaveGroupRequest.json,
 OffsetCommitRequest.json, OffsetDeleteRequest.json, DeleteGroupsRequest.json and their responses.
-Not implemented: `reason` texts (KIP-800), ConsumerGroupHeartbeat (KIP-848).
+Not implemented: the `reason` field (KIP-800), ConsumerGroupHeartbeat (KIP-848).
 """
 
 from __future__ import annotations
@@ -27,35 +28,33 @@ if TYPE_CHECKING:
 
 
 class JoinGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A member wants to be in the next generation. Parked until the group's join phase is complete."""
+    """A request to join the next generation. The response is delayed until the join phase is complete."""
 
     token: int
     member_id: str = ""
-    """Empty at the first join: the coordinator gives the id."""
+    """Empty on the first join, when the coordinator assigns the id."""
     new_member_id: str = ""
-    """The id to give, where the caller draws ids itself; else the machine's `new_member_id` is asked."""
+    """The id to assign, if the caller generates ids. If empty, `GroupMachine` generates one."""
     client_id: str = ""
     client_host: str = ""
     group_instance_id: str | None = None
-    """Set: a static member (KIP-345), which may come back under the same name without a rebalance."""
+    """The id of a static member (KIP-345), which can rejoin under that id without a rebalance."""
     session_timeout_ms: int = 45_000
     rebalance_timeout_ms: int = 300_000
-    """How long a rebalance waits for this member; the consumer's max.poll.interval.ms."""
+    """The time that a rebalance waits for this member: the consumer's max.poll.interval.ms."""
     protocol_type: str = "consumer"
     protocols: tuple[tuple[str, bytes], ...] = ()
-    """(assignor name, subscription bytes), the preferred first."""
+    """(assignor name, subscription bytes) pairs, in order of preference."""
     require_known_member_id: bool = False
-    """JoinGroup v4 and later: the first join is answered MEMBER_ID_REQUIRED with the id to come back with
-    (KIP-394)."""
+    """Whether a first join gets MEMBER_ID_REQUIRED and an id to rejoin with (JoinGroup v4+, KIP-394)."""
     supports_skip_assignment: bool = True
-    """JoinGroup v9 and later: a returning static leader is told that it is leader but need not assign
-    (KIP-814)."""
+    """Whether a returning static leader supports skipping the assignment (JoinGroup v9+, KIP-814)."""
     incarnation: str = ""
-    """The opening of the cluster an in-process member belongs to; empty for members of the wire."""
+    """For an in-process member, the id that the cluster got when it was opened. Empty for remote members."""
 
 
 class SyncGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A member fetches its assignment; the leader brings everybody's. Parked until the leader's arrives."""
+    """A request for a member's assignment. The response waits until the leader sends all assignments."""
 
     token: int
     member_id: str
@@ -64,11 +63,11 @@ class SyncGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     protocol_type: str | None = None
     protocol: str | None = None
     assignments: tuple[tuple[str, bytes], ...] = ()
-    """(member id, assignment bytes); only the leader's count."""
+    """(member id, assignment bytes) pairs. They are ignored unless the sender is the leader."""
 
 
 class Heartbeat(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A member is alive. REBALANCE_IN_PROGRESS tells it to join again."""
+    """A request that keeps a session alive. A REBALANCE_IN_PROGRESS response means the member must rejoin."""
 
     token: int
     member_id: str
@@ -78,19 +77,22 @@ class Heartbeat(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 class LeavingMember(msgspec.Struct, frozen=True, gc=False):
     member_id: str = ""
-    """Empty: whoever holds the instance id (an administrator removes a static member)."""
+    """Empty when an administrator removes a static member by its instance id alone."""
     group_instance_id: str | None = None
 
 
 class LeaveGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Members leave without waiting for their session to end."""
+    """A request to remove members without waiting for their sessions to expire."""
 
     token: int
     members: tuple[LeavingMember, ...]
 
 
 class OffsetCommit(msgspec.Struct, frozen=True, kw_only=True):
-    """Store positions. Generation -1, no member id: a consumer without group management, an administrator."""
+    """A request to commit offsets.
+
+    Administrators and consumers without group management send generation -1 and no member id.
+    """
 
     token: int
     offsets: dict[TopicPartition, OffsetAndMetadata]
@@ -98,60 +100,65 @@ class OffsetCommit(msgspec.Struct, frozen=True, kw_only=True):
     generation: int = -1
     group_instance_id: str | None = None
     topic_ids: dict[str, str] = {}
-    """What the topics are: stored beside the offsets, so that those of a topic made anew are not taken for them."""
-    names_missing_group: bool = False
-    """OffsetCommit v9 and later: a group that does not exist is GROUP_ID_NOT_FOUND, before
-    ILLEGAL_GENERATION."""
+    """Topic ids by name. They are stored with the offsets so that a recreated topic does not inherit them."""
+    reports_missing_group: bool = False
+    """Whether a missing group gives GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION (OffsetCommit v9+)."""
 
 
 class TxnOffsetCommit(OffsetCommit, frozen=True, kw_only=True):
-    """Positions that count once the producer's transaction is committed (KIP-98, KIP-447)."""
+    """A request to commit offsets as part of a producer's transaction (KIP-98, KIP-447)."""
 
     producer_id: int
     producer_epoch: int
     keeps_epoch: bool = False
-    """Of a client of before KIP-890: all its transactions have the same epoch."""
+    """Whether the client predates KIP-890 and so uses the same epoch for all of its transactions."""
     verified: ProducerState | None = None
-    """What the group's partition knew of such a client before its coordinator was asked for it."""
+    """The producer's state in the group's `__consumer_offsets` partition. Used only with `keeps_epoch`.
+
+    It is read before the transaction coordinator is queried, so that `check_verified` can detect that the
+    transaction has ended since then.
+    """
 
 
 class OffsetDelete(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Forget committed offsets; refused for topics that a live consumer group reads."""
+    """A request to delete committed offsets. It is rejected for topics that the group subscribes to."""
 
     token: int
     partitions: tuple[TopicPartition, ...]
 
 
 class DeleteGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Forget the group and its offsets; only when it has no members."""
+    """A request to delete the group and its offsets. It is rejected if the group has members."""
 
     token: int
 
 
 # ----------------------------------------------------------------------------------------------------------
-# Events of the host: no answer
+# Events from the host, which have no reply
 # ----------------------------------------------------------------------------------------------------------
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, gc=False):
-    """Look for offsets older than offsets.retention.minutes. The host posts it every
-    offsets.retention.check.interval.ms."""
+    """An event that expires offsets older than offsets.retention.minutes.
+
+    The host sends it every offsets.retention.check.interval.ms.
+    """
 
 
 class TopicsDeleted(msgspec.Struct, frozen=True, gc=False):
-    """Topics are gone, and with them the offsets committed for them."""
+    """A notification that topics were deleted. The offsets committed for them are deleted too."""
 
     topics: tuple[str, ...]
 
 
 class StaleOffsets(msgspec.Struct, frozen=True, gc=False):
-    """Offsets of a former topic of the same name were dropped at loading; the log is to forget them, too."""
+    """An event that deletes offsets committed before their topic was recreated. It is sent after loading."""
 
     partitions: tuple[TopicPartition, ...]
 
 
 class ExtendDeadlines(msgspec.Struct, frozen=True, gc=False):
-    """The judge itself was late (debugger, suspended laptop): nobody is blamed for that time."""
+    """An event that extends all deadlines after the coordinator was paused (debugger, suspended laptop)."""
 
     by_ms: int
 
@@ -175,7 +182,7 @@ GroupEvent: TypeAlias = Request | ExpireOffsets | TopicsDeleted | StaleOffsets |
 
 
 class JoinedMember(msgspec.Struct, frozen=True, gc=False):
-    """One member as the leader sees it, to assign partitions by."""
+    """A member's details, sent to the leader so that it can assign partitions."""
 
     member_id: str
     group_instance_id: str | None
@@ -189,9 +196,9 @@ class JoinGroupReply(msgspec.Struct, frozen=True, gc=False):
     leader: str
     member_id: str
     members: tuple[JoinedMember, ...] = ()
-    """Filled for the leader only."""
+    """The group's members. Empty unless the recipient is the leader."""
     skip_assignment: bool = False
-    """The leader need not assign: the group kept its assignment."""
+    """Whether the leader can skip the assignment because the group kept its current one."""
 
 
 class SyncGroupReply(msgspec.Struct, frozen=True, gc=False):
@@ -201,17 +208,17 @@ class SyncGroupReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
-    """You are in the group and its generation is the one you named."""
+    """A confirmation that the member is in the group and that its generation is current."""
 
 
 class LeaveGroupReply(msgspec.Struct, frozen=True):
     members: tuple[tuple[LeavingMember, StreamlogError | None], ...]
-    """What became of each, in the order of the request."""
+    """The result for each member, in request order."""
 
 
 class OffsetCommitReply(msgspec.Struct, frozen=True):
     errors: dict[TopicPartition, StreamlogError | None]
-    """None = stored."""
+    """The error for each partition, or None if its offset was stored."""
 
 
 class OffsetDeleteReply(msgspec.Struct, frozen=True):
@@ -219,4 +226,4 @@ class OffsetDeleteReply(msgspec.Struct, frozen=True):
 
 
 class DeleteGroupReply(msgspec.Struct, frozen=True, gc=False):
-    """The group is gone."""
+    """A confirmation that the group was deleted."""

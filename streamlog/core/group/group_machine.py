@@ -1,27 +1,28 @@
-"""The coordinator's side of one consumer group: membership, generations, committed offsets (sans-I/O).
+"""The coordinator's state machine for one consumer group: members, generations and offsets (sans-I/O).
 
-    request ---> handle ---> Decision: records for __consumer_offsets, the new volatile state, replies by
-    token time    ---> on_deadline --^                  |
-    log     ---> replay, finish_loading           +---> apply
+    request ---> handle --------+--> Decision: records for __consumer_offsets, the new in-memory state,
+    time    ---> on_deadline ---+        |     and replies by token
+    log     ---> replay, finish_loading  +---> apply
 
-This file is the machine: what it holds, how decisions get in and out. The rules are beside it:
-`group_membership` (join, sync, leave), `group_sessions` (heartbeats, and who is late with them),
-`group_rebalance` (join phase, time), `group_offsets` (commits, expiry, deleting), on a `group_draft`, over the
-values of `group_state` and `group_events`; `group_records` has the bytes.
+This module holds the state, dispatches events and applies decisions. The rules are in `group_membership`
+(join, sync, leave), `group_sessions` (heartbeats, session expiry), `group_rebalance` (join phase, timeouts)
+and `group_offsets` (commits, expiry, deletion). They operate on a `group_draft`, using the types in
+`group_state` and `group_events`. `group_records` defines the stored format.
 
-A parked JoinGroup or SyncGroup is answered by a later decision, through its token. Time: `now_ms` is the
-monotonic clock of deadlines; `wall_ms` stamps what is stored (commits, the change to Empty), and is
-`now_ms` where it is not given.
+A JoinGroup or SyncGroup that cannot be answered yet is parked. A later decision answers it, using the token
+that identifies the request. `now_ms` is the monotonic time, used for deadlines. `wall_ms` is used for stored
+timestamps (commits, the transition to Empty) and defaults to `now_ms`.
 
-Invariants (beside those of `GroupState.check`):
- 1. `apply` and `replay` are the only mutators. A decision fits the version of the state it was made from;
-    applied again it is recognised and changes nothing.
- 2. The generation never falls.
- 3. `committed` is the fold of the offset records; those of a transaction count once it is committed.
+Invariants (in addition to those of `GroupState.check`):
+ 1. `apply` and `replay` are the only mutators. A decision applies to the version of the state that it was
+    made from. Applying it again has no effect.
+ 2. The generation never decreases.
+ 3. `committed` returns the same offsets as replaying the offset records would. Offsets committed in a
+    transaction are *held*: they take effect only when the transaction commits.
 
 Sources: Kafka GroupCoordinatorShard, ClassicGroup, OffsetMetadataManager.
-Not implemented: KIP-848 and share groups; deleting a group's machine (the host drops a machine whose state is
-Dead, or that `is_vacant`, and makes a new one on demand).
+Not implemented: KIP-848 and share groups. A machine does not delete itself: its host, the coordinator, drops
+one that is Dead or `is_vacant`, and creates a new one on demand.
 """
 
 from __future__ import annotations
@@ -72,13 +73,17 @@ from streamlog.errors import CoordinatorNotAvailableError, GroupIdNotFoundError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
 CHECKED_MEMBERS_MAX: Final = 50
-SIGNS_OF_LIFE: Final = frozenset({Heartbeat, OffsetCommit, TxnOffsetCommit})
-"""Nearly all there is: who is in the group, and in which generation, stays as it is."""
+READ_ONLY_EVENTS: Final = frozenset({Heartbeat, OffsetCommit, TxnOffsetCommit})
+"""The most frequent events. They never change the group's membership or generation."""
 replace: Final = msgspec.structs.replace
 
 
 class GroupMachine(Machine):
-    """One group. The host calls it inside a turn; `view` and `committed` may be read from any thread."""
+    """A consumer group.
+
+    The coordinator calls it only while processing requests (in a turn). Any thread may use `view` and
+    `committed`.
+    """
 
     def __init__(
         self,
@@ -87,11 +92,11 @@ class GroupMachine(Machine):
         incarnation: str,
         new_member_id: Callable[[str], str],
     ) -> None:
-        """A group nobody has heard of.
+        """Create an empty group.
 
-        incarnation:    of this opening of the cluster; in-process members of another are dropped after
-        loading.
-        new_member_id:  makes an id, never used before, from a client or instance id.
+        `incarnation` is an id that is generated each time the cluster is opened. In-process members of other
+        incarnations are dropped after loading. `new_member_id` generates a unique member id from a client id
+        or instance id.
         """
         self.group_id = group_id
         self.limits = limits
@@ -100,18 +105,21 @@ class GroupMachine(Machine):
         self.group = GroupState()
         self._offsets: dict[TopicPartition, CommittedOffset] = {}
         self._held = HeldRecords()
-        """Offsets that transactions still open are about to commit."""
-        # With a fork: copied before the next write.
+        """The pending offsets of open transactions."""
+        # True if `_offsets` is shared with a copy made by `fork`, so it must be copied before a write.
         self._are_offsets_shared = False
         self.shape = self.group
-        """The state, not counting the signs of life since: another object with every other change."""
-        self._view: tuple[GroupState, GroupView] | None = None  # a shape and the view of it
+        """The group's state as of its last change other than a session extension.
+
+        Compare it with `is` to detect such changes.
+        """
+        self._view: tuple[GroupState, GroupView] | None = None  # the last `shape` and its cached view
 
     # -- queries -------------------------------------------------------------------------------------------
 
     @property
     def is_vacant(self) -> bool:
-        """Nobody would miss this machine: no members, nothing stored."""
+        """Whether the machine can be discarded because it has no members and nothing stored."""
         return self.group.is_vacant and not self._offsets and not self._held
 
     @property
@@ -135,28 +143,46 @@ class GroupMachine(Machine):
         return OffsetAndMetadata(stored.offset, stored.metadata, stored.leader_epoch)
 
     def is_stable(self, topic: str, partition: int) -> bool:
-        """Whether no open transaction is about to commit another offset (KIP-447)."""
+        """Return whether the partition has no pending offset in an open transaction (KIP-447)."""
         return (
             not self._held
             or encode_offset_key(self.group_id, TopicPartition(topic, partition)) not in self._held
         )
 
     def all_committed(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Every committed offset, sorted by partition."""
+        """Return all committed offsets, sorted by partition."""
         return {
             partition: OffsetAndMetadata(stored.offset, stored.metadata, stored.leader_epoch)
             for partition, stored in sorted(self._offsets.copy().items())
         }
 
-    def drop_stale_offsets(self, topic_ids: Mapping[str, str]) -> tuple[TopicPartition, ...]:
-        """While loading: forget offsets committed for another topic than the one that has the name now.
+    def topics_with_offsets(self) -> set[str]:
+        """Return the topics that have committed or held offsets. Can be called from any thread."""
+        # Read the held offsets first, because a transaction that commits meanwhile moves them to `_offsets`.
+        keys = [decode_key(key) for key in sorted(self._held.keys())]
+        held = {key.partition.topic for key in keys if isinstance(key, OffsetKey)}
+        return held | {partition.topic for partition in self._offsets.copy()}
 
-        topic_ids:  of the topics there are. Offsets without an id are believed.
+    def stale_held_offsets(self, topic_ids: Mapping[str, str]) -> tuple[TopicPartition, ...]:
+        """Return the partitions whose newest held offset belongs to an earlier topic with the same name."""
+        newest = {key: value for _, key, value in self._held.remaining()}
+        return tuple(
+            decoded.partition
+            for key, value in newest.items()
+            if value is not None
+            and isinstance(decoded := decode_key(key), OffsetKey)
+            and _is_stale(decoded.partition, decode_offset_value(value), topic_ids)
+        )
+
+    def drop_stale_offsets(self, topic_ids: Mapping[str, str]) -> tuple[TopicPartition, ...]:
+        """During loading, drop the offsets that were committed for an earlier topic with the same name.
+
+        `topic_ids` holds the ids of the existing topics. Offsets stored without a topic id are kept.
         """
         stale = tuple(
             partition
             for partition, stored in sorted(self._offsets.items())
-            if stored.topic_id and topic_ids.get(partition[0], stored.topic_id) != stored.topic_id
+            if _is_stale(partition, stored, topic_ids)
         )
         for partition in stale:
             del self._offsets[partition]
@@ -165,12 +191,12 @@ class GroupMachine(Machine):
     def next_deadline_ms(self) -> int | None:
         return self.group.next_deadline_ms()
 
-    # -- decisions: nothing below changes the machine ------------------------------------------------------
+    # -- decisions: these methods do not modify the machine ------------------------------------------------
 
     def handle(self, event: GroupEvent, now_ms: int, wall_ms: int | None = None) -> Decision[GroupChange]:
-        draft = self._draft(now_ms, wall_ms, type(event) in SIGNS_OF_LIFE)
+        draft = self._draft(now_ms, wall_ms, type(event) in READ_ONLY_EVENTS)
         if self.group.state is State.DEAD:
-            _refuse(draft, event)
+            _reject(draft, event)
             return draft.finish()
         match event:
             case OffsetCommit():
@@ -190,9 +216,9 @@ class GroupMachine(Machine):
             case ExpireOffsets():
                 group_offsets.expire_offsets(draft, self._offsets, self._held)
             case TopicsDeleted():
-                group_offsets.forget_topics(draft, self._offsets, self._held, event.topics)
+                group_offsets.delete_topic_offsets(draft, self._offsets, self._held, event.topics)
             case StaleOffsets():
-                group_offsets.forget_stale(draft, self._offsets, event.partitions)
+                group_offsets.delete_stale_offsets(draft, self._offsets, event.partitions)
             case ExtendDeadlines():
                 group_sessions.extend_deadlines(draft, event.by_ms)
             case _:
@@ -200,19 +226,19 @@ class GroupMachine(Machine):
         return draft.finish()
 
     def on_deadline(self, now_ms: int, wall_ms: int | None = None) -> Decision[GroupChange]:
-        """What time alone brings: sessions, timeouts, the join phase. Empty when nothing is due."""
+        """Return the decision for expired sessions and rebalance timeouts. It is empty if nothing is due."""
         draft = self._draft(now_ms, wall_ms)
         group_rebalance.expire(draft)
         return draft.finish()
 
     def finish_loading(self, now_ms: int, wall_ms: int | None = None) -> Decision[GroupChange]:
-        """After the last `replay`: drop members of other incarnations, begin the sessions of the others."""
+        """Drop members of other incarnations and start the remaining sessions, after the last `replay`."""
         draft = self._draft(now_ms, wall_ms)
         group_rebalance.finish_loading(draft, self.incarnation)
         return draft.finish()
 
     def fork(self) -> GroupMachine:
-        """Another machine with the same state; each copies the offsets before it changes them."""
+        """Return an independent copy of the machine. The offsets are copied on write."""
         other = GroupMachine(self.group_id, self.limits, self.incarnation, self._new_member_id)
         other.group = self.group
         other.shape = self.shape
@@ -236,9 +262,10 @@ class GroupMachine(Machine):
     # -- mutators ------------------------------------------------------------------------------------------
 
     def apply(self, decision: Decision[GroupChange]) -> None:
-        """Take over a decision whose records are committed. Again is harmless.
+        """Apply a decision whose records have been committed. This method is idempotent.
 
-        The records are not read back: the changes beside them hold all of it (a test compares the two).
+        The records are not decoded, because `decision.changes` holds the same information (a test compares
+        the two).
         """
         for change in decision.changes:
             kind = type(change)
@@ -261,22 +288,22 @@ class GroupMachine(Machine):
         return self._held.holds(producer_id)
 
     def _end_transaction(self, producer_id: int, is_commit: bool) -> None:
-        """A transaction has its marker: what it held counts, or never did."""
+        """Apply a transaction's held offsets if it committed, or discard them if it aborted."""
         for key, value in self._held.ending(producer_id, is_commit):
             self._store_offset(key, value)
-        self._held.end(producer_id, is_commit)  # last: an interrupt may have this done again
+        self._held.end(producer_id, is_commit)  # last, so that an interrupted call can be repeated
 
     def _extend_session(self, member_id: str, deadline_ms: int) -> None:
-        """Only ever to later: what came after this sign of life may have been applied before."""
+        """Move a session deadline forward, never back: a later change may already have been applied."""
         group = self.group
         known_ms = group.sessions.get(member_id)
         if known_ms is not None and known_ms < deadline_ms:
             self.group = replace(group, sessions={**group.sessions, member_id: deadline_ms})
 
     def replay(self, key: Key, value: Value, now_ms: int) -> None:
-        """Take over one record of the log while loading. Raises CorruptRecordError.
+        """Apply one log record during loading. Raises CorruptRecordError if it is invalid.
 
-        now_ms:  of no use yet, since sessions begin with `finish_loading`; part of the shape of machines.
+        `now_ms` is part of the `Machine` interface. It is unused because sessions start in `finish_loading`.
         """
         match decode_key(key):
             case OffsetKey():
@@ -287,15 +314,15 @@ class GroupMachine(Machine):
                 group.version = self.group.version + 1
                 self.group = self.shape = group
             case None:
-                pass  # a kind this version does not know
+                pass  # unknown record type
 
     def _store(self, offsets: dict[TopicPartition, CommittedOffset | None]) -> None:
         if self._held:
             for partition in offsets:
                 self._held.written(encode_offset_key(self.group_id, partition))
-        self._take_offsets(offsets)
+        self._update_offsets(offsets)
 
-    def _take_offsets(self, offsets: dict[TopicPartition, CommittedOffset | None]) -> None:
+    def _update_offsets(self, offsets: dict[TopicPartition, CommittedOffset | None]) -> None:
         if self._are_offsets_shared:
             self._offsets = self._offsets.copy()
             self._are_offsets_shared = False
@@ -307,38 +334,43 @@ class GroupMachine(Machine):
                 known[partition] = stored
 
     def _store_offset(self, key: Key, value: Value) -> None:
-        """Take over one record of an offset, as the log has it."""
+        """Decode and apply one offset record."""
         match decode_key(key):
             case OffsetKey(group_id, partition):
                 assert group_id == self.group_id, f"record of group {group_id} replayed to {self.group_id}"
-                self._take_offsets({partition: None if value is None else decode_offset_value(value)})
+                self._update_offsets({partition: None if value is None else decode_offset_value(value)})
             case _:
                 pass
 
     def _adopt(self, group: GroupState) -> None:
         present = self.group
         if group.version <= present.version:
-            return  # applied before: the turn was cut short after it
+            return  # already applied before the turn was interrupted
         assert group.version == present.version + 1, (
             f"decision for {group.version - 1}, the group is at {present.version}"
         )
         assert group.generation >= present.generation, (
             f"generation {present.generation} => {group.generation}"
         )
-        # Of a large group not for each of its members: that would be the square of them.
+        # Check a large group only on state transitions. Checking on every request would take quadratic time.
         if __debug__ and (len(group.members) <= CHECKED_MEMBERS_MAX or group.state is not present.state):
             group.check()
         self.group = self.shape = group
 
 
-def _refuse(draft: GroupDraft, event: GroupEvent) -> None:
-    """A dead group: the host will look for the group again, and find or make a new one."""
+def _is_stale(partition: TopicPartition, stored: CommittedOffset, topic_ids: Mapping[str, str]) -> bool:
+    return bool(stored.topic_id) and topic_ids.get(partition[0], stored.topic_id) != stored.topic_id
+
+
+def _reject(draft: GroupDraft, event: GroupEvent) -> None:
+    """Reject an event for a dead group. The host then looks the group up again, or creates a new one."""
     match event:
         case DeleteGroup() | OffsetDelete():
-            draft.reply(event.token, GroupIdNotFoundError(f"there is no group {draft.group_id!r}"))
+            draft.reply(event.token, GroupIdNotFoundError(f"group {draft.group_id!r} does not exist"))
         case ExpireOffsets() | TopicsDeleted() | StaleOffsets() | ExtendDeadlines():
             pass
         case _:
             draft.reply(
-                event.token, CoordinatorNotAvailableError(f"group {draft.group_id} was deleted: ask again")
+                event.token,
+                CoordinatorNotAvailableError(f"group {draft.group_id} was deleted; retry the request"),
             )

@@ -1,4 +1,4 @@
-"""What members ask for - join, sync, leave: the classic rebalance protocol.
+"""The classic rebalance protocol: JoinGroup, SyncGroup and LeaveGroup.
 
     member           coordinator (here)                                     leader's assignor
     JoinGroup  --->  parked ... all joined: generation + 1, protocol by vote
@@ -6,9 +6,9 @@
     SyncGroup  --->  parked ...                          <--- SyncGroup(assignments) of the leader
                <---  assignment                group record stored, Stable
 
-Each function is one rule over a `GroupDraft`. The rules follow Kafka's GroupMetadataManager branch by branch;
-where a branch is ours, the comment says so. The join phase itself, and what time does, are in
-`group_rebalance`; heartbeats, and who is late with them, in `group_sessions`.
+Each function implements one rule on a `GroupDraft`. The rules follow Kafka's GroupMetadataManager branch by
+branch, and comments mark the differences. The join phase and timeouts are in `group_rebalance`. Heartbeats
+and session expiry are in `group_sessions`.
 
 Sources: Kafka GroupMetadataManager.classicGroupJoin, classicGroupSync, classicGroupLeave; KIP-62 (rebalance
 timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-389 (group.max.size), KIP-394
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import msgspec
 
+from streamlog.config.option_rules import NAME_BYTES_MAX
 from streamlog.core.group.consumer_protocol import subscribed_topics
 from streamlog.core.group.group_draft import GroupDraft
 from streamlog.core.group.group_events import (
@@ -51,7 +52,6 @@ from streamlog.errors import (
     RebalanceInProgressError,
     StreamlogError,
 )
-from streamlog.options.option_rules import NAME_BYTES_MAX
 
 # -- join --------------------------------------------------------------------------------------------------
 
@@ -59,43 +59,48 @@ from streamlog.options.option_rules import NAME_BYTES_MAX
 def join(draft: GroupDraft, event: JoinGroup) -> None:
     group, limits = draft.group, draft.limits
     if not draft.group_id or not is_storable(draft.group_id):
-        allowed = f"allowed is text of 1 to {NAME_BYTES_MAX} bytes"
-        draft.reply(event.token, InvalidGroupIdError(f"{draft.group_id[:100]!r} is no group id: {allowed}"))
+        expected = f"expected a string of 1 to {NAME_BYTES_MAX} bytes"
+        draft.reply(
+            event.token, InvalidGroupIdError(f"invalid group id {draft.group_id[:100]!r}: {expected}")
+        )
         return
-    texts = (
+    strings = (
         event.client_id,
         event.group_instance_id or "",
         event.protocol_type,
         *(p for p, _ in event.protocols),
     )
-    if not all(map(is_storable, texts)):
-        says = f"an id or a protocol name is no Unicode text of at most {NAME_BYTES_MAX} bytes"
-        draft.reply(event.token, InvalidRequestError(says))
+    if not all(map(is_storable, strings)):
+        message = f"ids and protocol names must be valid Unicode strings of at most {NAME_BYTES_MAX} bytes"
+        draft.reply(event.token, InvalidRequestError(message))
         return
     if not limits.session_timeout_min_ms <= event.session_timeout_ms <= limits.session_timeout_max_ms:
         draft.reply(
             event.token,
             InvalidSessionTimeoutError(
-                f"session timeout {event.session_timeout_ms} ms; this cluster allows "
-                f"{limits.session_timeout_min_ms} to {limits.session_timeout_max_ms}",
+                f"invalid session timeout of {event.session_timeout_ms} ms: this cluster allows "
+                f"{limits.session_timeout_min_ms} to {limits.session_timeout_max_ms} ms",
                 session_timeout_ms=event.session_timeout_ms,
             ),
         )
         return
-    if _join_again(draft, event):
+    if _handle_resubmitted_join(draft, event):
         return
-    if not _has_room(draft, event):
+    if not _has_capacity(draft, event):
         if event.member_id in group.members:
             draft.remove(event.member_id)
             maybe_complete_join(draft)
         draft.reply(
             event.token,
-            GroupMaxSizeReachedError(f"group {draft.group_id} may have {limits.members_max} members"),
+            GroupMaxSizeReachedError(
+                f"group {draft.group_id} has reached its maximum size of {limits.members_max}"
+            ),
         )
     elif not group.supports_protocols(event.protocol_type, event.protocols):
         names = ", ".join(name for name, _ in event.protocols) or "none"
         error = InconsistentGroupProtocolError(
-            f"no protocol in common with group {draft.group_id}: {event.protocol_type!r}, {names}",
+            f"the member has no protocol in common with group {draft.group_id} "
+            f"(protocol type {event.protocol_type!r}, protocols: {names})",
             protocol_type=event.protocol_type,
         )
         draft.reply(event.token, error)
@@ -105,8 +110,12 @@ def join(draft: GroupDraft, event: JoinGroup) -> None:
         _join_unknown(draft, event)
 
 
-def _join_again(draft: GroupDraft, event: JoinGroup) -> bool:
-    """Ours: the same request handed in twice. Parked: it stays so. Answered: the same answer."""
+def _handle_resubmitted_join(draft: GroupDraft, event: JoinGroup) -> bool:
+    """Handle a join whose token was seen before, and return whether this is such a join.
+
+    Such a join stays parked (its response is still delayed), or gets the same response as before. Kafka has
+    no equivalent.
+    """
     group = draft.group
     for member in group.members.values():
         if member.join_token == event.token:
@@ -120,12 +129,12 @@ def _join_again(draft: GroupDraft, event: JoinGroup) -> bool:
     return False
 
 
-def _has_room(draft: GroupDraft, event: JoinGroup) -> bool:
-    """KIP-389. While preparing, those who have rejoined count: the last to come are turned away."""
+def _has_capacity(draft: GroupDraft, event: JoinGroup) -> bool:
+    """Check group.max.size (KIP-389). In PreparingRebalance only rejoined members count toward it."""
     group, members_max = draft.group, draft.limits.members_max
     if group.state is State.EMPTY:
         return True
-    # Ours: a static member that comes back takes the place it has; Kafka turns it away from a full group.
+    # A returning static member reuses its slot. Kafka would reject it if the group were full.
     holder = group.static_members.get(event.group_instance_id or "")
     member = group.members.get(event.member_id or holder or "")
     if group.state is State.PREPARING_REBALANCE:
@@ -136,7 +145,7 @@ def _has_room(draft: GroupDraft, event: JoinGroup) -> bool:
 
 
 def _join_unknown(draft: GroupDraft, event: JoinGroup) -> None:
-    """A member without an id: new, or a static one that comes back."""
+    """Handle a join without a member id, from a new member or a returning static member."""
     member_id = event.new_member_id or draft.new_member_id(event.group_instance_id or event.client_id)
     if event.group_instance_id is not None:
         if event.group_instance_id in draft.group.static_members:
@@ -144,8 +153,8 @@ def _join_unknown(draft: GroupDraft, event: JoinGroup) -> None:
         else:
             _add_member(draft, event, member_id)
     elif event.require_known_member_id:
-        # KIP-394: without the detour, a client that retries a slow first join leaves a ghost member each
-        # time.
+        # KIP-394: without this extra round trip, each retry of a slow first join would leave an orphaned
+        # member.
         draft.group.pending[member_id] = Pending(draft.now_ms + event.session_timeout_ms, event.token)
         draft.reply(event.token, _member_id_required(member_id))
     else:
@@ -157,7 +166,7 @@ def _join_known(draft: GroupDraft, event: JoinGroup) -> None:
     if event.member_id in group.pending:
         if event.group_instance_id is None:
             _add_member(draft, event, event.member_id)
-        else:  # a static member is never given a pending id: it must come without one, to find its place
+        else:  # static members never get a pending id; they join without a member id
             draft.reply(event.token, draft.unknown_member(event.member_id))
         return
     error = draft.validate_member(event.member_id, event.group_instance_id)
@@ -166,14 +175,14 @@ def _join_known(draft: GroupDraft, event: JoinGroup) -> None:
         return
     member = group.members[event.member_id]
     is_changed = member.protocols != event.protocols
-    # In Stable the leader's join always rebalances: it saw something no subscription shows, such as new
-    # partitions.
+    # In Stable, a join by the leader always triggers a rebalance. The leader may have seen a change that no
+    # subscription shows, such as new partitions.
     is_rebalance = is_changed or (group.state is State.STABLE and group.leader == member.member_id)
     if group.state is State.PREPARING_REBALANCE or is_rebalance:
         _update_member(draft, member, event)
         rebalance_or_complete(draft)
     else:
-        # It did not get the answer to its former join: the generation is unchanged, it may go on to sync.
+        # The member missed the response to its previous join. The generation is unchanged, so it can sync.
         draft.reply(event.token, joined_reply(group, member))
 
 
@@ -199,8 +208,8 @@ def _add_member(draft: GroupDraft, event: JoinGroup, member_id: str) -> None:
     if event.group_instance_id is not None:
         group.static_members[event.group_instance_id] = member_id
     group.pending.pop(member_id, None)
-    # It cannot heartbeat before it has an answer, and nobody sees a connection break while its join is
-    # parked.
+    # A new member cannot heartbeat until its join is answered, and a broken connection goes unnoticed while
+    # the join is parked, so the join needs its own timeout.
     group.sessions[member_id] = draft.now_ms + NEW_MEMBER_JOIN_TIMEOUT_MS
     if group.is_initial_rebalance:
         group.has_newcomer = True
@@ -208,11 +217,12 @@ def _add_member(draft: GroupDraft, event: JoinGroup, member_id: str) -> None:
 
 
 def _update_member(draft: GroupDraft, member: Member, event: JoinGroup) -> Member:
-    """Park the join of a member we know, with what it says now."""
+    """Park the join of a known member, and update its protocols and timeouts."""
     if member.is_joining:
         assert member.join_token is not None, f"{member.member_id} joins without a token"
         draft.reply(
-            member.join_token, RebalanceInProgressError("replaced by a later join of the same member")
+            member.join_token,
+            RebalanceInProgressError("the join was superseded by a later one from the same member"),
         )
     if not member.is_new:
         draft.group.sessions.pop(member.member_id, None)
@@ -229,7 +239,7 @@ def _update_member(draft: GroupDraft, member: Member, event: JoinGroup) -> Membe
 
 
 def _return_static(draft: GroupDraft, event: JoinGroup, member_id: str) -> None:
-    """KIP-345: a static member is back under a new id. Where it can, it takes up its old assignment."""
+    """Give a returning static member a new id and, if possible, its old assignment (KIP-345)."""
     group = draft.group
     old_leader = group.leader
     old_protocols = group.members[group.static_members[event.group_instance_id or ""]].protocols
@@ -240,38 +250,39 @@ def _return_static(draft: GroupDraft, event: JoinGroup, member_id: str) -> None:
         if event.supports_skip_assignment:
             reply = joined_reply(group, member, skip_assignment=group.leader == member_id)
         else:
-            # Before v9 it cannot be told to skip: it hears of its old id as leader, so that it does not
-            # assign.
+            # Before v9 there is no skip_assignment flag. Report the old id as the leader, so that the member
+            # does not compute an assignment.
             reply = msgspec.structs.replace(joined_reply(group, member), leader=old_leader or "", members=())
         draft.reply(event.token, reply)
         draft.store_group()
     else:
-        # In CompletingRebalance the leader assigns to the old id already, so only a new generation can help.
+        # In CompletingRebalance the leader is already assigning to the old id, so a new generation is needed.
         rebalance_or_complete(draft)
 
 
 def _keeps_generation(
     group: GroupState, old: tuple[tuple[str, bytes], ...], new: tuple[tuple[str, bytes], ...]
 ) -> bool:
-    """Would a new generation come to the same protocol for the same topics?
+    """Return whether a new generation would have the same protocol and the same topics.
 
-    Kafka looks at the protocol only and leaves a changed subscription to the next rebalance; we rebalance
-    at once, since otherwise the member sits there without the topics it asks for.
+    Kafka compares only the protocol and leaves a changed subscription to the next rebalance. streamlog
+    rebalances immediately, because the member would otherwise not receive the topics it subscribed to.
     """
     return group.select_protocol() == group.protocol and subscribed_topics(old) == subscribed_topics(new)
 
 
 def _replace_static(draft: GroupDraft, event: JoinGroup, member_id: str) -> Member:
-    """Put the new id in the place of the old one; whoever still waits under the old id is fenced."""
+    """Replace a static member's old id with the new one, and fence requests parked under the old id."""
     group = draft.group
     assert event.group_instance_id is not None, f"{member_id} is not static"
     old_id = group.static_members[event.group_instance_id]
     fenced = FencedInstanceIdError(
-        f"{event.group_instance_id} in group {draft.group_id} is now {member_id}, not {old_id}",
+        f"group instance id {event.group_instance_id} in group {draft.group_id} now belongs to member {member_id}, "
+        f"not {old_id}",
         group_instance_id=event.group_instance_id,
         member_id=old_id,
     )
-    old = draft.answer_sync(draft.answer_join(group.members[old_id], fenced), fenced)
+    old = draft.reply_to_sync(draft.reply_to_join(group.members[old_id], fenced), fenced)
     new = msgspec.structs.replace(
         old,
         member_id=member_id,
@@ -291,7 +302,7 @@ def _replace_static(draft: GroupDraft, event: JoinGroup, member_id: str) -> Memb
 
 
 def _member_id_required(member_id: str) -> StreamlogError:
-    return MemberIdRequiredError(f"join again as {member_id}", member_id=member_id)
+    return MemberIdRequiredError(f"rejoin the group with member id {member_id}", member_id=member_id)
 
 
 # -- sync, leave -------------------------------------------------------------------------------------------
@@ -304,9 +315,10 @@ def sync(draft: GroupDraft, event: SyncGroup) -> None:
         draft.reply(event.token, error)
         return
     member = group.members[event.member_id]
-    # Ours: a faster member may have begun the next join phase already. Who still asks for the assignment of the
-    # generation that ended gets it, as if it had asked a moment earlier: else it would lose that generation, and members
-    # driven in turn by one thread would give up their partitions one member a generation (KIP-429).
+    # A faster member may already have started the next join phase. Unlike in Kafka, a late sync still gets
+    # the assignment of the generation that ended, as if it had arrived slightly earlier. Otherwise the member
+    # would miss that generation. If one thread polled several cooperative members (KIP-429), only one of them
+    # would then revoke its partitions in each generation.
     is_late = member.member_id in group.late_syncs and not member.is_joining
     if group.state is State.PREPARING_REBALANCE and not is_late:
         draft.reply(event.token, draft.rebalancing())
@@ -315,8 +327,8 @@ def sync(draft: GroupDraft, event: SyncGroup) -> None:
         draft.start_session(member)
         draft.reply(event.token, SyncGroupReply(group.protocol_type, group.protocol, member.assignment))
     elif member.sync_token != event.token:
-        # CompletingRebalance; the same token is the same request handed in twice
-        draft.answer_sync(member, draft.rebalancing())  # a former sync of the same member, given up by it
+        # The state is CompletingRebalance. The token is new, so this is not a resubmitted request.
+        draft.reply_to_sync(member, draft.rebalancing())  # fail an earlier sync that the member abandoned
         draft.put(msgspec.structs.replace(member, sync_token=event.token))
         group.sessions.pop(member.member_id, None)
         draft.stop_awaiting_sync(member.member_id)
@@ -330,17 +342,19 @@ def _validate_sync(draft: GroupDraft, event: SyncGroup) -> StreamlogError | None
         return draft.illegal_generation(event.generation)
     for named, actual in ((event.protocol_type, group.protocol_type), (event.protocol, group.protocol)):
         if named is not None and actual is not None and named != actual:
-            return InconsistentGroupProtocolError(f"group {draft.group_id} speaks {actual!r}, not {named!r}")
+            return InconsistentGroupProtocolError(
+                f"group {draft.group_id} uses the protocol {actual!r}, not {named!r}"
+            )
     return None
 
 
 def _distribute(draft: GroupDraft, assignments: dict[str, bytes]) -> None:
-    """The leader has spoken. Members it forgot get an empty assignment, ids it invented are ignored."""
+    """Distribute the leader's assignments. Omitted members get an empty one; unknown ids are ignored."""
     group = draft.group
     draft.become(State.STABLE)
     for member_id, member in list(group.members.items()):
         member = draft.put(msgspec.structs.replace(member, assignment=assignments.get(member_id, b"")))
-        draft.answer_sync(member, SyncGroupReply(group.protocol_type, group.protocol, member.assignment))
+        draft.reply_to_sync(member, SyncGroupReply(group.protocol_type, group.protocol, member.assignment))
     draft.store_group()
 
 
@@ -352,7 +366,7 @@ def leave(draft: GroupDraft, event: LeaveGroup) -> None:
         if draft.group.pending.pop(leaving.member_id, None) is not None:
             has_left = True
         else:
-            # An administrator names a static member by its instance id alone.
+            # An administrator identifies a static member by its instance id alone.
             holder = draft.group.static_members.get(leaving.group_instance_id or "")
             member_id = leaving.member_id or holder or ""
             error = draft.validate_member(member_id, leaving.group_instance_id)
@@ -366,5 +380,5 @@ def leave(draft: GroupDraft, event: LeaveGroup) -> None:
 
 
 def _after_leaving(draft: GroupDraft) -> None:
-    if draft.group.state is not State.EMPTY:  # Empty: only a pending id was given back
+    if draft.group.state is not State.EMPTY:  # an Empty group had no member to lose, only an unused member id
         rebalance_or_complete(draft)

@@ -1,13 +1,15 @@
-"""The rules of committed offsets: who may commit, what is stored, when offsets are forgotten.
+"""Validate, store, delete and expire a group's committed offsets.
 
-The log is not looked at: any offset is stored, also one that goes back or beyond the end (the reader finds
-out, and `auto_offset_reset` decides). The stored offset is the next one to read.
+A committed offset is the offset of the next record to read. It is not checked against the log, so it may move
+backwards or past the log end. The consumer detects an invalid offset and applies `auto_offset_reset`.
 
-Sources: Kafka OffsetMetadataManager.commitOffset, deleteOffsets, cleanupExpiredOffsets; ClassicGroup
-.validateOffsetCommit, .offsetExpirationCondition, .validateDeleteGroup; KIP-211 (expiry counts from the
-group being empty).
-Offsets of an open transaction are held by the machine; while they are, the group and its offsets stay.
-Not implemented: a retention per commit (OffsetCommit v2-v4).
+Offsets committed in an open transaction are kept separately, as held offsets, until the transaction ends.
+Until then, neither the group nor the committed offsets of the same partitions expire.
+
+Sources: Kafka OffsetMetadataManager.commitOffset, deleteOffsets, cleanupExpiredOffsets;
+ClassicGroup.validateOffsetCommit, offsetExpirationCondition, validateDeleteGroup; KIP-211 (retention starts
+when the group becomes empty).
+Not implemented: per-commit retention times (OffsetCommit v2-v4).
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ def commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -> None:
     group, topic_ids, draft.counted_as = draft.group, event.topic_ids, "commit"
     member = group.members.get(event.member_id)
     if member is not None and group.state in (State.STABLE, State.PREPARING_REBALANCE):
-        draft.extend_session(member)  # a commit is a sign of life
+        draft.extend_session(member)  # a commit counts as a heartbeat
     errors: dict[TopicPartition, StreamlogError | None] = {}
     for partition, committing in event.offsets.items():
         errors[partition] = _store(draft, partition, committing, topic_ids.get(partition[0], ""))
@@ -73,48 +75,50 @@ def commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -> None:
 def _store(
     draft: GroupDraft, partition: TopicPartition, committing: OffsetAndMetadata, topic_id: str
 ) -> StreamlogError | None:
-    """Each partition stands for itself: one that is refused does not hold up the others."""
+    """Store one partition's offset, or return an error. An error does not affect the other partitions."""
     metadata = committing.metadata
     if metadata and len(metadata) > draft.limits.offset_metadata_characters_max:
         return OffsetMetadataTooLargeError(
-            f"{partition}: {len(metadata)} characters of metadata, "
-            f"{draft.limits.offset_metadata_characters_max} are allowed"
+            f"{partition}: the offset metadata has {len(metadata)} characters, "
+            f"but the maximum is {draft.limits.offset_metadata_characters_max}"
         )
     stored = CommittedOffset(committing.offset, committing.leader_epoch, metadata, draft.wall_ms, topic_id)
     try:
         draft.records.append((encode_offset_key(draft.group_id, partition), encode_offset_value(stored)))
     except (UnicodeEncodeError, struct.error) as error:
-        return InvalidRequestError(f"{partition}: cannot be stored: {error}")
+        return InvalidRequestError(f"{partition}: cannot store the offset: {error}")
     draft.offsets[partition] = stored
     return None
 
 
 def _validate_commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -> StreamlogError | None:
-    """In Kafka's order (Dead is refused before)."""
+    """Validate a commit in the same order as Kafka. The caller has already rejected Dead groups."""
     group = draft.group
     if event.generation < 0 and group.state is State.EMPTY:
-        return None  # a consumer outside of group management, or an administrator; creates the group
+        return None  # an administrator, or a consumer without group management; this creates the group
     if group.is_vacant and not offsets:
-        if event.names_missing_group:
+        if event.reports_missing_group:
             return _group_not_found(draft)
         return IllegalGenerationError(f"group {draft.group_id} does not exist", generation=event.generation)
     if event.generation < 0 and not event.member_id and event.group_instance_id is None:
         if type(event) is TxnOffsetCommit:
-            return None  # before TxnOffsetCommit 3 clients do not say who they are; the transactional id fences them
-        # The group has members: nobody else may commit.
+            # Clients before TxnOffsetCommit v3 send no member id; the transactional id fences them.
+            return None
+        # Only members may commit for a group that has members.
         return draft.unknown_member(event.member_id)
     error = draft.validate_member(event.member_id, event.group_instance_id)
     if error is not None:
         return error
     if event.generation != group.generation:
         return IllegalGenerationError(
-            f"commit of generation {event.generation}; group {draft.group_id} is in {group.generation}",
+            f"cannot commit offsets for generation {event.generation}: "
+            f"group {draft.group_id} is in generation {group.generation}",
             generation=event.generation,
             current_generation=group.generation,
         )
     if group.state is State.COMPLETING_REBALANCE and type(event) is not TxnOffsetCommit:
-        # It knows the new generation, but not what it may read in it: what it commits belongs to the old one.
-        return RebalanceInProgressError(f"group {draft.group_id} waits for its assignment")
+        # The member has the new generation but no assignment yet, so its offsets are from the old assignment.
+        return RebalanceInProgressError(f"group {draft.group_id} is waiting for its assignment")
     return None
 
 
@@ -132,11 +136,13 @@ def delete_offsets(draft: GroupDraft, offsets: Offsets, event: OffsetDelete) -> 
     errors: dict[TopicPartition, StreamlogError | None] = {}
     for partition in event.partitions:
         if subscribed is None or partition[0] in subscribed:
-            errors[partition] = GroupSubscribedToTopicError(f"group {draft.group_id} reads {partition[0]}")
+            errors[partition] = GroupSubscribedToTopicError(
+                f"group {draft.group_id} is subscribed to topic {partition[0]}"
+            )
             continue
         errors[partition] = None
         if partition in offsets:
-            draft.forget_offsets((partition,))
+            draft.tombstone_offsets((partition,))
     draft.reply(event.token, OffsetDeleteReply(errors))
 
 
@@ -149,13 +155,13 @@ def delete_group(draft: GroupDraft, offsets: Offsets, held: HeldRecords, event: 
     elif group.is_vacant and not offsets and not held:
         draft.reply(event.token, _group_not_found(draft))
     else:
-        _forget_held(draft, held, lambda _: True)
-        _bury(draft, offsets)
+        _tombstone_held(draft, held, lambda _: True)
+        _delete_with_offsets(draft, offsets)
         draft.reply(event.token, DeleteGroupReply())
 
 
 def expire_offsets(draft: GroupDraft, offsets: Offsets, held: HeldRecords) -> None:
-    """KIP-211. A group that is empty and has no offsets left is forgotten; not while a transaction commits for it."""
+    """Expire old offsets (KIP-211), and delete an empty group that has no committed or held offsets left."""
     group, draft.counted_as = draft.group, "expiration"
     expired = [
         partition
@@ -165,13 +171,13 @@ def expire_offsets(draft: GroupDraft, offsets: Offsets, held: HeldRecords) -> No
         and draft.wall_ms - since_ms >= draft.limits.offsets_retention_ms
     ]
     if len(expired) == len(offsets) and group.state is State.EMPTY and not (group.pending or held):
-        _bury(draft, offsets)
+        _delete_with_offsets(draft, offsets)
     else:
-        draft.forget_offsets(expired)
+        draft.tombstone_offsets(expired)
 
 
 def _expires_since(draft: GroupDraft, partition: TopicPartition, committed: CommittedOffset) -> int | None:
-    """From when the retention of this offset counts (wall clock); None while it is in use."""
+    """Return the wall-clock time at which the offset's retention starts, or None while it is in use."""
     group = draft.group
     if group.protocol_type is None:
         return committed.commit_timestamp_ms
@@ -185,31 +191,33 @@ def _expires_since(draft: GroupDraft, partition: TopicPartition, committed: Comm
     return None
 
 
-def forget_topics(draft: GroupDraft, offsets: Offsets, held: HeldRecords, topics: Iterable[str]) -> None:
-    """The topics are deleted: one of the same name, later, must not begin in the middle."""
+def delete_topic_offsets(
+    draft: GroupDraft, offsets: Offsets, held: HeldRecords, topics: Iterable[str]
+) -> None:
+    """Delete the offsets of deleted topics, so that they do not apply to a new topic with the same name."""
     names = frozenset(topics)
-    draft.forget_offsets([partition for partition in offsets if partition[0] in names])
-    _forget_held(draft, held, lambda partition: partition[0] in names and partition not in offsets)
+    draft.tombstone_offsets([partition for partition in offsets if partition[0] in names])
+    _tombstone_held(draft, held, lambda partition: partition[0] in names and partition not in offsets)
 
 
-def _forget_held(draft: GroupDraft, held: HeldRecords, is_meant: Callable[[TopicPartition], bool]) -> None:
-    """What an open transaction is about to commit does not count any more, however it ends."""
+def _tombstone_held(draft: GroupDraft, held: HeldRecords, matches: Callable[[TopicPartition], bool]) -> None:
+    """Write tombstones for matching held offsets, so that the transaction's commit cannot apply them."""
     decoded = [decode_key(key) for key in sorted(held.keys())]
-    draft.forget_offsets(
-        [one.partition for one in decoded if isinstance(one, OffsetKey) and is_meant(one.partition)]
+    draft.tombstone_offsets(
+        [one.partition for one in decoded if isinstance(one, OffsetKey) and matches(one.partition)]
     )
 
 
-def forget_stale(draft: GroupDraft, offsets: Offsets, partitions: Iterable[TopicPartition]) -> None:
-    """Offsets of a former topic of that name, dropped when the group was loaded: the log forgets them, too."""
-    draft.forget_offsets([partition for partition in partitions if partition not in offsets])
+def delete_stale_offsets(draft: GroupDraft, offsets: Offsets, partitions: Iterable[TopicPartition]) -> None:
+    """Write tombstones for the committed or held offsets of recreated topics, found during loading."""
+    draft.tombstone_offsets([partition for partition in partitions if partition not in offsets])
 
 
-def _bury(draft: GroupDraft, offsets: Offsets) -> None:
-    draft.forget_offsets(offsets)
-    draft.forget_group()
+def _delete_with_offsets(draft: GroupDraft, offsets: Offsets) -> None:
+    draft.tombstone_offsets(offsets)
+    draft.tombstone_group()
     draft.become(State.DEAD)
 
 
 def _group_not_found(draft: GroupDraft) -> StreamlogError:
-    return GroupIdNotFoundError(f"there is no group {draft.group_id!r}", group_id=draft.group_id)
+    return GroupIdNotFoundError(f"group {draft.group_id!r} does not exist", group_id=draft.group_id)

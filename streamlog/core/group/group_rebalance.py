@@ -1,17 +1,18 @@
-"""The join phase of a group, and what happens when time runs out.
+"""The join phase of a rebalance, and the group's timeouts.
 
-    join, leave, expiry                  all joined, or the rebalance timeout
-    ------------------> _prepare_rebalance ------------------> _complete_join ---> the next generation, or
-    Empty
+    join, leave, expiry              all joined, or rebalance timeout
+    ------------------> _prepare_rebalance ------------------> _complete_join ---> next generation, or Empty
 
-Every wait has an end, and `expire` does what is due: a parked join ends with the join phase (or, for a new
-member, after five minutes), the join phase with the rebalance timeout (the longest of the members'), a
-generation whose members do not sync with the same timeout again, a silent member with its session.
+A parked request is one whose response is delayed. Every wait is bounded, and `expire` handles the deadlines
+that have passed:
 
-Sources: Kafka GroupMetadataManager.prepareRebalance, completeClassicGroupJoin,
-expirePendingSync, tryCompleteInitialRebalanceElseSchedule; KIP-62
-(rebalance timeout), KIP-134 (initial delay).
-Not implemented: nothing of its own.
+* A parked join ends with the join phase, or after five minutes for a new member.
+* The join phase ends after the rebalance timeout, which is the longest one of any member.
+* Members that do not sync within the same timeout are removed.
+* A member that stops sending heartbeats is removed when its session expires.
+
+Sources: Kafka GroupMetadataManager.prepareRebalance, completeClassicGroupJoin, expirePendingSync,
+tryCompleteInitialRebalanceElseSchedule; KIP-62 (rebalance timeout), KIP-134 (initial delay).
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from streamlog.errors import RebalanceInProgressError
 
 
 def rebalance_or_complete(draft: GroupDraft) -> None:
-    """Something changed who is in the group: begin a rebalance, or see whether the present one can go on."""
+    """Start a rebalance after a membership change, or try to complete the join phase in progress."""
     if draft.group.state in VALID_PREVIOUS[State.PREPARING_REBALANCE]:
         _prepare_rebalance(draft)
     else:
@@ -36,7 +37,7 @@ def rebalance_or_complete(draft: GroupDraft) -> None:
 
 
 def maybe_complete_join(draft: GroupDraft) -> bool:
-    """The first generation of a group waits for its delay only; later ones wait until all have joined."""
+    """Complete the join phase if all members have joined. An initial rebalance waits for its delay."""
     group = draft.group
     if group.state is not State.PREPARING_REBALANCE or group.is_initial_rebalance or not group.all_joined:
         return False
@@ -48,10 +49,10 @@ def _prepare_rebalance(draft: GroupDraft) -> None:
     group = draft.group
     if group.state is State.COMPLETING_REBALANCE:
         error = RebalanceInProgressError(
-            f"group {draft.group_id} rebalances again before the assignment came"
+            f"group {draft.group_id} started another rebalance before the assignment arrived"
         )
         for member in list(group.members.values()):
-            draft.answer_sync(draft.put(msgspec.structs.replace(member, assignment=b"")), error)
+            draft.reply_to_sync(draft.put(msgspec.structs.replace(member, assignment=b"")), error)
     group.late_syncs = group.awaited_syncs if group.state is State.STABLE else {}
     group.awaited_syncs = {}
     group.sync_deadline_ms = None
@@ -70,7 +71,7 @@ def _prepare_rebalance(draft: GroupDraft) -> None:
 
 
 def _complete_join(draft: GroupDraft) -> None:
-    """The join phase is over: who has joined is in the next generation, who is static stays in it anyway."""
+    """End the join phase. The next generation has the members that joined, plus all static members."""
     group = draft.group
     for member in list(group.members.values()):
         if not member.is_joining and not member.is_static:
@@ -78,8 +79,8 @@ def _complete_join(draft: GroupDraft) -> None:
     group.is_initial_rebalance = False
     group.has_newcomer = False
     if group.members and not _elect_joined_leader(group):
-        # Only static members, none of them back: nobody could assign. Wait until they come or their
-        # sessions end.
+        # Only static members remain and none has rejoined, so there is no leader to compute an assignment.
+        # Wait until they rejoin or their sessions expire.
         group.rebalance_deadline_ms = draft.now_ms + max(group.rebalance_timeout_ms(), 1)
         return
     group.generation += 1
@@ -93,13 +94,13 @@ def _complete_join(draft: GroupDraft) -> None:
     group.protocol = group.select_protocol()
     draft.become(State.COMPLETING_REBALANCE)
     for member in list(group.members.values()):
-        draft.answer_join(member, joined_reply(group, member))
+        draft.reply_to_join(member, joined_reply(group, member))
     group.awaited_syncs = dict.fromkeys(group.members)
     group.sync_deadline_ms = draft.now_ms + max(group.rebalance_timeout_ms(), 1)
 
 
 def _elect_joined_leader(group: GroupState) -> bool:
-    """The leader stays if it has joined, else the first that has. False if nobody has."""
+    """Keep the leader if it has joined, or elect the first member that has. Return False if none has."""
     if group.leader is not None and group.members[group.leader].is_joining:
         return True
     for member in group.members.values():
@@ -131,7 +132,7 @@ def joined_reply(group: GroupState, member: Member, skip_assignment: bool = Fals
 
 
 def expire(draft: GroupDraft) -> None:
-    """Do what is due: ids never used, sessions, syncs that never came, the end of the join phase."""
+    """Handle the timeouts of unused member ids, sessions, missing SyncGroup requests and the join phase."""
     group, now_ms = draft.group, draft.now_ms
     unused = [member_id for member_id, pending in group.pending.items() if pending.deadline_ms <= now_ms]
     for member_id in unused:
@@ -153,7 +154,7 @@ def expire(draft: GroupDraft) -> None:
 
 
 def _wait_for_more(draft: GroupDraft) -> None:
-    """KIP-134: members still come, so wait once more - up to the rebalance timeout in all."""
+    """Extend the initial delay because members are still joining, up to the rebalance timeout (KIP-134)."""
     group, delay_ms = draft.group, draft.limits.initial_rebalance_delay_ms
     group.has_newcomer = False
     group.rebalance_deadline_ms = draft.now_ms + min(delay_ms, group.initial_remaining_ms)
@@ -161,7 +162,11 @@ def _wait_for_more(draft: GroupDraft) -> None:
 
 
 def finish_loading(draft: GroupDraft, incarnation: str) -> None:
-    """Ours: members of another opening died with their process; the others' sessions begin now."""
+    """Remove the in-process members of earlier incarnations, and start the remaining sessions.
+
+    An incarnation is an id generated each time the cluster is opened, so those members no longer exist. Kafka
+    has no equivalent.
+    """
     group = draft.group
     gone = [m.member_id for m in group.members.values() if m.incarnation not in ("", incarnation)]
     for member_id in gone:

@@ -1,14 +1,16 @@
-"""The bytes of `__consumer_offsets`: Kafka's own layouts, so that Kafka's tools and habits apply.
+"""The record formats of `__consumer_offsets`. They are the same as Kafka's, so Kafka's tools can read them.
 
     key                                       value (None = tombstone)
-    OffsetCommitKey v1                        OffsetCommitValue v3 (v0-v4 are read; v4 where the topic id is known)
-      int16 version = 1 (0 is read alike)       int16 version = 3
+
+    OffsetCommitKey v1                        OffsetCommitValue v3, or v4 with a topic id (v0-v4 are read)
+      int16 version = 1 (0 is also read)        int16 version = 3
       string group                              int64 offset
       string topic                              int32 leader_epoch        from v3
       int32 partition                           string metadata
                                                 int64 commit_timestamp    wall clock, ms
                                                 int64 expire_timestamp    v1 only, ignored
-                                                v4: compact string metadata, tagged fields: 0 = uuid topic_id
+                                                v4: compact string metadata; tagged field 0 = uuid topic_id
+
     GroupMetadataKey v2                       GroupMetadataValue v3 (v0-v3 are read)
       int16 version = 2                         int16 version = 3
       string group                              string protocol_type      "" = none
@@ -21,17 +23,17 @@
               | string client_host | int32 rebalance_timeout_ms (from v1) | int32 session_timeout_ms
               | bytes subscription | bytes assignment
 
-The incarnation. Kafka has no field for the opening of the cluster an in-process member belongs to. It
-stands in `client_host` as `streamlog/<incarnation>`: there Kafka writes an address, which always begins
-with "/" for members that came over the wire, so the two cannot be mistaken, and `kafka-consumer-groups
---describe` shows something sensible.
+An in-process member records the cluster's incarnation, an id generated each time the cluster is opened. Kafka
+has no field for it, so it is stored in `client_host` as `streamlog/<incarnation>`. For remote members that
+field holds an address that starts with "/", so the two cannot be confused, and
+`kafka-consumer-groups --describe` shows a meaningful value.
 
-Of a member's protocols only the chosen one's bytes are stored, as in Kafka: after loading a member supports
-just that one.
+As in Kafka, only a member's metadata for the selected protocol is stored. After loading, the member supports
+only that protocol.
 
 Sources: OffsetCommitKey.json, OffsetCommitValue.json, GroupMetadataKey.json, GroupMetadataValue.json.
-Not implemented: GroupMetadataValue v4 (flexible), the records of
-KIP-848 and share groups (key versions 3 and above: `decode_key` gives None, the caller steps over them).
+Not implemented: GroupMetadataValue v4 (flexible), and the records of KIP-848 and share groups. For key
+versions 3 and above, `decode_key` returns None and the caller skips the record.
 """
 
 from __future__ import annotations
@@ -54,19 +56,19 @@ GROUP_METADATA_VALUE_VERSION: Final = 3
 NO_TIMESTAMP: Final = -1
 _IN_PROCESS_HOST: Final = "streamlog/"
 
-# Offsets are committed often, so their layouts are packed directly; groups go through TypesWriter.
+# Offset commits are frequent, so they are packed with `struct` directly. Group records use TypesWriter.
 _INT16 = struct.Struct(">h")
 _TWO_INT16 = struct.Struct(">hh")
 _INT32 = struct.Struct(">i")
 _INT64 = struct.Struct(">q")
 _FLEXIBLE_HEAD = struct.Struct(">hqi")
 _FLEXIBLE_MARK = _INT16.pack(FLEXIBLE_OFFSET_VALUE_VERSION)
-_TOPIC_ID_TAG = b"\x01\x00\x10"  # one tagged field, number 0, of 16 bytes
+_TOPIC_ID_TAG = b"\x01\x00\x10"  # one tagged field: tag 0, 16 bytes long
 _OFFSET_VALUE_HEAD = struct.Struct(">hqih")
-# Nearly every commit: version 4, metadata of no characters, a topic id and no other tag.
-_USUAL_VALUE = struct.Struct(">hqiBq3s16s")
-KEYS_KNOWN_MAX: Final = 4096
-"""Keys of offsets come again and again: so many are encoded, and decoded, once."""
+# The layout of nearly every commit: version 4, empty metadata, and the topic id as the only tagged field.
+_FAST_PATH_VALUE = struct.Struct(">hqiBq3s16s")
+KEY_CACHE_SIZE: Final = 4096
+"""The size of the caches for encoded and decoded keys. The same offset keys recur constantly."""
 
 
 class OffsetKey(msgspec.Struct, frozen=True, gc=False):
@@ -84,7 +86,7 @@ class CommittedOffset(msgspec.Struct, frozen=True, gc=False):
     metadata: str
     commit_timestamp_ms: int
     topic_id: str = ""
-    """32 hexadecimal digits; "" where it is not known. A topic made anew under the same name has another."""
+    """The topic id as 32 hexadecimal digits, or "" if unknown. A recreated topic has a different id."""
 
 
 class StoredMember(msgspec.Struct, frozen=True, gc=False):
@@ -108,19 +110,19 @@ class StoredGroup(msgspec.Struct, frozen=True):
 
 
 def client_host_of(incarnation: str) -> str:
-    """What an in-process member's client_host says: which opening of the cluster it belongs to."""
+    """Return the `client_host` of an in-process member, which encodes the cluster's incarnation."""
     return _IN_PROCESS_HOST + incarnation
 
 
 def incarnation_of(client_host: str) -> str:
-    """The incarnation in a client_host; "" for members that came over the wire."""
+    """Return the incarnation encoded in `client_host`, or "" for a remote member."""
     return client_host[len(_IN_PROCESS_HOST) :] if client_host.startswith(_IN_PROCESS_HOST) else ""
 
 
 # -- keys --------------------------------------------------------------------------------------------------
 
 
-@lru_cache(KEYS_KNOWN_MAX)
+@lru_cache(KEY_CACHE_SIZE)
 def encode_offset_key(group_id: str, partition: TopicPartition) -> bytes:
     group, topic = group_id.encode(), partition[0].encode()
     return b"".join(
@@ -141,9 +143,9 @@ def encode_group_key(group_id: str) -> bytes:
     return writer.finish()
 
 
-@lru_cache(KEYS_KNOWN_MAX)
+@lru_cache(KEY_CACHE_SIZE)
 def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
-    """What the record is about; None for kinds this version does not know. Raises CorruptRecordError."""
+    """Decode a record key, or return None for an unknown type. Raises CorruptRecordError if invalid."""
     try:
         version, group_bytes = _TWO_INT16.unpack_from(key)
         if not 0 <= version <= GROUP_METADATA_KEY_VERSION:
@@ -151,17 +153,19 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
         topic_at = 4 + group_bytes
         if version == GROUP_METADATA_KEY_VERSION:
             if group_bytes < 0 or topic_at > len(key):
-                raise ValueError(f"a group id of {group_bytes} bytes in a key of {len(key)}")
+                raise ValueError(f"invalid group id length {group_bytes} in a key of {len(key)} bytes")
             return GroupKey(key[4:topic_at].decode())
         (topic_bytes,) = _INT16.unpack_from(key, topic_at)
         partition_at = topic_at + 2 + topic_bytes
         if group_bytes < 0 or topic_bytes < 0:
-            raise ValueError(f"an id of {group_bytes} or {topic_bytes} bytes")
+            raise ValueError(f"invalid group id length {group_bytes} or topic name length {topic_bytes}")
         (number,) = _INT32.unpack_from(key, partition_at)
         topic = key[topic_at + 2 : partition_at].decode()
         return OffsetKey(key[4:topic_at].decode(), TopicPartition(topic, number))
     except (ValueError, struct.error) as error:
-        raise CorruptRecordError(f"key of a __consumer_offsets record: {error}", key=key) from error
+        raise CorruptRecordError(
+            f"cannot decode the key of a __consumer_offsets record: {error}", key=key
+        ) from error
 
 
 # -- values ------------------------------------------------------------------------------------------------
@@ -169,7 +173,7 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
 
 def encode_offset_value(committed: CommittedOffset) -> bytes:
     if committed.topic_id and not committed.metadata:
-        return _USUAL_VALUE.pack(
+        return _FAST_PATH_VALUE.pack(
             FLEXIBLE_OFFSET_VALUE_VERSION,
             committed.offset,
             committed.leader_epoch,
@@ -198,8 +202,10 @@ def encode_offset_value(committed: CommittedOffset) -> bytes:
 
 def decode_offset_value(value: bytes) -> CommittedOffset:
     try:
-        if len(value) == _USUAL_VALUE.size:
-            version, offset, leader_epoch, length, timestamp_ms, tag, topic_id = _USUAL_VALUE.unpack(value)
+        if len(value) == _FAST_PATH_VALUE.size:
+            version, offset, leader_epoch, length, timestamp_ms, tag, topic_id = _FAST_PATH_VALUE.unpack(
+                value
+            )
             if version == FLEXIBLE_OFFSET_VALUE_VERSION and length == 1 and tag == _TOPIC_ID_TAG:
                 return CommittedOffset(offset, leader_epoch, "", timestamp_ms, topic_id.hex())
         if value[:2] == _FLEXIBLE_MARK:
@@ -209,12 +215,12 @@ def decode_offset_value(value: bytes) -> CommittedOffset:
             return _decode_older_offset_value(value)
         end = _OFFSET_VALUE_HEAD.size + metadata_bytes
         if metadata_bytes < 0:
-            raise ValueError(f"metadata of {metadata_bytes} bytes")
+            raise ValueError(f"invalid metadata length {metadata_bytes}")
         (commit_timestamp_ms,) = _INT64.unpack_from(value, end)
         metadata = value[_OFFSET_VALUE_HEAD.size : end].decode()
         return CommittedOffset(offset, leader_epoch, metadata, commit_timestamp_ms)
     except (ValueError, struct.error) as error:
-        raise CorruptRecordError(f"OffsetCommitValue: {error}", value=value) from error
+        raise CorruptRecordError(f"cannot decode OffsetCommitValue: {error}", value=value) from error
 
 
 def _decode_flexible_offset_value(value: bytes) -> CommittedOffset:
@@ -222,7 +228,7 @@ def _decode_flexible_offset_value(value: bytes) -> CommittedOffset:
     metadata_bytes, at = _read_unsigned_varint(value, _FLEXIBLE_HEAD.size)
     end = at + metadata_bytes - 1
     if metadata_bytes < 1 or end > len(value):
-        raise ValueError(f"metadata of {metadata_bytes - 1} bytes")
+        raise ValueError(f"invalid metadata length {metadata_bytes - 1}")
     (commit_timestamp_ms,) = _INT64.unpack_from(value, end)
     topic_id = ""
     tags, tag_at = _read_unsigned_varint(value, end + _INT64.size)
@@ -230,7 +236,7 @@ def _decode_flexible_offset_value(value: bytes) -> CommittedOffset:
         tag, tag_at = _read_unsigned_varint(value, tag_at)
         size, tag_at = _read_unsigned_varint(value, tag_at)
         if tag_at + size > len(value):
-            raise ValueError(f"a tagged field of {size} bytes")
+            raise ValueError(f"truncated tagged field of {size} bytes")
         if tag == 0:
             topic_id = value[tag_at : tag_at + size].hex()
         tag_at += size
@@ -247,17 +253,17 @@ def _unsigned_varint(number: int) -> bytes:
 
 
 def _read_unsigned_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number and where it ends."""
+    """Return the decoded number and the position after it."""
     number = 0
     for shift in range(0, 35, 7):
         if at >= len(data):
-            raise ValueError("a number is cut off")
+            raise ValueError("truncated varint")
         byte = data[at]
         at += 1
         number |= (byte & 0x7F) << shift
         if byte < 0x80:
             return number, at
-    raise ValueError("a number of more than 5 bytes")
+    raise ValueError("varint is longer than 5 bytes")
 
 
 def _decode_older_offset_value(value: bytes) -> CommittedOffset:
@@ -300,7 +306,7 @@ def decode_group_value(value: bytes) -> StoredGroup:
         members = tuple(_read_member(reader, version) for _ in range(count))
         return StoredGroup(protocol_type, generation, protocol, leader, state_timestamp_ms, members)
     except ValueError as error:
-        raise CorruptRecordError(f"GroupMetadataValue: {error}", value=value) from error
+        raise CorruptRecordError(f"cannot decode GroupMetadataValue: {error}", value=value) from error
 
 
 def _read_member(reader: TypesReader, version: int) -> StoredMember:
@@ -327,5 +333,7 @@ def _read_member(reader: TypesReader, version: int) -> StoredMember:
 def _known_version(reader: TypesReader, version_max: int) -> int:
     version = reader.int16()
     if not 0 <= version <= version_max:
-        raise ValueError(f"version {version}, this streamlog reads 0 to {version_max}")
+        raise ValueError(
+            f"unsupported version {version}; this release of streamlog reads versions 0 to {version_max}"
+        )
     return version

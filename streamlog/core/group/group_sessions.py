@@ -1,12 +1,12 @@
-"""Sessions: heartbeats, and what becomes of a member that is late with them.
+"""Heartbeats and session expiry of group members.
 
-    Heartbeat, OffsetCommit, a request answered --> the session begins anew, for the member's session_timeout_ms
-                                                        |
-                                                        +--nothing heard until its end--> `expire_sessions` drops it
+    Heartbeat, OffsetCommit, join or sync answered --> session restarts for the member's session_timeout_ms
+                                                         |
+                                                         +-- timeout --> `expire_sessions` removes the member
 
-Who waits in a join or a sync owes no heartbeats: its request says that it lives. Each event that is a sign of life moves
-the end of the session (`GroupDraft.start_session`, `extend_session`); time is judged in `GroupMachine.on_deadline`, which
-the coordinator calls when the earliest session ends.
+A member does not need to send heartbeats while it waits for a JoinGroup or SyncGroup response. Each event
+that shows the member is alive moves its session deadline (`GroupDraft.start_session`, `extend_session`). The
+coordinator calls `GroupMachine.on_deadline` when the earliest session expires.
 
 Sources: Kafka GroupMetadataManager.classicGroupHeartbeat, expireClassicGroupMemberHeartbeat.
 """
@@ -21,7 +21,7 @@ from streamlog.core.group.group_state import State
 
 
 def heartbeat(draft: GroupDraft, event: Heartbeat) -> None:
-    """A member lives; it is told whether its generation is still the present one."""
+    """Extend the member's session, and report whether its generation is still current."""
     group = draft.group
     error = draft.validate_member(event.member_id, event.group_instance_id)
     if error is None and event.generation != group.generation:
@@ -35,7 +35,7 @@ def heartbeat(draft: GroupDraft, event: Heartbeat) -> None:
 
 
 def expire_sessions(draft: GroupDraft) -> bool:
-    """Drop the members whose heartbeats are late: their sessions are over. Whether there were any."""
+    """Remove the members whose sessions have expired, and return whether there were any."""
     now_ms = draft.now_ms
     late = [member_id for member_id, deadline_ms in draft.group.sessions.items() if deadline_ms <= now_ms]
     for member_id in late:
@@ -44,7 +44,7 @@ def expire_sessions(draft: GroupDraft) -> bool:
 
 
 def extend_deadlines(draft: GroupDraft, by_ms: int) -> None:
-    """Ours: the coordinator slept (debugger, suspended laptop), so its members must not pay for it."""
+    """Extend all deadlines after a coordinator pause, so that no member expires. Kafka does not do this."""
     group = draft.group
     group.sessions = {member_id: deadline_ms + by_ms for member_id, deadline_ms in group.sessions.items()}
     group.pending = {

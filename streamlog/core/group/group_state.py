@@ -1,29 +1,31 @@
-"""What a group is between two events: its members, its generation, who waits for what.
+"""The state of a group between events: its members, generation, parked requests and deadlines.
 
                  join                        all joined,              leader's
     Empty ------------> PreparingRebalance ----------> Completing- -----------> Stable
       | ^                 |    ^      ^     or timeout  Rebalance       sync      |
-      | +-- nobody came --+    |      |                    |                      |
+      | +-- no members ---+    |      |                    |                      |
       |                        |      +- join, leave, expiry                      |
       v                        +---------------- join, leave, expiry -------------+
     Dead   (deleted, or its last offset expired)
 
-A `GroupState` inside a Decision, a view or a machine is never changed again; a rule works on a `copy()`.
-Members are frozen and replaced whole. Copying costs the dicts, not the members: 2 us for a group of 100.
+A `GroupState` is never modified once a `Decision`, a view or the group's state machine holds it. Event
+handlers modify a `copy()`. Members are frozen and replaced as a whole, so a copy duplicates only the dicts:
+2 us for 100 members. A request is *parked* while its response is delayed, as in Kafka's purgatory. A *token*
+is a number that the coordinator gives each request, to match it with its response.
 
-Invariants (checked by `GroupState.check`, after each apply under __debug__):
- 1. Empty and Dead have no members; CompletingRebalance and Stable have at least one.
- 2. The leader is a member wherever there are members; no members, no leader.
- 3. CompletingRebalance and Stable have a protocol, and every member supports it.
- 4. `static_members` is exactly the instance ids of the members.
- 5. A join is parked only in PreparingRebalance, a sync only in CompletingRebalance.
- 6. A member has a session deadline unless it is parked; a new member has one always (it cannot heartbeat,
-    so its parked join is what expires).
- 7. There is a rebalance deadline exactly in PreparingRebalance, and a sync deadline exactly where
-    somebody's sync is awaited.
- 8. A pending id (given by MEMBER_ID_REQUIRED, not yet back) is no member. Awaited and late syncs are of
-    members, and late ones are in PreparingRebalance only.
- 9. The generation never falls (checked by the machine, which sees both states).
+Invariants (checked by `GroupState.check` whenever a change is applied, under __debug__):
+ 1. Empty and Dead groups have no members. CompletingRebalance and Stable groups have at least one.
+ 2. If the group has members, one of them is the leader. Otherwise it has no leader.
+ 3. CompletingRebalance and Stable groups have a protocol, and every member supports it.
+ 4. `static_members` contains exactly the instance ids of the members.
+ 5. A join is parked only in PreparingRebalance, and a sync only in CompletingRebalance.
+ 6. A member has a session deadline unless its join or sync is parked. A new member always has one, which
+    serves as the timeout of its parked join.
+ 7. The rebalance deadline is set if and only if the state is PreparingRebalance. The sync deadline is set if
+    and only if a sync is awaited.
+ 8. A pending id (issued with MEMBER_ID_REQUIRED and not yet used) is not a member. `awaited_syncs` and
+    `late_syncs` contain only members, and `late_syncs` is empty outside PreparingRebalance.
+ 9. The generation never decreases. The state machine checks this, because it sees the old and the new state.
 
 Sources: Kafka ClassicGroup, ClassicGroupState, ClassicGroupMember; KIP-62 (rebalance timeout), KIP-345
 (static members).
@@ -43,47 +45,48 @@ from streamlog.errors import CorruptRecordError
 from streamlog.record import TopicPartition
 
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000
-"""A new member's parked join is dropped after this (Kafka: group.new.member.join.timeout.ms)."""
+"""The timeout for a new member's parked join (Kafka: group.new.member.join.timeout.ms)."""
 
 
 class State(Enum):
     """The states of a group, named as Kafka's admin tools show them."""
 
     EMPTY = "Empty"
-    """No members; may still have offsets. Also a group used for commits only.
+    """The group has no members, but may have offsets. Groups used only for commits are in this state.
 
-    action:      sync, heartbeat => UNKNOWN_MEMBER_ID; commit without generation => stored; others =>
-    ILLEGAL_GENERATION
-    transition:  join => PREPARING_REBALANCE; deleted, last offset expired => DEAD
+    action:      sync, heartbeat => UNKNOWN_MEMBER_ID; commit without a generation => stored;
+                 other commits => rejected
+    transition:  join => PREPARING_REBALANCE; group deleted or last offset expired => DEAD
     """
     PREPARING_REBALANCE = "PreparingRebalance"
-    """The group waits for its members to join the next generation.
+    """The group is waiting for its members to join the next generation.
 
-    action:      join => parked; heartbeat => REBALANCE_IN_PROGRESS; sync => the same, or the assignment of the
-                 generation that ended, if its leader gave one; commit of the current generation => stored
-    transition:  all joined, or the rebalance timeout with somebody => COMPLETING_REBALANCE; nobody left =>
-    EMPTY
+    action:      join => response delayed until the join phase ends; heartbeat => REBALANCE_IN_PROGRESS;
+                 sync => REBALANCE_IN_PROGRESS, or the previous generation's assignment if its leader sent
+                 one; commit for the current generation => stored
+    transition:  all members joined, or rebalance timeout with members left => COMPLETING_REBALANCE;
+                 no members left => EMPTY
     """
     COMPLETING_REBALANCE = "CompletingRebalance"
-    """The generation exists; the group waits for the leader's assignment.
+    """The new generation has started, and the group is waiting for the leader's assignment.
 
-    action:      sync => parked until the leader's; heartbeat => answered; commit => REBALANCE_IN_PROGRESS;
-                 join with the same metadata => the current generation again
-    transition:  the leader's sync => STABLE; join with new metadata, new member, leave, expiry =>
-    PREPARING_REBALANCE
+    action:      sync => response delayed until the leader syncs; heartbeat => accepted;
+                 commit => REBALANCE_IN_PROGRESS; join with unchanged metadata => the current generation
+    transition:  the leader syncs => STABLE; a member joins with new metadata, is added, leaves or
+                 expires => PREPARING_REBALANCE
     """
     STABLE = "Stable"
-    """Everybody can have its assignment.
+    """The assignment is available to every member.
 
-    action:      sync => the assignment; heartbeat => answered; commit => stored; a follower's join with the
-    same
-                 metadata => the current generation; a static member's return => its old assignment
-    transition:  join of a new member, of the leader, with new metadata; leave; expiry => PREPARING_REBALANCE
+    action:      sync => the assignment; heartbeat => accepted; commit => stored; follower's join with
+                 unchanged metadata => the current generation; returning static member => its old assignment
+    transition:  the leader rejoins, or a member joins with new metadata, is added, leaves or
+                 expires => PREPARING_REBALANCE
     """
     DEAD = "Dead"
-    """Deleted; the host drops the machine and looks for a new one.
+    """The group was deleted. The coordinator drops its state, so later requests see a new, empty group.
 
-    action:      all => COORDINATOR_NOT_AVAILABLE (delete => GROUP_ID_NOT_FOUND)
+    action:      delete => GROUP_ID_NOT_FOUND; any other request => COORDINATOR_NOT_AVAILABLE
     transition:  none
     """
 
@@ -93,24 +96,24 @@ VALID_PREVIOUS: Final[dict[State, frozenset[State]]] = {
     State.PREPARING_REBALANCE: frozenset({State.STABLE, State.COMPLETING_REBALANCE, State.EMPTY}),
     State.COMPLETING_REBALANCE: frozenset({State.PREPARING_REBALANCE}),
     State.STABLE: frozenset({State.COMPLETING_REBALANCE}),
-    State.DEAD: frozenset({State.EMPTY}),  # Kafka's table allows all; nothing of ours takes another way
+    State.DEAD: frozenset({State.EMPTY}),  # in Kafka, a group in any state can become Dead
 }
 
 
 class GroupLimits(msgspec.Struct, frozen=True, gc=False):
-    """The cluster's bounds for groups (Kafka's names: group.*, offsets.*, offset.metadata.max.bytes)."""
+    """The cluster's limits for groups (in Kafka: group.*, offsets.*, offset.metadata.max.bytes)."""
 
     session_timeout_min_ms: int = 6_000
     session_timeout_max_ms: int = 1_800_000
     members_max: int = 2**31 - 1
     initial_rebalance_delay_ms: int = 0
-    """How long an empty group waits for more members before its first generation. Kafka: 3,000."""
+    """The time an empty group waits for more members before its first generation. Kafka uses 3,000."""
     offsets_retention_ms: int = 10_080 * 60_000
     offset_metadata_characters_max: int = 4_096
 
 
 class Member(msgspec.Struct, frozen=True, gc=False):
-    """One member. Replaced, never changed."""
+    """An immutable group member."""
 
     member_id: str
     group_instance_id: str | None
@@ -122,13 +125,13 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     protocols: tuple[tuple[str, bytes], ...]
     assignment: bytes = b""
     join_token: int | None = None
-    """The last JoinGroup of this member: parked, or already answered (then a repetition is recognised)."""
+    """The token of the member's last JoinGroup. It is kept after the response, to detect retries."""
     is_joining: bool = False
-    """`join_token` is parked."""
+    """Whether the request identified by `join_token` is parked."""
     sync_token: int | None = None
-    """The parked SyncGroup."""
+    """The token of the parked SyncGroup, if any."""
     is_new: bool = False
-    """Its first join is not answered yet: it does not know its id, so it cannot heartbeat."""
+    """Whether the first join is still unanswered, so the member lacks its id and cannot heartbeat."""
 
     @property
     def incarnation(self) -> str:
@@ -143,7 +146,7 @@ class Member(msgspec.Struct, frozen=True, gc=False):
         return self.is_joining or self.sync_token is not None
 
     def metadata(self, protocol: str | None) -> bytes:
-        """The subscription bytes for one protocol; empty for one the member does not support."""
+        """Return the subscription bytes for a protocol, or empty bytes if the member does not support it."""
         return next((metadata for name, metadata in self.protocols if name == protocol), b"")
 
     def supports(self, protocol: str | None) -> bool:
@@ -151,49 +154,49 @@ class Member(msgspec.Struct, frozen=True, gc=False):
 
 
 class Pending(msgspec.Struct, frozen=True, gc=False):
-    """An id that was given with MEMBER_ID_REQUIRED and has not come back yet."""
+    """A member id that was issued with MEMBER_ID_REQUIRED and has not been used to join yet."""
 
     deadline_ms: int
     token: int
 
 
 class GroupState(msgspec.Struct):
-    """Everything about a group but its committed offsets."""
+    """The complete state of a group, except for its committed offsets."""
 
     version: int = 0
-    """Counts the decisions applied; a decision fits the version before its own."""
+    """The number of state changes applied. Version N can only replace version N - 1."""
     state: State = State.EMPTY
     generation: int = 0
     protocol_type: str | None = None
-    """None: never had members, a group of commits only."""
+    """None if the group has never had members and is used only for commits."""
     protocol: str | None = None
     leader: str | None = None
     members: dict[str, Member] = {}
-    """By member id, in the order of joining."""
+    """The members by id, in join order."""
     static_members: dict[str, str] = {}
     """group.instance.id -> member id."""
     pending: dict[str, Pending] = {}
     sessions: dict[str, int] = {}
-    """member id -> when it is dropped if nothing is heard of it."""
+    """Member id -> the time at which its session expires."""
     awaited_syncs: dict[str, None] = {}
-    """Members that have not asked for the assignment of this generation; dropped at `sync_deadline_ms`."""
+    """Members that have not synced in this generation. They are removed at `sync_deadline_ms`."""
     sync_deadline_ms: int | None = None
     late_syncs: dict[str, None] = {}
-    """PreparingRebalance came from Stable: members that have not asked for that generation's assignment yet, and may."""
+    """Members that had not synced when a Stable group began to rebalance. Their syncs still succeed."""
     rebalance_deadline_ms: int | None = None
     is_initial_rebalance: bool = False
-    """PreparingRebalance came from Empty: it ends by its delay only, not when all have joined."""
+    """Whether the rebalance started from Empty. If so, it ends after its delay, even if all have joined."""
     initial_remaining_ms: int = 0
-    """By how much the initial delay may still grow as members keep coming."""
+    """How much longer the initial delay can be extended as members keep joining."""
     has_newcomer: bool = False
-    """A member came during the initial delay: wait once more."""
+    """Whether a member joined during the initial delay, in which case the delay is repeated."""
     state_timestamp_ms: int = NO_TIMESTAMP
-    """Wall clock of the last change of state; offsets expire by it."""
+    """The wall-clock time of the last state transition, used for offset expiry."""
     is_stored: bool = False
-    """A group record is in the log, so deleting the group takes a tombstone."""
+    """Whether the log has a group record, so that deleting the group requires a tombstone."""
 
     def copy(self) -> GroupState:
-        """A state to work on. Members are shared: they are frozen."""
+        """Return a modifiable copy. The members are frozen, so they are shared."""
         return msgspec.structs.replace(
             self,
             members=self.members.copy(),
@@ -208,7 +211,7 @@ class GroupState(msgspec.Struct):
 
     @property
     def is_vacant(self) -> bool:
-        """Nothing would be lost by forgetting this (but look for committed offsets)."""
+        """Whether the state can be discarded. The caller must also check for committed offsets."""
         return not (self.members or self.pending or self.is_stored) and self.state is State.EMPTY
 
     @property
@@ -227,24 +230,25 @@ class GroupState(msgspec.Struct):
         return min(deadlines, default=None)
 
     def supports_protocols(self, protocol_type: str, protocols: tuple[tuple[str, bytes], ...]) -> bool:
-        """May a member that speaks these sit in this group?"""
+        """Return whether a member with these protocols is compatible with the group."""
         if not protocol_type or not protocols:
             return False
         if not self.members:
             return True
         if protocol_type != self.protocol_type:
             return False
-        # Most members like the same one best, and each join of a large group comes by here.
+        # This runs for every join of a large group, so try each member's preferred protocol first. Most
+        # members prefer the same one.
         return any(
             all(one.protocols[0][0] == name or one.supports(name) for one in self.members.values())
             for name, _ in protocols
         )
 
     def select_protocol(self) -> str:
-        """Each member votes for the first of its protocols that all support; the most votes win.
+        """Select the protocol by vote. Each member votes for its first protocol that all members support.
 
-        A tie goes to the protocol voted for first, in the order of joining (Kafka leaves it to a hash map's
-        order).
+        A tie goes to the protocol that received a vote first, in join order. In Kafka it depends on the order
+        of a hash map.
         """
         names = [frozenset(name for name, _ in member.protocols) for member in self.members.values()]
         common = frozenset.intersection(*names)
@@ -258,7 +262,7 @@ class GroupState(msgspec.Struct):
         return max(votes, key=votes.__getitem__)
 
     def subscribed_topics(self) -> frozenset[str] | None:
-        """Topics the members of a consumer group read; None where the group's protocol does not tell."""
+        """Return the topics that the members subscribe to, or None if the protocol does not reveal them."""
         if self.protocol_type != "consumer":
             return None
         topics: set[str] = set()
@@ -311,7 +315,7 @@ class GroupState(msgspec.Struct):
         assert (self.leader in members) == bool(members), (
             f"2: leader {self.leader} of members {list(members)}"
         )
-        assert members or self.leader is None, f"2: leader {self.leader} of nobody"
+        assert members or self.leader is None, f"2: leader {self.leader} without members"
         static = {
             m.group_instance_id: m.member_id for m in members.values() if m.group_instance_id is not None
         }
@@ -347,7 +351,7 @@ class GroupState(msgspec.Struct):
 
 
 def from_stored(stored: StoredGroup) -> GroupState:
-    """The state a group record stands for. Sessions begin when the loading is finished."""
+    """Build the state from a group record. Sessions are started later, when loading has finished."""
     members: dict[str, Member] = {}
     for member in stored.members:
         members[member.member_id] = Member(
@@ -365,7 +369,9 @@ def from_stored(stored: StoredGroup) -> GroupState:
         m.group_instance_id: m.member_id for m in members.values() if m.group_instance_id is not None
     }
     if len(members) < len(stored.members) or len(static_members) < sum(m.is_static for m in members.values()):
-        raise CorruptRecordError("GroupMetadataValue: two members with one id", members=list(members))
+        raise CorruptRecordError(
+            "invalid GroupMetadataValue: two members have the same id", members=list(members)
+        )
     leader = stored.leader if stored.leader in members else next(iter(members), None)
     return GroupState(
         state=State.STABLE if members else State.EMPTY,
@@ -386,12 +392,12 @@ class MemberView(msgspec.Struct, frozen=True, gc=False):
     client_id: str
     client_host: str
     metadata: bytes
-    """The subscription for the chosen protocol."""
+    """The subscription for the selected protocol."""
     assignment: bytes
 
 
 class GroupView(msgspec.Struct, frozen=True, gc=False):
-    """What others may see of a group: immutable, published at the end of a turn."""
+    """An immutable snapshot of a group for readers, published after each round of request processing."""
 
     group_id: str
     state: State
@@ -402,12 +408,12 @@ class GroupView(msgspec.Struct, frozen=True, gc=False):
     members: tuple[MemberView, ...]
 
     def holder_of(self, group_instance_id: str) -> str | None:
-        """The member id of a static member."""
+        """Return the member id of a static member, or None if there is no such member."""
         found = (one.member_id for one in self.members if one.group_instance_id == group_instance_id)
         return next(found, None)
 
     def owners(self) -> dict[TopicPartition, MemberView]:
-        """Who was given which partitions, in a group of consumers."""
+        """Return the member that each partition is assigned to. Valid only for consumer groups."""
         return {tp: one for one in self.members for tp in decode_assignment(one.assignment).partitions}
 
     @classmethod

@@ -1,13 +1,12 @@
-"""Records of open transactions in a log that is folded: held until their marker says whether they count (sans-I/O).
+"""While replaying a log, hold back transactional records until their markers arrive (sans-I/O).
 
-    record of a transaction --hold--> held --its marker: commit--> counts now, unless the key was written since
-                                           --its marker: abort---> never did
-    any other record -----------------written--> counts at once, and whatever is held for its key does not any more
+    transactional record --hold--> held --commit marker--> takes effect, unless the key was written since
+                                        --abort marker---> discarded
+    any other record ----written--> takes effect immediately, and discards the held values for its key
 
-So what counts for a key is what was written last, in the order of the log, of all that was not aborted.
+The effective value of a key is therefore the last one in log order that was not aborted.
 
-Invariant: what is held is of transactions that are open.
-
+Invariant: only records of open transactions are held.
 Source: Kafka OffsetMetadataManager (openTransactions, replayEndTransactionMarker), KIP-447.
 """
 
@@ -25,7 +24,7 @@ Entry = tuple[bytes, "bytes | None"]
 
 
 class HeldRecords:
-    """The newest held value of each key, for each producer that has a transaction open."""
+    """The latest held value of each key, for each producer with an open transaction."""
 
     __slots__ = ("_held", "_written")
 
@@ -43,12 +42,12 @@ class HeldRecords:
         return bool(self._held)
 
     def holds(self, producer_id: int) -> bool:
-        """Whether there is anything of this producer's transaction."""
+        """Return whether this producer's transaction has written any records."""
         return producer_id in self._held
 
     def keys(self) -> set[bytes]:
-        """Of everything that is held."""
-        return {key for held in self._held.values() for key in held}
+        """Return the keys of all held records. Can be called from any thread."""
+        return {key for held in list(self._held.values()) for key in list(held)}
 
     def copy(self) -> HeldRecords:
         other = HeldRecords()
@@ -57,23 +56,23 @@ class HeldRecords:
         return other
 
     def hold(self, producer_id: int, key: bytes, value: bytes | None) -> None:
-        """A record of an open transaction."""
+        """Hold a record of an open transaction."""
         self._written += 1
         self._held.setdefault(producer_id, {})[key] = (self._written, value)
 
     def written(self, key: bytes) -> None:
-        """A record outside of any transaction: older ones of its key do not count any more, whatever becomes of them."""
+        """Discard the held values for a key, because a non-transactional record supersedes them."""
         for held in self._held.values():
             held.pop(key, None)
 
     def end(self, producer_id: int, is_commit: bool) -> list[Entry]:
-        """A transaction has its marker: the records that count from now on. Again there are none."""
+        """End a transaction and return the records that take effect. A second call returns none."""
         counting = self.ending(producer_id, is_commit)
         self._held.pop(producer_id, None)
         return counting
 
     def ending(self, producer_id: int, is_commit: bool) -> list[Entry]:
-        """What `end` gives. Again it is the same."""
+        """Return the same records as `end`, but keep holding them so that the call can be repeated."""
         ended = self._held.get(producer_id, {})
         if not is_commit:
             return []
@@ -84,7 +83,7 @@ class HeldRecords:
         return [(key, value) for key, (_, value) in ended.items()]
 
     def remaining(self) -> Iterator[tuple[int, bytes, bytes | None]]:
-        """(producer id, key, value) of what is held, oldest first."""
+        """Yield (producer id, key, value) for each held record, oldest first."""
         every = [
             (order, producer_id, key, value)
             for producer_id, held in self._held.items()
@@ -95,7 +94,11 @@ class HeldRecords:
 
 
 def committed_records(held: HeldRecords, batch: Batch, offset: int) -> Iterator[Entry]:
-    """What counts from this batch of a log on: its own records from `offset` on, or those of the transaction it ends."""
+    """Yield the records that take effect with a batch, and update `held`.
+
+    A non-transactional batch yields its records from `offset` on. A commit marker yields the held records of
+    its transaction. A transactional batch is held and yields nothing.
+    """
     if batch.is_control:
         kind = batch.control_record().kind
         if kind in (ControlType.COMMIT, ControlType.ABORT):

@@ -1,1 +1,1 @@
-"""The rules of one partition's replicas: offsets, leader epochs, who is in sync, the high watermark."""
+"""Replication logic for one partition: offsets, leader epochs, the ISR and the high watermark."""

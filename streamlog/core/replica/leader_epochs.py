@@ -1,15 +1,15 @@
-"""Which leader wrote which offsets: the list by which replicas find where their logs part (sans-I/O).
+"""The leader epoch history of a log, which replicas use to find where their logs diverge (sans-I/O).
 
     epoch   0         3              4                7
     offsets [0 ... 12)[12 ... 30)    (none)[30 ... 41)[41 ... log end)
     entries (0, 0)    (3, 12)              (4, 30)    (7, 41)
 
-Each replica keeps the list of its own log. A new leader enters its epoch at its log end at once, even before it writes;
-a follower enters epochs as the batches it copies carry them. An epoch that wrote nothing leaves no entry behind once the
-next one begins at the same offset.
+Each replica keeps the history of its own log. A new leader adds its epoch at its log end immediately, before
+it writes anything. A follower adds epochs as they appear in the batches that it copies. The entry of an epoch
+without records is removed when the next epoch starts at the same offset.
 
 Invariants (checked by `check_invariants`):
- 1. Epochs rise strictly, and so do start offsets.
+ 1. Epochs and start offsets both increase strictly.
 
 Sources: KIP-101, KIP-279; Kafka LeaderEpochFileCache, OffsetsForLeaderEpochUtils.
 """
@@ -19,18 +19,18 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 UNDEFINED: Final = -1
-"""An epoch or an offset nobody knows."""
+"""An unknown epoch or offset."""
 
 
 class EpochEntry(NamedTuple):
-    """The leader of `epoch` wrote the offsets from `start_offset` on."""
+    """A leader epoch and the first offset written in it."""
 
     epoch: int
     start_offset: int
 
 
 class EpochEnd(NamedTuple):
-    """The answer to "where did this epoch end?": the epoch it speaks of and the offset behind its last record."""
+    """A leader epoch and the offset after its last record."""
 
     epoch: int
     end_offset: int
@@ -40,14 +40,14 @@ UNDEFINED_END: Final = EpochEnd(UNDEFINED, UNDEFINED)
 
 
 class EpochHistory:
-    """The leader epochs of one log, oldest first. Immutable: every command returns another."""
+    """The leader epochs of one log, oldest first. It is immutable: each command returns a new history."""
 
     __slots__ = ("entries", "latest_epoch", "latest_start_offset")
 
     def __init__(self, entries: tuple[EpochEntry, ...] = ()) -> None:
         self.entries = entries
         self.latest_epoch, self.latest_start_offset = entries[-1] if entries else (UNDEFINED, 0)
-        """The newest epoch, UNDEFINED for a log nobody ever led, and where it began."""
+        """The latest epoch (UNDEFINED if the log has never had a leader) and its start offset."""
 
     def __repr__(self) -> str:
         return f"EpochHistory({' '.join(f'{epoch}@{start}' for epoch, start in self.entries)})"
@@ -58,10 +58,10 @@ class EpochHistory:
     def __hash__(self) -> int:
         return self.entries.__hash__()
 
-    # -- queries -----------------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------
 
     def epoch_of(self, offset: int) -> int:
-        """The epoch that wrote `offset`; UNDEFINED below the first entry."""
+        """Return the epoch in which `offset` was written, or UNDEFINED if it precedes the first entry."""
         if offset >= self.latest_start_offset:
             return self.latest_epoch
         for entry in reversed(self.entries):
@@ -70,15 +70,15 @@ class EpochHistory:
         return UNDEFINED
 
     def is_in(self, epoch: int, log_end_offset: int) -> bool:
-        """Whether what `epoch` writes at the end of the log goes on with the newest entry."""
+        """Return whether a write in `epoch` at the log end belongs to the latest entry of the history."""
         return epoch == self.latest_epoch and self.latest_start_offset < log_end_offset
 
     def end_of(self, epoch: int, log_end_offset: int) -> EpochEnd:
-        """Where `epoch` ended in this log.
+        """Return where `epoch` ended in this log.
 
-        The latest epoch ends at the log end. An epoch in between, also one this log never saw, ends where the next higher
-        begins, and the answer names the largest epoch not above it. One below all entries: (itself, start of the first
-        higher). One above all: UNDEFINED_END.
+        The latest epoch ends at the log end. An earlier epoch, even one that this log does not contain, ends
+        where the next higher epoch starts. The result then names the largest known epoch that does not exceed
+        `epoch`, or `epoch` itself if there is none. An epoch above all entries gives UNDEFINED_END.
         """
         if epoch == UNDEFINED or not self.entries:
             return UNDEFINED_END
@@ -91,24 +91,24 @@ class EpochHistory:
             floor = entry.epoch
         return UNDEFINED_END
 
-    # -- commands ----------------------------------------------------------------------------------------------------
+    # -- commands --------------------------------------------------------------------------------------------
 
     def entered(self, epoch: int, start_offset: int) -> EpochHistory:
-        """A leader of `epoch` begins at `start_offset`. An epoch that is no news changes nothing."""
+        """Add an epoch that starts at `start_offset`, unless it is not newer than the latest one."""
         if epoch <= self.latest_epoch:
             return self
-        # An entry that begins no earlier wrote nothing that is still there.
+        # Entries that start at or after `start_offset` have no records left in the log.
         kept = tuple(entry for entry in self.entries if entry.start_offset < start_offset)
         return EpochHistory((*kept, EpochEntry(epoch, start_offset)))
 
     def truncated(self, log_end_offset: int) -> EpochHistory:
-        """The log was cut: everything from `log_end_offset` on is gone."""
+        """Return the history after the log is truncated to `log_end_offset`."""
         if not self.entries or self.entries[-1].start_offset < log_end_offset:
             return self
         return EpochHistory(tuple(entry for entry in self.entries if entry.start_offset < log_end_offset))
 
     def head_deleted(self, log_start_offset: int) -> EpochHistory:
-        """The log begins at `log_start_offset` now; the epoch that holds it begins there."""
+        """Drop the epochs that end at or before `log_start_offset`, and start the next one at that offset."""
         if len(self.entries) < 2 or self.entries[1].start_offset > log_start_offset:
             return self
         gone = [entry for entry in self.entries if entry.start_offset <= log_start_offset]
@@ -124,14 +124,16 @@ class EpochHistory:
 def diverging_end(
     history: EpochHistory, log_end_offset: int, last_fetched_epoch: int, fetch_offset: int
 ) -> EpochEnd | None:
-    """The leader's answer to a follower that holds [.., fetch_offset), the last of it of `last_fetched_epoch`.
+    """Check on the leader whether a follower's log has diverged.
 
-    None: the follower's log is a prefix of the leader's. Else the epoch end it has to truncate to. UNDEFINED_END:
-    the leader knows nothing of that epoch, the follower is out of range.
+    The follower has the offsets below `fetch_offset`, and its last record is from `last_fetched_epoch`.
+    Return None if its log is a prefix of the leader's, and otherwise the epoch end that it must truncate to.
+    UNDEFINED_END means that the leader does not know that epoch, so the follower is out of range.
+
     Source: KIP-595 "truncate on fetch"; Kafka UnifiedLog.readRecords in Partition.fetchRecords.
     """
     if last_fetched_epoch == UNDEFINED:
-        return None  # the follower has nothing that could differ
+        return None  # the follower has no records that could diverge
     end = history.end_of(last_fetched_epoch, log_end_offset)
     if end.end_offset == UNDEFINED:
         return UNDEFINED_END
@@ -141,10 +143,11 @@ def diverging_end(
 
 
 def truncation_target(history: EpochHistory, log_end_offset: int, leader_end: EpochEnd) -> int:
-    """Where a follower cuts its log that the leader said ends with `leader_end`.
+    """Return the offset that a follower truncates to when the leader reports divergence at `leader_end`.
 
-    If the follower never saw the epoch the leader names, it cuts to the end of its largest smaller epoch and asks again:
-    its next fetch carries that epoch (KIP-279, two steps).
+    If the follower does not have the leader's epoch, it truncates to the end of its own largest earlier
+    epoch. Its next fetch carries that epoch and repeats the check (KIP-279).
+
     Source: Kafka AbstractFetcherThread.getOffsetTruncationState.
     """
     own = history.end_of(leader_end.epoch, log_end_offset)

@@ -1,17 +1,18 @@
-"""What the leader of a partition knows of its followers, and what it concludes: ISR and high watermark (sans-I/O).
+"""A partition leader's view of its followers, which determines the ISR and high watermark (sans-I/O).
 
-    follower fetches at offset n   =>  it holds everything below n
-    ISR           replicas that keep up; changed by compare-and-swap at the controller, one proposal in flight
-    maximal ISR   ISR and proposal together: until the controller has answered, either may be the truth
-    high watermark = the smallest log end of the maximal ISR, and of those about to join it
+    follower fetches at offset n   =>  it has every record below n
 
-A `Leadership` is immutable, like `ReplicaState`: a decision returns the one that holds after the turn, the broker
-stages it and makes it current in `apply`.
+    ISR              the in-sync replicas; changed by compare-and-swap at the controller
+    maximal ISR      the union of the ISR and the proposed ISR; either may be current at the controller
+    high watermark   the smallest log end offset in the maximal ISR and among followers about to join it
+
+A `Leadership` is immutable, like `ReplicaState`. Each command returns a new value, which the broker keeps as
+an uncommitted change and makes current in `apply`, after the commit.
 
 Invariants (checked by `check_invariants`):
- 1. The leader is in its ISR; ISR and proposal are replicas of the partition.
+ 1. The leader is in its ISR. The ISR and the proposal contain only replicas of the partition.
  2. At most one proposal is in flight.
- 3. The high watermark computed here is never below the one it started from, and never above the log end.
+ 3. The computed high watermark is never below the previous one and never above the log end offset.
 
 Sources: Kafka Replica, Partition (maybeIncrementLeaderHW, maybeExpandIsr, maybeShrinkIsr,
 checkEnoughReplicasReachOffset), KIP-497, KIP-966 (strict min ISR).
@@ -30,11 +31,11 @@ from streamlog.errors import IneligibleReplicaError, InvalidRequestError, Stream
 
 UNKNOWN_OFFSET: Final = -1
 NEVER_MS: Final = -(1 << 62)
-"""A moment before every other: a follower that has not caught up since this leader began."""
+"""A time earlier than any other, used for a follower that has not caught up under this leader."""
 
 
 class FollowerProgress(msgspec.Struct, frozen=True, gc=False):
-    """One follower as its leader sees it. `last_fetch_*` are of the previous fetch."""
+    """A follower's progress as seen by the leader. The `last_fetch_*` fields describe its previous fetch."""
 
     log_end_offset: int = UNKNOWN_OFFSET
     log_start_offset: int = UNKNOWN_OFFSET
@@ -42,11 +43,11 @@ class FollowerProgress(msgspec.Struct, frozen=True, gc=False):
     last_fetch_leader_end_offset: int = 0
     last_caught_up_ms: int = NEVER_MS
     broker_epoch: int = -1
-    """Of the life in which it fetched last; -1: it has not fetched from this leader."""
+    """The follower's broker epoch at its last fetch, or -1 if it has not fetched from this leader."""
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """One leader's term: from becoming leader in `leader_epoch` to losing it."""
+    """The leader's state for one term, from its election in `leader_epoch` until it loses leadership."""
 
     broker_id: int
     leader_epoch: int
@@ -57,18 +58,19 @@ class Leadership(msgspec.Struct, frozen=True):
     followers: dict[int, FollowerProgress]
     proposed_isr: tuple[int, ...] | None = None
     unavailable: frozenset[int] = frozenset()
-    """Brokers that are fenced or shutting down: they cannot join the ISR; outside they hold no high watermark back."""
+    """Fenced or stopping brokers. They cannot join the ISR, and hold back the high watermark only while they
+    are in the maximal ISR."""
 
     @property
     def maximal_isr(self) -> tuple[int, ...]:
-        """Everybody who may be in the ISR as the controller knows it."""
+        """All replicas that the controller may currently consider to be in the ISR."""
         if self.proposed_isr is None:
             return self.isr
         return tuple(sorted({*self.isr, *self.proposed_isr}))
 
     @property
     def has_one_replica(self) -> bool:
-        """Whether the leader need not wait for anybody: the high watermark is the log end."""
+        """Whether the leader is the only replica, so that the high watermark equals the log end offset."""
         return len(self.replicas) == 1
 
     def check_invariants(self) -> None:
@@ -79,40 +81,40 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class LagLimits(msgspec.Struct, frozen=True, gc=False):
-    """When a follower is too far behind: replica.lag.time.max.ms, and 0.8's replica.lag.max.messages (None: off)."""
+    """Limits on follower lag: replica.lag.time.max.ms, and Kafka 0.8's optional replica.lag.max.messages."""
 
     time_max_ms: int
     messages_max: int | None = None
 
 
-# -- queries ---------------------------------------------------------------------------------------------------------
+# -- queries -------------------------------------------------------------------------------------------------
 
 
 def effective_min_isr(min_insync_replicas: int, replicas: int) -> int:
-    """min.insync.replicas, capped by the number of replicas."""
+    """Return min.insync.replicas, capped at the number of replicas."""
     return min(min_insync_replicas, replicas)
 
 
 def is_under_min_isr(leadership: Leadership, min_insync_replicas: int) -> bool:
-    """Whether acks=all is refused and the high watermark stands still."""
+    """Return whether the ISR is too small, so that acks=all is rejected and the high watermark stops."""
     return len(leadership.isr) < effective_min_isr(min_insync_replicas, len(leadership.replicas))
 
 
 def is_caught_up(progress: FollowerProgress, leader_end_offset: int, now_ms: int, limits: LagLimits) -> bool:
-    """Whether a follower is in sync: at the leader's end, or there not longer ago than the lag time."""
+    """Return whether a follower is at the leader's log end, or is behind it but within the lag limits."""
     if progress.log_end_offset == leader_end_offset:
         return True
     if now_ms - progress.last_caught_up_ms > limits.time_max_ms:
         return False
     if limits.messages_max is None or progress.log_end_offset == UNKNOWN_OFFSET:
-        return True  # 0.8: of whom nothing is known yet nothing is counted
+        return True  # as in Kafka 0.8, the message limit does not apply until the offset is known
     return leader_end_offset - progress.log_end_offset <= limits.messages_max
 
 
 def high_watermark(
     leadership: Leadership, state: ReplicaState, min_insync_replicas: int, now_ms: int, limits: LagLimits
 ) -> int:
-    """The high watermark that follows from what is known; never below the present one."""
+    """Compute the high watermark from the followers' progress. It is never below the current one."""
     if len(leadership.isr) < min_insync_replicas and is_under_min_isr(leadership, min_insync_replicas):
         return state.high_watermark
     mark = state.log_end_offset
@@ -129,7 +131,7 @@ def high_watermark(
 
 
 def lagging(leadership: Leadership, state: ReplicaState, now_ms: int, limits: LagLimits) -> tuple[int, ...]:
-    """ISR members that have been behind for too long. Empty while a proposal is in flight."""
+    """Return the ISR members that exceed the lag limits. Return () while a proposal is in flight."""
     if leadership.proposed_isr is not None:
         return ()
     return tuple(
@@ -141,9 +143,10 @@ def lagging(leadership: Leadership, state: ReplicaState, now_ms: int, limits: La
 
 
 def may_join(leadership: Leadership, state: ReplicaState, follower: int) -> bool:
-    """Whether a follower may be proposed for the ISR: at the high watermark and at the start of this leader's epoch.
+    """Return whether a follower can be proposed for the ISR.
 
-    Reaching the log end is not asked for: a busy leader's followers never stand there.
+    It must have reached both the high watermark and the start of this leader's epoch. It need not reach the
+    log end, which the followers of a busy leader never do.
     """
     progress = leadership.followers.get(follower)
     return (
@@ -157,7 +160,8 @@ def may_join(leadership: Leadership, state: ReplicaState, follower: int) -> bool
 
 
 def low_watermark(leadership: Leadership, state: ReplicaState) -> int:
-    """Where the replica that begins earliest begins, of those that live; -1 while one of them has not told yet.
+    """Return the smallest log start offset of the live replicas, or -1 until all have reported theirs.
+
     Source: Kafka Partition.lowWatermarkIfLeader.
     """
     starts = [
@@ -169,13 +173,15 @@ def low_watermark(leadership: Leadership, state: ReplicaState) -> int:
 
 
 def is_readable(leadership: Leadership, state: ReplicaState) -> bool:
-    """Whether the high watermark has reached this leader's own epoch. Before, the end of the log is not to be told to
-    consumers: it may lie below what the last leader has told them.
+    """Return whether the high watermark has reached the start of this leader's epoch.
+
+    Until then the end offset must not be reported to consumers, because it may be lower than the one that the
+    previous leader reported.
     """
     return state.high_watermark >= leadership.epoch_start_offset
 
 
-# -- commands --------------------------------------------------------------------------------------------------------
+# -- commands ------------------------------------------------------------------------------------------------
 
 
 def become_leader(
@@ -188,7 +194,7 @@ def become_leader(
     now_ms: int,
     unavailable: frozenset[int] = frozenset(),
 ) -> Leadership:
-    """The term begins: ISR members count as caught up now, the others as never."""
+    """Start a leader's term. Only ISR members are initially considered caught up, as of `now_ms`."""
     followers = {
         follower: FollowerProgress(last_caught_up_ms=now_ms if follower in isr else NEVER_MS)
         for follower in replicas
@@ -208,10 +214,11 @@ def fetched(
     now_ms: int,
     broker_epoch: int = -1,
 ) -> Leadership:
-    """A follower fetched at `fetch_offset`, so it holds everything below.
+    """Record a follower's fetch at `fetch_offset`, which shows that it has every record below that offset.
 
-    leader_end_offset: before whatever the fetch reads. If the follower stands there it is caught up now; if it
-    stands where the leader's end was at its previous fetch, it was caught up then.
+    `leader_end_offset` is the leader's log end offset before the fetch reads anything. If the follower has
+    reached it, the follower is caught up now. If it has reached the end offset recorded at its previous
+    fetch, it was caught up at the time of that fetch.
     """
     before = leadership.followers[follower]
     caught_up_ms = before.last_caught_up_ms
@@ -223,7 +230,8 @@ def fetched(
         fetch_offset,
         follower_start_offset,
         now_ms,
-        # Kafka: never back, so a late retransmission does not make an old end the measure.
+        # The follower must reach this offset to count as caught up. As in Kafka, it never decreases, even if
+        # a repeated fetch arrives late.
         max(leader_end_offset, before.last_fetch_leader_end_offset),
         caught_up_ms,
         broker_epoch,
@@ -232,18 +240,20 @@ def fetched(
 
 
 def proposed(leadership: Leadership, isr: tuple[int, ...]) -> Leadership:
-    """A change of the ISR is on its way to the controller."""
+    """Record that an ISR change has been proposed to the controller."""
     assert leadership.proposed_isr is None, leadership
     return msgspec.structs.replace(leadership, proposed_isr=tuple(sorted(isr)))
 
 
 def refused(leadership: Leadership, error: StreamlogError) -> Leadership:
-    """The controller refused the proposal.
+    """Handle the controller's rejection of the proposal.
 
-    If it did because it knows the partition otherwise (another epoch), what made the difference may be this very
-    proposal, sent before: it stays in the maximal ISR until the image brings the news. Only if it knows the same
-    partition, and what was proposed is not possible there, the committed ISR holds alone.
-    Source: Kafka Partition.handleAlterPartitionError (only OPERATION_NOT_ATTEMPTED and INELIGIBLE_REPLICA reset it).
+    An epoch mismatch may mean that the controller already accepted an earlier attempt of this proposal. The
+    proposal then stays in the maximal ISR until the cluster image is updated. It is dropped only if the
+    epochs match and the proposed ISR itself is invalid.
+
+    Source: Kafka Partition.handleAlterPartitionError (only OPERATION_NOT_ATTEMPTED and INELIGIBLE_REPLICA
+    reset it).
     """
     if isinstance(error, (IneligibleReplicaError, InvalidRequestError)):
         return msgspec.structs.replace(leadership, proposed_isr=None)
@@ -259,16 +269,16 @@ def updated(
     now_ms: int,
     broker_epochs: Mapping[int, int] = {},
 ) -> Leadership:
-    """The cluster image has news of the partition, the leader stays. An older image changes nothing.
+    """Apply a cluster image update in which the leader stays the same. An older image is ignored.
 
-    broker_epochs: of the brokers as they live now. What a former life of a follower had fetched is forgotten: it may
-                   have lost it (a disk without power). Source: KIP-841, KIP-903.
+    `broker_epochs` holds the brokers' current epochs. A follower's progress from an earlier broker epoch is
+    discarded, because it may have lost those records, for example in a power failure (KIP-841, KIP-903).
     """
     if partition_epoch < leadership.partition_epoch:
         return leadership
-    is_news = partition_epoch > leadership.partition_epoch
+    is_newer = partition_epoch > leadership.partition_epoch
     followers = {
-        follower: _of_this_life(leadership.followers.get(follower), broker_epochs.get(follower, -1))
+        follower: _progress_in_epoch(leadership.followers.get(follower), broker_epochs.get(follower, -1))
         for follower in replicas
         if follower != leadership.broker_id
     }
@@ -278,12 +288,12 @@ def updated(
         isr=isr,
         partition_epoch=partition_epoch,
         followers=followers,
-        proposed_isr=None if is_news else leadership.proposed_isr,
+        proposed_isr=None if is_newer else leadership.proposed_isr,
         unavailable=unavailable,
     )
 
 
-def _of_this_life(progress: FollowerProgress | None, broker_epoch: int) -> FollowerProgress:
+def _progress_in_epoch(progress: FollowerProgress | None, broker_epoch: int) -> FollowerProgress:
     if progress is None or -1 < progress.broker_epoch < broker_epoch:
         return FollowerProgress()
     return progress

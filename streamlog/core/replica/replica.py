@@ -3,19 +3,22 @@
     |log_start ......... last_stable ......... high_watermark ......... log_end)
      first readable      first open txn        first not replicated     next to be written
 
-`ReplicaState` is immutable: a decision returns the state that will hold after the commit, the broker stages it in its
-turn, writes it into the checkpoint in the same transaction, and makes it current in `apply`. Dropping a staged state
-is all there is to an abort.
+`ReplicaState` is immutable. Each function returns the state that will hold after the commit. The broker
+stages that state while it processes requests, writes it to the checkpoint in the same transaction, and makes
+it current in `apply`. To abort, it only has to discard the staged state.
 
-Invariants (checked by `check_invariants`):
+Invariants (`check_invariants` checks the first):
  1. 0 <= log_start_offset <= high_watermark <= log_end_offset.
- 2. The high watermark never decreases while the leader epoch stays, except by a truncation.
- 3. Leader epochs in the history rise strictly; their start offsets do not fall and are <= log_end_offset.
- 4. One replica alone in its ISR: high watermark = log end offset.
+ 2. Within a leader epoch, the high watermark decreases only through truncation.
+ 3. Leader epochs in the history increase strictly. Their start offsets never decrease and are <=
+    log_end_offset.
+ 4. If a partition has only one replica, its high watermark equals its log end offset.
+
+Followers and the ISR are handled in `core.replica.leadership`, epochs in `core.replica.leader_epochs`, and
+transactions in `core.transaction.producer_state`. Transactions affect readers through
+`first_unstable_offset`.
 
 Sources: Kafka `UnifiedLog`, `Partition`, `LeaderEpochFileCache`; KIP-101.
-Followers and the ISR are `core.replica.leadership`'s, epochs `core.replica.leader_epochs`'.
-Transactions are `core.transaction.producer_state`'s; what of them concerns readers is `first_unstable_offset`.
 """
 
 from __future__ import annotations
@@ -27,11 +30,11 @@ import msgspec
 from streamlog.errors import OffsetOutOfRangeError
 
 HIGH_WATERMARK: Final = -1
-"""As a target of `delete_records`: everything that is replicated (Kafka's DeleteRecords -1)."""
+"""The `delete_records` target that means "up to the high watermark" (-1 in Kafka's DeleteRecords)."""
 
 
 class ReplicaState(msgspec.Struct, frozen=True, gc=False):
-    """Where one replica stands. Offsets are half-open: `log_end_offset` is the next to be written."""
+    """The offsets of one replica. Ranges are half-open: `log_end_offset` is the next offset to be written."""
 
     log_start_offset: int = 0
     high_watermark: int = 0
@@ -41,12 +44,14 @@ class ReplicaState(msgspec.Struct, frozen=True, gc=False):
     max_timestamp: int = -1
     truncation_count: int = 0
     first_unstable_offset: int = -1
-    """Of the earliest transaction that is open, or whose marker is not below the high watermark; -1 = there is none. Not
-    stored: it follows from the producers' states, and is set as a state is published."""
+    """The start of the earliest transaction that has no marker below the high watermark, or -1.
+
+    It is not stored. It is derived from the producer states when the state is published.
+    """
 
     @property
     def last_stable_offset(self) -> int:
-        """Where readers of committed records stop."""
+        """The offset at which read_committed consumers stop."""
         if self.first_unstable_offset < 0:
             return self.high_watermark
         return max(self.log_start_offset, min(self.high_watermark, self.first_unstable_offset))
@@ -57,7 +62,7 @@ class ReplicaState(msgspec.Struct, frozen=True, gc=False):
 
 
 def appended(state: ReplicaState, record_offsets: int, stored_bytes: int, max_timestamp: int) -> ReplicaState:
-    """The leader, alone in its ISR, appended one batch that takes `record_offsets` offsets."""
+    """Return the state after a partition's only replica appends `record_offsets` records."""
     end = state.log_end_offset + record_offsets
     return ReplicaState(
         state.log_start_offset,
@@ -71,7 +76,7 @@ def appended(state: ReplicaState, record_offsets: int, stored_bytes: int, max_ti
 
 
 def replicated(state: ReplicaState, end_offset: int, stored_bytes: int, max_timestamp: int) -> ReplicaState:
-    """One batch more, that ends before `end_offset`; the high watermark waits until others are known to have it."""
+    """Return the state after appending up to `end_offset`, without advancing the high watermark."""
     return ReplicaState(
         state.log_start_offset,
         state.high_watermark,
@@ -84,7 +89,7 @@ def replicated(state: ReplicaState, end_offset: int, stored_bytes: int, max_time
 
 
 def head_deleted(state: ReplicaState, log_start_offset: int, deleted_bytes: int) -> ReplicaState:
-    """The start moved up (never down) and `deleted_bytes` of batches are gone."""
+    """Return the state after deleting the oldest `deleted_bytes`. The log start never moves back."""
     return msgspec.structs.replace(
         state,
         log_start_offset=max(state.log_start_offset, log_start_offset),
@@ -95,7 +100,7 @@ def head_deleted(state: ReplicaState, log_start_offset: int, deleted_bytes: int)
 def truncated(
     state: ReplicaState, log_end_offset: int, deleted_bytes: int, max_timestamp: int
 ) -> ReplicaState:
-    """The tail from `log_end_offset` on is gone; readers of the old tail must notice."""
+    """Return the state after truncating to `log_end_offset`. Readers detect it by the truncation count."""
     end = max(state.log_start_offset, min(state.log_end_offset, log_end_offset))
     return msgspec.structs.replace(
         state,
@@ -108,7 +113,7 @@ def truncated(
 
 
 def recoded(state: ReplicaState, size_change_bytes: int) -> ReplicaState:
-    """Compaction swapped batches: the offsets stay, the bytes change; readers between two batches must look again."""
+    """Return the state after compaction rewrote batches. Offsets are unchanged, but readers must reread."""
     return msgspec.structs.replace(
         state,
         size_bytes=max(0, state.size_bytes + size_change_bytes),
@@ -117,16 +122,16 @@ def recoded(state: ReplicaState, size_change_bytes: int) -> ReplicaState:
 
 
 def delete_records_target(state: ReplicaState, before_offset: int, topic: str, partition: int) -> int:
-    """The new log start offset that `delete_records(before_offset)` asks for.
+    """Return the new log start offset for `delete_records(before_offset)`.
 
-    Raises   OffsetOutOfRangeError for an offset below -1 or above the high watermark.
-    Source   Kafka `Partition.deleteRecordsOnLeader`: -1 means the high watermark; the start never moves back.
+    As in Kafka's `Partition.deleteRecordsOnLeader`, -1 means the high watermark and the start never moves
+    back. Raises OffsetOutOfRangeError for an offset below -1 or above the high watermark.
     """
     target = state.high_watermark if before_offset == HIGH_WATERMARK else before_offset
     if not 0 <= target <= state.high_watermark:
         raise OffsetOutOfRangeError(
-            f"cannot delete the records of {topic}-{partition} before offset {before_offset}; "
-            f"allowed: -1 (the high watermark), or 0 to {state.high_watermark}",
+            f"cannot delete the records of {topic}-{partition} before offset {before_offset}: "
+            f"expected -1 (the high watermark) or an offset from 0 to {state.high_watermark}",
             topic=topic,
             partition=partition,
             offset=before_offset,

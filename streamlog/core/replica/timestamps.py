@@ -1,4 +1,4 @@
-"""Which timestamps a topic with CreateTime takes: not too far behind its broker's clock, and not too far ahead of it.
+"""Check that a record's CreateTime timestamp is within the topic's limits around the broker's clock.
 
 Source: Kafka `LogValidator`; KIP-937 (`message.timestamp.before.max.ms`, `message.timestamp.after.max.ms`).
 """
@@ -9,22 +9,26 @@ from streamlog.config import TopicConfig
 from streamlog.record import NO_TIMESTAMP
 
 
-def timestamp_refusal(timestamp: int, now_ms: int, config: TopicConfig) -> str | None:
-    """Why a topic does not take a record of that time; None if it does.
+def timestamp_rejection_reason(timestamp: int, now_ms: int, config: TopicConfig) -> str | None:
+    """Return the reason why the topic rejects a timestamp, or None if it accepts it.
 
-    timestamp, now_ms: ms since the epoch.
+    `timestamp` and `now_ms` are in milliseconds since the epoch.
     """
     if timestamp == NO_TIMESTAMP:
         return None
     ahead_ms = timestamp - now_ms
     if ahead_ms > config.message_timestamp_after_max_ms:
-        option, most_ms, where = "after", config.message_timestamp_after_max_ms, f"{ahead_ms} ms ahead of now"
+        option, most_ms, where = (
+            "after",
+            config.message_timestamp_after_max_ms,
+            f"{ahead_ms} ms in the future",
+        )
     elif -ahead_ms > config.message_timestamp_before_max_ms:
         option, most_ms, where = (
             "before",
             config.message_timestamp_before_max_ms,
-            f"{-ahead_ms} ms before now",
+            f"{-ahead_ms} ms in the past",
         )
     else:
         return None
-    return f"timestamp {timestamp} is {where}; allowed: at most {most_ms} (message.timestamp.{option}.max.ms)"
+    return f"timestamp {timestamp} is {where}; the limit is {most_ms} ms (message.timestamp.{option}.max.ms)"

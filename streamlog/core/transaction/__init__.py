@@ -1,1 +1,1 @@
-"""The rules of transactions and of idempotent producers."""
+"""The logic of transactions and idempotent producers."""

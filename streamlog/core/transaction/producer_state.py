@@ -1,24 +1,25 @@
-"""What a partition knows of the producers that write to it: nothing twice, nothing out of order (sans-I/O).
+"""Per-partition producer state, which detects duplicate and out-of-order batches (sans-I/O).
 
-    batch of (producer id, epoch, sequences) --admit--> Duplicate: answered with its first offsets, not appended
-                                              |         or what the producer's state is once it is appended
-                                              +-------> INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER
+    batch (producer id, epoch, sequences) --admit--> accepted: appended, and the producer's state advances
+                                              +----> duplicate: answered with the original offsets
+                                              +----> INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER
 
-A leader admits; followers, and whoever reads a log anew, only observe: what is in the log was admitted once. So this is
-a fold over the headers of the log, and a checkpoint of it (see `storage.checkpoints`) only saves time.
+Only the leader validates batches (`admit`). Followers and log replay only update the state (`observed`),
+because everything in the log has already been validated. The state can therefore be rebuilt by replaying the
+log's batch headers, and its checkpoint (see `storage.checkpoints`) is only an optimization.
 
-Invariants (checked by `ProducerState.check_invariants`):
- 1. The batches kept are the newest of the present epoch, at most WINDOW_BATCHES, in order: each begins with the sequence
-    after the one before, at a higher offset. Where batches between were deleted or compacted away there may be gaps.
- 2. A state never goes back to a lower epoch.
+Invariants (`ProducerState.check_invariants` checks the batch count and offsets):
+ 1. The state keeps the latest batches of the current epoch, in order, up to WINDOW_BATCHES. Each continues
+    the sequence of the previous one at a higher offset, except for gaps left by deletion or compaction.
+ 2. The producer epoch never decreases.
 
-Sequences count records, from 0 in each epoch, and follow 2**31 - 1 with 0.
+Sequence numbers count records. They start at 0 in each epoch and wrap to 0 after 2**31 - 1.
 
-A transaction is open in a partition from its first record there to its marker. Open ones hold the last stable offset
-down, see `replica`; the marker carries the epoch after the one of the records (KIP-890), which ends it for good.
+A transaction is open in a partition from its first record there until its marker. Open transactions hold back
+the last stable offset (see `replica`). The marker's epoch is one higher than that of the records (KIP-890),
+so no late record can reopen the transaction.
 
-Sources: KIP-98, KIP-360, KIP-890; Kafka ProducerStateEntry,
-ProducerAppendInfo, ProducerStateManager.
+Sources: KIP-98, KIP-360, KIP-890; Kafka ProducerStateEntry, ProducerAppendInfo, ProducerStateManager.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ if TYPE_CHECKING:
 
 NO_OFFSET: Final = -1
 WINDOW_BATCHES: Final = 5
-"""How many batches back a retry is recognised: as many as a producer may have under way."""
-_BESIDE_ANOTHER: Final = slice(1 - WINDOW_BATCHES, None)
+"""The number of batches remembered to detect retries. A producer may have this many in flight."""
+_RETAINED_ON_APPEND: Final = slice(1 - WINDOW_BATCHES, None)
 
 
 class KnownBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A batch in the log, as it is told from a retry of it."""
+    """The metadata of a batch in the log that is needed to recognize a retry."""
 
     first_sequence: int
     last_sequence: int
@@ -55,16 +56,16 @@ class KnownBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class ProducerState(msgspec.Struct, frozen=True, array_like=True):
-    """One producer in one partition."""
+    """The state of one producer in one partition."""
 
     producer_epoch: int
     batches: tuple[KnownBatch, ...]
     open_offset: int = NO_OFFSET
-    """Of the first record of its open transaction; -1 = there is none."""
+    """The offset of the first record of the open transaction, or -1 if there is none."""
     coordinator_epoch: int = -1
-    """Of who wrote its last marker."""
+    """The epoch of the coordinator that wrote the producer's last marker."""
     marker_timestamp: int = NO_TIMESTAMP
-    """Of that marker, if nothing came after it."""
+    """The timestamp of that marker, if the producer has written nothing since."""
 
     @property
     def last_sequence(self) -> int:
@@ -72,18 +73,18 @@ class ProducerState(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def last_offset(self) -> int:
-        """Of its newest batch; -1 = none."""
+        """The last offset of the producer's latest batch, or -1 if there is none."""
         return self.batches[-1].last_offset if self.batches else -1
 
     @property
     def last_timestamp(self) -> int:
-        """Of what it wrote last, a marker included; -1 = not known."""
+        """The timestamp of the producer's latest batch or marker, or -1 if unknown."""
         if self.marker_timestamp >= 0 or not self.batches:
             return self.marker_timestamp
         return self.batches[-1].max_timestamp
 
     def duplicate_of(self, header: BatchHeader) -> KnownBatch | None:
-        """The batch in the log that this one is a retry of."""
+        """Return the batch in the log that `header` is a retry of, or None."""
         if header.producer_epoch != self.producer_epoch:
             return None
         first, last = header.base_sequence, header.last_sequence
@@ -99,22 +100,26 @@ class ProducerState(msgspec.Struct, frozen=True, array_like=True):
 
 
 def next_sequence(sequence: int) -> int:
-    """The sequence after `sequence`; -1 (none yet) is followed by 0."""
+    """Return the next sequence number. After -1, which means none yet, comes 0."""
     return (sequence + 1) & SEQUENCE_MASK
 
 
 def admit(
     state: ProducerState | None, header: BatchHeader, topic: str, partition: int, keeps_epoch: bool = False
 ) -> KnownBatch | None:
-    """Check a producer's batch before it is appended: the batch it is a duplicate of, or None if it is to be appended.
+    """Validate a producer's batch. Return the batch that it duplicates, or None if it should be appended.
 
-    state:        None = the partition knows nothing of the producer, perhaps not any more: any sequence may be the first.
-    keeps_epoch:  it is of a client of before KIP-890, whose transactions go on with the sequences of those before.
-    Raises        InvalidProducerEpochError, OutOfOrderSequenceError, InvalidTxnStateError; nothing may be appended then.
+    Args:
+        state: None if the producer is unknown or has expired. Any first sequence is then accepted,
+            except that a KIP-890 transaction must start at 0.
+        keeps_epoch: Whether the client predates KIP-890, so that sequences continue across transactions.
+
+    Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError if the batch must not be
+    appended.
     """
     if state is None:
         if header.is_transactional and header.base_sequence != 0 and not keeps_epoch:
-            # Transactions begin with a new epoch, hence at 0.
+            # Each transaction has a new epoch, so its sequence starts at 0.
             raise _out_of_order(header, 0, topic, partition)
         return None
     is_new_epoch = header.producer_epoch != state.producer_epoch
@@ -129,7 +134,8 @@ def admit(
             raise _out_of_order(header, expected, topic, partition)
     if state.open_offset >= 0 and not header.is_transactional:
         raise InvalidTxnStateError(
-            f"producer {header.producer_id} writes to {topic}-{partition} outside of the transaction it has open there",
+            f"producer {header.producer_id} sent a non-transactional batch to {topic}-{partition} "
+            "while it has an open transaction on that partition",
             topic=topic,
             partition=partition,
             producer_id=header.producer_id,
@@ -139,8 +145,8 @@ def admit(
 
 def _out_of_order(header: BatchHeader, expected: int, topic: str, partition: int) -> OutOfOrderSequenceError:
     return OutOfOrderSequenceError(
-        f"producer {header.producer_id}, epoch {header.producer_epoch}, writes sequence {header.base_sequence} to "
-        f"{topic}-{partition}; {expected} comes next there",
+        f"producer {header.producer_id} (epoch {header.producer_epoch}) sent sequence number {header.base_sequence} to "
+        f"{topic}-{partition}, but {expected} was expected",
         topic=topic,
         partition=partition,
         producer_id=header.producer_id,
@@ -153,10 +159,10 @@ def _out_of_order(header: BatchHeader, expected: int, topic: str, partition: int
 def _old_epoch(
     state: ProducerState, header: BatchHeader, topic: str, partition: int
 ) -> InvalidProducerEpochError:
-    what = "ends a transaction in" if header.is_control else "writes to"
+    what = "end a transaction in" if header.is_control else "write to"
     return InvalidProducerEpochError(
-        f"producer {header.producer_id} {what} {topic}-{partition} in epoch {header.producer_epoch}; epoch "
-        f"{state.producer_epoch} has begun there",
+        f"producer {header.producer_id} cannot {what} {topic}-{partition} with epoch {header.producer_epoch}: "
+        f"its current epoch on that partition is {state.producer_epoch}",
         topic=topic,
         partition=partition,
         producer_id=header.producer_id,
@@ -173,17 +179,20 @@ def admit_marker(
     partition: int,
     keeps_epoch: bool = False,
 ) -> bool:
-    """Check a transaction's marker before it is appended: whether to append it; False: it has been, by an earlier try.
+    """Validate a transaction marker. Return True to append it, or False if it is already in the log.
 
-    keeps_epoch:  it has the epoch of the records, as those of clients of before KIP-890.
-    Raises   InvalidProducerEpochError: it is of a transaction long over; TransactionCoordinatorFencedError.
+    `keeps_epoch` means that the marker has the same epoch as the records, as for clients before KIP-890.
+
+    Raises:
+        InvalidProducerEpochError: The marker belongs to an earlier transaction.
+        TransactionCoordinatorFencedError: A newer coordinator has already written a marker.
     """
     if state is None:
         return True
     if coordinator_epoch < state.coordinator_epoch:
         raise TransactionCoordinatorFencedError(
-            f"a marker for {topic}-{partition} by the coordinator of epoch {coordinator_epoch}; epoch "
-            f"{state.coordinator_epoch} has written there",
+            f"cannot write a transaction marker to {topic}-{partition} with coordinator epoch {coordinator_epoch}: "
+            f"the partition already has a marker from coordinator epoch {state.coordinator_epoch}",
             topic=topic,
             partition=partition,
             coordinator_epoch=coordinator_epoch,
@@ -196,9 +205,9 @@ def admit_marker(
 
 
 def observed(state: ProducerState | None, header: BatchHeader, base_offset: int) -> ProducerState:
-    """The state once a batch is in the log, whatever it was admitted on.
+    """Return the producer's state after a batch is appended, without validating the batch.
 
-    base_offset:  where the batch is in the log; a leader numbers it only as it is appended.
+    `base_offset` is passed separately because a leader assigns offsets only when it appends the batch.
     """
     last_offset = base_offset + header.last_offset_delta
     known = KnownBatch(
@@ -212,12 +221,12 @@ def observed(state: ProducerState | None, header: BatchHeader, base_offset: int)
         return ProducerState(epoch, (known,), open_offset)
     if state.open_offset >= 0:
         open_offset = state.open_offset
-    batches = (*state.batches[_BESIDE_ANOTHER], known) if epoch == state.producer_epoch else (known,)
+    batches = (*state.batches[_RETAINED_ON_APPEND], known) if epoch == state.producer_epoch else (known,)
     return ProducerState(epoch, batches, open_offset, state.coordinator_epoch)
 
 
 def ended(state: ProducerState | None, header: BatchHeader, coordinator_epoch: int) -> ProducerState:
-    """The state once a transaction's marker is in the log."""
+    """Return the producer's state after a transaction marker is appended."""
     batches: tuple[KnownBatch, ...] = ()
     if state is not None and header.producer_epoch == state.producer_epoch:
         batches = state.batches

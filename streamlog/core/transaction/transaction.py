@@ -1,19 +1,21 @@
-"""The coordinator's side of one transactional id: who may write, what is open, how it is decided (sans-I/O).
+"""The coordinator's state transitions for one transactional id (sans-I/O).
 
-    InitProducerId --> Empty --first record--> Ongoing --EndTxn--> PrepareCommit --markers written--> CompleteCommit
-                                                  |                                                       |
-                                               timeout, another InitProducerId --> PrepareAbort --> CompleteAbort
-                                                                                        a record again --> Ongoing
+    InitProducerId --> Empty --first record--> Ongoing
+    Ongoing --EndTxn(commit)------------------------------> PrepareCommit --markers written--> CompleteCommit
+    Ongoing --EndTxn(abort), timeout, new InitProducerId--> PrepareAbort  --markers written--> CompleteAbort
+    CompleteCommit, CompleteAbort --next record--> Ongoing
 
-Each rule takes a state and returns the next, or raises; nothing is changed in place. Every state is a record of
-`__transaction_state`: the fold of a transactional id is its newest record. With `Prepare` in the log the outcome stands.
+Each rule takes a state and either returns the next state or raises. Nothing is modified in place. Every state
+is stored as a record in `__transaction_state`, and the latest record of an id is its current state. Once a
+Prepare state is in the log, the outcome is final.
 
-The epoch rises with every transaction (KIP-890): a request that was under way since the one before, whatever it is,
-names an epoch that is over. Clients of before that keep their epoch (`keeps_epoch`), as Kafka's transaction version 1.
+The producer epoch increases with every transaction (KIP-890), so any delayed request from an earlier
+transaction has a stale epoch. Older clients keep their epoch (`keeps_epoch`), as in Kafka's transaction
+version 1.
 
-Invariants (checked by `TransactionState.check_invariants`):
- 1. `partitions` is empty but in Ongoing and Prepare; an open transaction has a start.
- 2. The producer epoch of an id never falls while the producer id stays.
+Invariants (`TransactionState.check_invariants` checks the first):
+ 1. `partitions` is empty except in the Ongoing and Prepare states. An open transaction has a start time.
+ 2. The producer epoch never decreases while the producer id stays the same.
 
 Sources: KIP-98, KIP-360, KIP-890; Kafka TransactionMetadata, TransactionCoordinator.
 Not implemented: two-phase commit (KIP-939).
@@ -42,20 +44,23 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 
 PRODUCER_EPOCH_MAX: Final = 32_766
-"""The last one a transaction is begun in; its marker has the one after it. Then the producer id changes."""
+"""The last epoch in which a transaction can begin.
+
+That transaction's markers use the next epoch, and the producer then gets a new producer id.
+"""
 _VALUE_VERSION: Final = 0
 _BARE_VALUE: Final = Struct(">hqhibiqq")
-"""A value without partitions, whose array is null: version, producer, epoch, timeout, state, -1, updated, started."""
+"""A value without partitions: version, id, epoch, timeout, state, -1 (null array), updated, started."""
 _CLIENT_BEFORE_KIP_890: Final = 1
-"""Behind a value, where its markers have the epoch of the records: Kafka's ClientTransactionVersion."""
-_CLIENT_OF_LISTENER: Final = 3
-"""Behind a value, and behind that, if `is_remote`."""
-KEYS_KNOWN_MAX: Final = 1024
+"""An int16 appended to the stored value if `keeps_epoch` is set (Kafka's ClientTransactionVersion)."""
+_REMOTE_CLIENT: Final = 3
+"""An int16 appended to the stored value if `is_remote` is set. If both are present, this one is last."""
+KEY_CACHE_SIZE: Final = 1024
 replace: Final = msgspec.structs.replace
 
 
 class State(IntEnum):
-    """Kafka's TransactionState; the value is the byte it is stored as."""
+    """Kafka's TransactionState. Each value is the byte that is stored."""
 
     EMPTY = 0
     ONGOING = 1
@@ -66,12 +71,12 @@ class State(IntEnum):
 
 
 STATE_NAMES: Final = {state: state.name.title().replace("_", "") for state in State}
-"""As Kafka writes them: Ongoing, PrepareCommit, ..."""
+"""The state names as Kafka spells them: Ongoing, PrepareCommit and so on."""
 VALID_PREVIOUS: Final[dict[State, frozenset[State]]] = {
     State.EMPTY: frozenset({State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
     State.ONGOING: frozenset({State.ONGOING, State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
     State.PREPARE_COMMIT: frozenset({State.ONGOING}),
-    # From the other three: an abort of a transaction without records, which raises the epoch all the same.
+    # Aborting from a state other than ONGOING ends a transaction without records. It still bumps the epoch.
     State.PREPARE_ABORT: frozenset({State.ONGOING, State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
     State.COMPLETE_COMMIT: frozenset({State.PREPARE_COMMIT}),
     State.COMPLETE_ABORT: frozenset({State.PREPARE_ABORT}),
@@ -84,7 +89,7 @@ _COMPLETE_OF: Final = {
 
 
 class TransactionState(msgspec.Struct, frozen=True):
-    """One transactional id. Times are of the wall clock, ms; -1 = never."""
+    """The state of a transactional id. Times are wall-clock milliseconds, and -1 means never."""
 
     producer_id: int
     producer_epoch: int
@@ -94,23 +99,28 @@ class TransactionState(msgspec.Struct, frozen=True):
     started_ms: int = -1
     updated_ms: int = -1
     keeps_epoch: bool = False
-    """Decided, and its markers have the epoch of its records: its client is of before KIP-890."""
+    """Whether the prepared transaction's markers use the records' epoch (clients before KIP-890)."""
     previous_epoch: int | None = None
-    """The one this very producer had before: it may not have heard of the present one. Not stored, as in Kafka; None:
-    not known, or another producer's."""
+    """The producer's previous epoch, kept because the producer may not have received the current one.
+
+    As in Kafka, it is not stored. None if it is unknown or belonged to another producer.
+    """
     renewed: tuple[int, int, State] | None = None
-    """The id and epoch this very producer had when its epochs were used up, and how its transaction ended in that one
-    (EMPTY: there was none): it may not have heard of either. Not stored."""
+    """The producer's old id, last epoch and last transaction outcome, if it ran out of epochs.
+
+    They are kept to recognize retries, because the producer may not have received its new id or the outcome.
+    The outcome is EMPTY if that epoch had no transaction. This field is not stored.
+    """
     is_remote: bool = False
-    """Its producer has come through a listener, and so may outlive the process of its brokers."""
+    """Whether the producer connected through a listener, and so can outlive the brokers' process."""
 
     @property
     def is_decided(self) -> bool:
-        """Prepared: its markers have to be written, whatever happens."""
+        """Whether the transaction is prepared, so that its markers must eventually be written."""
         return self.state in PREPARED
 
     def deadline_ms(self) -> int | None:
-        """When an open transaction is aborted for its age."""
+        """Return the time at which the open transaction times out, or None if none is open."""
         return self.started_ms + self.timeout_ms if self.state is State.ONGOING else None
 
     def check_invariants(self) -> None:
@@ -128,19 +138,23 @@ def initialized(
     expected: tuple[int, int] | None = None,
     is_remote: bool = False,
 ) -> TransactionState:
-    """A producer comes with this transactional id: it gets the next epoch, and who had the one before is fenced.
+    """Handle InitProducerId: give the producer the next epoch, which fences the previous producer.
 
-    new_producer_id:  taken where the id is new, or its epochs are used up.
-    expected:         of a producer that goes on (see `check_expected`). If it asks again, the answer is the same.
-    Raises   ConcurrentTransactionsError: what is open, or decided and not complete, has to end first (see `aborting`).
+    Args:
+        new_producer_id: The id to use if the transactional id is new or has run out of epochs.
+        expected: The id and epoch of a producer that is resuming (see `check_expected`). If it retries, it
+            gets the same result.
+
+    Raises:
+        ConcurrentTransactionsError: An open or prepared transaction must complete first (see `aborting`).
     """
     if state is None:
         return TransactionState(new_producer_id, 0, timeout_ms, updated_ms=wall_ms, is_remote=is_remote)
     if state.state is State.ONGOING or state.is_decided:
         raise _concurrent(state)
     if expected is not None and state.state is State.EMPTY:
-        has_asked = expected[1] == state.previous_epoch or _is_renewed(state, expected)
-        if has_asked:
+        is_retry = expected[1] == state.previous_epoch or _is_renewed(state, expected)
+        if is_retry:
             return state
     if state.producer_epoch >= PRODUCER_EPOCH_MAX:
         after = TransactionState(new_producer_id, 0, timeout_ms, updated_ms=wall_ms, is_remote=is_remote)
@@ -162,10 +176,12 @@ def initialized(
 
 
 def check_expected(state: TransactionState | None, transactional_id: str, expected: tuple[int, int]) -> None:
-    """A producer that has the id already would go on with it (KIP-360). Raises ProducerFencedError: another one has.
+    """Raise ProducerFencedError if a resuming producer (KIP-360) no longer owns the transactional id.
 
-    Its epoch may be the previous one: an answer was lost, or its transaction was aborted for it.
-    Source   Kafka TransactionCoordinator.prepareInitProducerIdTransit, TransactionMetadata.lastProducerEpoch.
+    The previous epoch is also accepted, because a response may have been lost or the coordinator may have
+    aborted the producer's transaction.
+
+    Source: Kafka TransactionCoordinator.prepareInitProducerIdTransit, TransactionMetadata.lastProducerEpoch.
     """
     if state is None or _is_renewed(state, expected):
         return
@@ -174,7 +190,10 @@ def check_expected(state: TransactionState | None, transactional_id: str, expect
 
 
 def _is_renewed(state: TransactionState, stamp: tuple[int, int]) -> bool:
-    """Whether the producer of this id and epoch has got the present id, and nothing has happened since."""
+    """Return whether `stamp` is a producer's (id, epoch) from before it ran out of epochs and got a new id.
+
+    This is true only until the producer uses its new id.
+    """
     return state.renewed is not None and state.state is State.EMPTY and state.renewed[:2] == stamp
 
 
@@ -185,16 +204,16 @@ def check_partitions(
     producer_epoch: int,
     partitions: Iterable[tuple[str, int]],
 ) -> None:
-    """These partitions are part of the producer's open transaction (KIP-890, part 1).
+    """Verify that the partitions are part of the producer's open transaction (KIP-890, part 1).
 
-    Raises   InvalidTxnStateError, InvalidProducerIdMappingError, ProducerFencedError.
+    Raises InvalidTxnStateError, InvalidProducerIdMappingError or ProducerFencedError.
     """
     known = _current(state, transactional_id, producer_id, producer_epoch)
     missing = [partition for partition in partitions if partition not in known.partitions]
     if known.state is not State.ONGOING or missing:
         raise InvalidTxnStateError(
-            f"transactional_id {transactional_id!r} is {known.state.name}, without {missing}: a record that comes late, "
-            "or of a client that has not added its partition",
+            f"transactional_id {transactional_id!r} is in state {known.state.name} (partitions not in its "
+            f"transaction: {missing}): the record arrived late, or the client did not add its partition",
             transactional_id=transactional_id,
             state=known.state.name,
         )
@@ -203,10 +222,11 @@ def check_partitions(
 def writing(
     state: TransactionState | None, transactional_id: str, producer_id: int, producer_epoch: int
 ) -> TransactionState:
-    """A producer is about to write: what is known of its id.
+    """Check that the producer may write, and return the current state.
 
-    Raises   InvalidProducerIdMappingError, ProducerFencedError, ConcurrentTransactionsError; TransactionAbortableError if
-             this very transaction was aborted in its producer's place, who can begin another.
+    Raises InvalidProducerIdMappingError, ProducerFencedError or ConcurrentTransactionsError. Raises
+    TransactionAbortableError if the coordinator aborted this transaction, in which case the producer can
+    begin a new one.
     """
     if (
         state is not None
@@ -215,7 +235,7 @@ def writing(
         and (state.producer_id, state.producer_epoch - 1) == (producer_id, producer_epoch)
     ):
         raise TransactionAbortableError(
-            f"{_aborted_in_its_place(state, transactional_id)}; do its work in another one",
+            f"{_abort_message(state, transactional_id)}; retry in a new transaction",
             timeout_ms=state.timeout_ms,
         )
     known = _current(state, transactional_id, producer_id, producer_epoch)
@@ -232,15 +252,15 @@ def with_partitions(
     partitions: Iterable[tuple[str, int]],
     wall_ms: int,
 ) -> TransactionState:
-    """A producer is about to write to these partitions; the same object if they are known to be in the transaction.
+    """Add partitions to the producer's transaction. Return the same object if it already has them all.
 
-    Raises   what `writing` raises.
+    Raises the same errors as `writing`.
     """
     return joined(writing(state, transactional_id, producer_id, producer_epoch), partitions, wall_ms)
 
 
 def joined(known: TransactionState, partitions: Iterable[tuple[str, int]], wall_ms: int) -> TransactionState:
-    """`with_partitions` for a producer that was looked at (see `writing`)."""
+    """Add partitions like `with_partitions`, for a producer that `writing` has already checked."""
     missing = [TopicPartition(*one) for one in partitions if one not in known.partitions]
     started_ms = known.started_ms
     if known.state is not State.ONGOING:
@@ -266,11 +286,14 @@ def ending(
     wall_ms: int,
     keeps_epoch: bool = False,
 ) -> TransactionState | None:
-    """A producer asks for the end of its transaction: the prepared state, or None if it has ended so already.
+    """Handle EndTxn: return the prepared state, or None if the transaction already ended that way.
 
-    keeps_epoch:  it is of before KIP-890, and names the same epoch again.
-    Source   the table in TransactionCoordinator.endTransaction; a retry names the epoch before.
-    Raises   InvalidProducerIdMappingError, ProducerFencedError, InvalidTxnStateError, ConcurrentTransactionsError.
+    A retry carries the previous epoch, or the current one if `keeps_epoch` is true (clients before KIP-890).
+
+    Raises InvalidProducerIdMappingError, ProducerFencedError, InvalidTxnStateError or
+    ConcurrentTransactionsError.
+
+    Source: the table in Kafka's TransactionCoordinator.endTransaction.
     """
     if (
         state is not None
@@ -280,7 +303,9 @@ def ending(
     ):
         return _prepared(state, is_commit, wall_ms, keeps_epoch)
     if keeps_epoch:
-        return _ending_of_old(state, transactional_id, producer_id, producer_epoch, is_commit, wall_ms)
+        return _ending_before_kip_890(
+            state, transactional_id, producer_id, producer_epoch, is_commit, wall_ms
+        )
     if state is not None and producer_id == state.producer_id and producer_epoch == state.producer_epoch - 1:
         _check_retried(state, transactional_id, is_commit)
         return None
@@ -296,7 +321,7 @@ def ending(
     return _prepared(known, is_commit, wall_ms)
 
 
-def _ending_of_old(
+def _ending_before_kip_890(
     state: TransactionState | None,
     transactional_id: str,
     producer_id: int,
@@ -304,7 +329,7 @@ def _ending_of_old(
     is_commit: bool,
     wall_ms: int,
 ) -> TransactionState | None:
-    """`ending` for a client of before KIP-890: a retry looks like the first request, only the state tells them apart."""
+    """Handle EndTxn from a client before KIP-890, whose retries can be recognized only by the state."""
     known = _current(state, transactional_id, producer_id, producer_epoch)
     if known.state is State.ONGOING:
         return _prepared(known, is_commit, wall_ms, keeps_epoch=True)
@@ -326,7 +351,7 @@ def _check_retried(state: TransactionState, transactional_id: str, is_commit: bo
         raise fencing_error(transactional_id, state.timeout_ms, state.producer_epoch)
     if is_commit:
         raise InvalidTxnStateError(
-            _aborted_in_its_place(state, transactional_id),
+            _abort_message(state, transactional_id),
             transactional_id=transactional_id,
             state=state.state.name,
         )
@@ -334,24 +359,24 @@ def _check_retried(state: TransactionState, transactional_id: str, is_commit: bo
 
 
 def without_partitions(state: TransactionState) -> TransactionState:
-    """A transaction of offsets only, which are committed along with its end: there is nowhere to write a marker to."""
+    """Clear the partitions of an offsets-only transaction. It commits in one step and needs no markers."""
     return replace(state, partitions=())
 
 
 def aborting(state: TransactionState, wall_ms: int) -> TransactionState:
-    """Abort an open transaction in its producer's place: it took too long, or another producer has come."""
+    """Abort an open transaction because it timed out or a new producer has taken over the id."""
     assert state.state is State.ONGOING, state
     return _prepared(state, False, wall_ms)
 
 
 def is_expired(state: TransactionState, expiration_ms: int, wall_ms: int) -> bool:
-    """Whether a transactional id has been idle for so long that it is forgotten (`transactional.id.expiration.ms`)."""
+    """Return whether the id has been idle for longer than `transactional.id.expiration.ms` allows."""
     is_idle = state.state is not State.ONGOING and not state.is_decided
     return is_idle and wall_ms - state.updated_ms >= expiration_ms
 
 
 def completed(state: TransactionState, wall_ms: int) -> TransactionState:
-    """All markers are written."""
+    """Return the state after all markers have been written."""
     return replace(
         state, state=_COMPLETE_OF[state.state], partitions=(), updated_ms=wall_ms, keeps_epoch=False
     )
@@ -378,7 +403,7 @@ def _current(
     if state is None or state.producer_id != producer_id or producer_epoch > PRODUCER_EPOCH_MAX:
         raise InvalidProducerIdMappingError(
             f"transactional_id {transactional_id!r} does not belong to producer {producer_id}: it expired, or its "
-            "producer id was replaced; make another producer",
+            "producer id was replaced; create a new producer",
             transactional_id=transactional_id,
             producer_id=producer_id,
         )
@@ -388,18 +413,18 @@ def _current(
 
 
 def fencing_error(transactional_id: str, timeout_ms: int, producer_epoch: int) -> ProducerFencedError:
-    """What a producer is told whose epoch is over. producer_epoch: the one that has begun."""
+    """Build the error for a producer with a stale epoch. `producer_epoch` is the current epoch."""
     return ProducerFencedError(
-        f"a newer producer has transactional_id {transactional_id!r}, or the transaction took longer than "
+        f"a newer producer is using transactional_id {transactional_id!r}, or the transaction took longer than "
         f"transaction_timeout_ms={timeout_ms} and was aborted; close this producer",
         transactional_id=transactional_id,
         producer_epoch=producer_epoch,
     )
 
 
-def _aborted_in_its_place(state: TransactionState, transactional_id: str) -> str:
-    """Why the coordinator has aborted a transaction that its producer would go on with: see `aborting`."""
-    why = "another producer has come with its transactional_id"
+def _abort_message(state: TransactionState, transactional_id: str) -> str:
+    """Describe why the coordinator aborted the producer's transaction (see `aborting`)."""
+    why = "another producer took over its transactional_id"
     if state.updated_ms - state.started_ms >= state.timeout_ms:
         why = f"it took longer than transaction_timeout_ms={state.timeout_ms}"
     return f"this transaction of {transactional_id!r} was aborted: {why}"
@@ -407,23 +432,23 @@ def _aborted_in_its_place(state: TransactionState, transactional_id: str) -> str
 
 def _concurrent(state: TransactionState) -> ConcurrentTransactionsError:
     return ConcurrentTransactionsError(
-        f"the transaction before is {state.state.name} and still being completed", state=state.state.name
+        f"the previous transaction has not completed yet (state {state.state.name})", state=state.state.name
     )
 
 
 def _wrong_state(state: TransactionState, transactional_id: str, is_commit: bool) -> InvalidTxnStateError:
     return InvalidTxnStateError(
-        f"transactional_id {transactional_id!r} is {state.state.name}: there is nothing to "
+        f"transactional_id {transactional_id!r} is in state {state.state.name}: there is nothing to "
         f"{'commit' if is_commit else 'abort'}",
         transactional_id=transactional_id,
         state=state.state.name,
     )
 
 
-# -- the bytes of __transaction_state: Kafka's TransactionLogKey and TransactionLogValue, version 0 ----------------------
+# -- stored format: Kafka's TransactionLogKey and TransactionLogValue, version 0 -----------------------------
 
 
-@lru_cache(KEYS_KNOWN_MAX)
+@lru_cache(KEY_CACHE_SIZE)
 def encode_key(transactional_id: str) -> bytes:
     writer = TypesWriter()
     writer.int16(0)
@@ -432,16 +457,16 @@ def encode_key(transactional_id: str) -> bytes:
 
 
 def decode_key(key: bytes | None) -> str | None:
-    """The transactional id; None for a kind of record this version does not know."""
+    """Return the transactional id in a key, or None for an unknown record type."""
     reader = TypesReader(key or b"")
     try:
         return reader.string() if reader.int16() == 0 else None
     except (ValueError, UnicodeDecodeError) as error:
-        raise CorruptRecordError(f"a key of __transaction_state cannot be read: {error}") from error
+        raise CorruptRecordError(f"cannot decode the key of a __transaction_state record: {error}") from error
 
 
 def encode_value(state: TransactionState) -> bytes:
-    if not state.partitions and not state.keeps_epoch:  # nearly every one: a transaction that is complete
+    if not state.partitions and not state.keeps_epoch:  # the common case: a completed transaction
         bare = _BARE_VALUE.pack(
             _VALUE_VERSION,
             state.producer_id,
@@ -452,7 +477,7 @@ def encode_value(state: TransactionState) -> bytes:
             state.updated_ms,
             state.started_ms,
         )
-        return bare + _CLIENT_OF_LISTENER.to_bytes(2, "big") if state.is_remote else bare
+        return bare + _REMOTE_CLIENT.to_bytes(2, "big") if state.is_remote else bare
     writer = TypesWriter()
     writer.int16(_VALUE_VERSION)
     writer.int64(state.producer_id)
@@ -473,17 +498,17 @@ def encode_value(state: TransactionState) -> bytes:
     if state.keeps_epoch:
         writer.int16(_CLIENT_BEFORE_KIP_890)
     if state.is_remote:
-        writer.int16(_CLIENT_OF_LISTENER)
+        writer.int16(_REMOTE_CLIENT)
     return writer.finish()
 
 
 def decode_value(value: bytes) -> TransactionState:
-    """Raises CorruptRecordError, also for a version this one does not know."""
+    """Decode a stored state. Raises CorruptRecordError if it is invalid or has an unknown version."""
     reader = TypesReader(value)
     try:
         version = reader.int16()
         if version != _VALUE_VERSION:
-            raise ValueError(f"version {version}")
+            raise ValueError(f"unsupported version {version}")
         producer_id, producer_epoch = reader.int64(), reader.int16()
         timeout_ms, state = reader.int32(), State(reader.int8())
         partitions: list[TopicPartition] = []
@@ -493,7 +518,9 @@ def decode_value(value: bytes) -> TransactionState:
         updated_ms, started_ms = reader.int64(), reader.int64()
         marks = [reader.int16() for _ in range(reader.remaining_bytes // 2)]
     except (ValueError, UnicodeDecodeError) as error:
-        raise CorruptRecordError(f"a value of __transaction_state cannot be read: {error}") from error
+        raise CorruptRecordError(
+            f"cannot decode the value of a __transaction_state record: {error}"
+        ) from error
     return TransactionState(
         producer_id,
         producer_epoch,
@@ -503,5 +530,5 @@ def decode_value(value: bytes) -> TransactionState:
         started_ms,
         updated_ms,
         keeps_epoch=_CLIENT_BEFORE_KIP_890 in marks,
-        is_remote=_CLIENT_OF_LISTENER in marks,
+        is_remote=_REMOTE_CLIENT in marks,
     )

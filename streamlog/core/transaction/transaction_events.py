@@ -1,4 +1,4 @@
-"""What may happen to a transactional id: plain values with Kafka's fields.
+"""The events that a transactional id handles, as plain values with Kafka's fields.
 
 Sources: InitProducerIdRequest.json, AddPartitionsToTxnRequest.json, EndTxnRequest.json.
 """
@@ -14,49 +14,56 @@ if TYPE_CHECKING:
 
 
 class InitProducerId(msgspec.Struct, frozen=True):
-    """A producer begins with a transactional id. Answered with (producer id, epoch); who had it before is fenced."""
+    """A request to take over a transactional id, fencing its previous producer. Returns (id, epoch)."""
 
     timeout_ms: int
     new_producer_id: int
-    """Taken if the transactional id is new, or its producer id has no epochs left."""
+    """The producer id to use if the transactional id is new or its producer id has run out of epochs."""
     expected: tuple[int, int] | None = None
-    """Who asks is this producer id and epoch, and goes on after an error (KIP-360): fenced if another one has come."""
+    """The id and epoch of a producer resuming after an error (KIP-360). It is fenced if it was replaced."""
     is_remote: bool = False
-    """Who asks may be in another process."""
+    """Whether the producer may be in another process."""
 
 
 class AddPartitions(msgspec.Struct, frozen=True):
-    """A producer is about to write to these partitions for the first time in its transaction.
+    """A request to add partitions to a transaction before the producer first writes to them.
 
-    Answered once that is replicated: what is written before might never get a marker.
+    The response is sent only once the change is replicated. Otherwise a new coordinator might not know about
+    the partitions, and the records in them would never get a marker.
     """
 
     producer_id: int
     producer_epoch: int
     partitions: list[tuple[str, int]]
     verify_only: bool = False
-    """Add nothing: are they part of the open transaction? (KIP-890, for clients that add them themselves.)"""
+    """Whether to only check that the partitions are already in the transaction.
+
+    This is for clients before KIP-890, which add partitions with an explicit request.
+    """
 
 
 class EndTxn(msgspec.Struct, frozen=True):
-    """Commit or abort what is open. Answered with (producer id, epoch) of the next transaction, once it is complete."""
+    """A request to commit or abort. On completion it returns (id, epoch) for the next transaction."""
 
     producer_id: int
     producer_epoch: int
     is_commit: bool
     offsets: list[tuple[str, OffsetCommit]] = []
-    """By group: what its consumer has read, committed with it or not at all; where one broker has all."""
+    """(group id, offsets) pairs to commit with the transaction. Allowed only without replication."""
     after: tuple[Any, ...] = ()
-    """Commit only if these Produces of the transaction are written; in the same turn, if they are still waiting. No part
-    of Kafka's request, whose client waits for them first."""
+    """The Produce requests that must succeed for the transaction to commit.
+
+    Any that are still queued are written in the same round of request processing. Kafka's request has no such
+    field, because its client waits for them first.
+    """
     wait_ms: int = 60_000
-    """Answered after this, too, if the decision is replicated: the markers come later then."""
+    """The time to wait for the markers. After that, respond as soon as the Prepare record is replicated."""
     keeps_epoch: bool = False
-    """Of a client of before KIP-890: its next transaction has the same epoch."""
+    """Whether the client predates KIP-890 and so uses the same epoch for its next transaction."""
 
 
 class MarkersWritten(msgspec.Struct, frozen=True):
-    """Of a decided transaction: these partitions have their markers."""
+    """A notification that these partitions have the markers of a prepared transaction."""
 
     producer_id: int
     producer_epoch: int
@@ -64,7 +71,7 @@ class MarkersWritten(msgspec.Struct, frozen=True):
 
 
 class ExpireTransactionalId(msgspec.Struct, frozen=True):
-    """Forget a transactional id, if nobody has used it for so long. Source: Kafka `transactional.id.expiration.ms`."""
+    """An event that deletes the id if it has been idle for too long (transactional.id.expiration.ms)."""
 
     expiration_ms: int
 

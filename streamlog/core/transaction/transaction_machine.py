@@ -1,9 +1,10 @@
-"""The machine of one transactional id: the rules of `transaction` in the shape that all machines share (sans-I/O).
+"""The state machine of one transactional id: the rules of `transaction` as a `Machine` (sans-I/O).
 
-    event --handle--> the next state, a record of `__transaction_state` --apply--> known
+    event --handle--> next state, as a record for `__transaction_state` --apply--> current state
 
-What is decided but not complete (Prepare) is for the host to see through: markers go to partitions of many brokers, and
-`MarkersWritten` tells that they are there. An event that is refused raises.
+The coordinator that runs the machine (its host) is responsible for completing a prepared transaction. It
+sends markers to partitions on any number of brokers, and reports with `MarkersWritten` when they are written.
+A rejected event raises an exception.
 
 Source: Kafka TransactionCoordinator.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from streamlog.core.machine import ASKING, Decision, Key, Machine, Value
+from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, Key, Machine, Value
 from streamlog.core.transaction import transaction as rules
 from streamlog.core.transaction.transaction import State, TransactionState
 from streamlog.core.transaction.transaction_events import (
@@ -25,11 +26,11 @@ from streamlog.core.transaction.transaction_events import (
 )
 
 Change = tuple[TransactionState | None, int | None]
-"""What is known of the id, None: it is forgotten; and when its open transaction is aborted, by the monotonic clock."""
+"""The new state (None if the id was deleted), and its open transaction's deadline on the monotonic clock."""
 
 
 class TransactionMachine(Machine):
-    """One transactional id."""
+    """The state machine of one transactional id."""
 
     __slots__ = ("deadline_ms", "state", "transactional_id")
 
@@ -38,10 +39,10 @@ class TransactionMachine(Machine):
         self.state: TransactionState | None = None
         self.deadline_ms: int | None = None
 
-    # -- decisions: nothing below changes the machine ----------------------------------------------------------------
+    # -- decisions: these methods do not modify the machine --------------------------------------------------
 
     def handle(self, event: TransactionEvent, now_ms: int, wall_ms: int) -> Decision[Change]:
-        """Decide anything but the end of a transaction, for which see `ending`."""
+        """Return the decision for any event except EndTxn, which `ending` handles."""
         known, name = self.state, self.transactional_id
         kind = type(event)
         if kind is AddPartitions:
@@ -56,37 +57,40 @@ class TransactionMachine(Machine):
             )
         elif isinstance(event, ExpireTransactionalId):
             if known is None or not rules.is_expired(known, event.expiration_ms, wall_ms):
-                return self.unchanged(None)  # it has come back to life
-            return Decision([(rules.encode_key(name), None)], [(None, None)], [(ASKING, None)])
+                return self.unchanged(None)  # the id was used again in the meantime
+            return Decision([(rules.encode_key(name), None)], [(None, None)], [(IMMEDIATE_TOKEN, None)])
         elif known is None or not known.is_decided:
-            return self.unchanged(None)  # markers of one that is complete
+            return self.unchanged(None)  # MarkersWritten for a completed transaction
         else:
             after = rules.completed(known, wall_ms)
         if after is known:
             return self.unchanged((after.producer_id, after.producer_epoch))
         return self.changed(after, now_ms, wall_ms)
 
-    def unchanged(self, answer: object) -> Decision[Change]:
-        """Nothing to decide but what is answered."""
-        return Decision([], [], [(ASKING, answer)])
+    def unchanged(self, response: object) -> Decision[Change]:
+        """Return a decision that only sends a response."""
+        return Decision([], [], [(IMMEDIATE_TOKEN, response)])
 
     def changed(self, after: TransactionState, now_ms: int, wall_ms: int) -> Decision[Change]:
-        """The decision that makes `after` known; answered with the producer's id and epoch from then on."""
+        """Return a decision that stores `after` and responds with its producer id and epoch."""
         state, deadline_ms = after.state, None
         if state is State.ONGOING:
             deadline_ms = now_ms + after.started_ms + after.timeout_ms - wall_ms
         return Decision(
             [(rules.encode_key(self.transactional_id), after)],
             [(after, deadline_ms)],
-            [(ASKING, (after.producer_id, after.producer_epoch))],
+            [(IMMEDIATE_TOKEN, (after.producer_id, after.producer_epoch))],
             None,
-            state > State.ONGOING,  # readers of committed records wait for the end of a transaction
+            # Set `uses_reserve` when the transaction is ending, because read_committed consumers are waiting
+            # for that.
+            state > State.ONGOING,
         )
 
     def ending(self, event: EndTxn, wall_ms: int, joining: Sequence[AddPartitions] = ()) -> TransactionState:
-        """What an EndTxn decides: Prepare, which the host sees through; or what is known, if it has ended so already.
+        """Return the prepared state for an EndTxn, or the current state if it already ended that way.
 
-        joining:  partitions its producer has written to in this very turn; it was found to be allowed to.
+        The host completes a prepared transaction. `joining` lists the partitions that the producer wrote to
+        in the same round of request processing (turn). Those writes have already been validated.
         """
         known, name = self.state, self.transactional_id
         producer_id, epoch = event.producer_id, event.producer_epoch
@@ -96,9 +100,9 @@ class TransactionMachine(Machine):
         if event.offsets and (known is None or known.state is not State.ONGOING):
             is_retry = known is not None and known.producer_epoch - 1 == epoch
             if not is_retry:
-                # Nothing was written: the offsets alone are the transaction. Its producer must be the present one.
-                places = [("__consumer_offsets", 0)]
-                known = rules.with_partitions(known, name, producer_id, epoch, places, wall_ms)
+                # The transaction has only offsets and no records. Its producer must still be the current one.
+                partitions = [("__consumer_offsets", 0)]
+                known = rules.with_partitions(known, name, producer_id, epoch, partitions, wall_ms)
                 known = rules.without_partitions(known)
         prepared = rules.ending(known, name, producer_id, epoch, event.is_commit, wall_ms, event.keeps_epoch)
         if prepared is None:
@@ -110,17 +114,17 @@ class TransactionMachine(Machine):
         return self.deadline_ms
 
     def on_deadline(self, now_ms: int, wall_ms: int) -> Decision[Change]:
-        """Abort what has been open for too long, in its producer's place."""
+        """Abort the open transaction if it has timed out."""
         if self.deadline_ms is None or self.deadline_ms > now_ms:
             return Decision([], [], [])
         return self.abort(now_ms, wall_ms)
 
     def abort(self, now_ms: int, wall_ms: int) -> Decision[Change]:
-        """Abort what is open: it took too long, or another producer has come."""
+        """Abort the open transaction because it timed out or a new producer has taken over the id."""
         assert self.state is not None, self.transactional_id
         return self.changed(rules.aborting(self.state, wall_ms), now_ms, wall_ms)
 
-    # -- mutators ----------------------------------------------------------------------------------------------------
+    # -- mutators --------------------------------------------------------------------------------------------
 
     def apply(self, decision: Decision[Change]) -> None:
         if decision.changes:
@@ -130,12 +134,15 @@ class TransactionMachine(Machine):
         self.state = None if value is None else rules.decode_value(value)
 
     def finish_loading(self, now_ms: int, wall_ms: int, can_end: bool) -> None:
-        """can_end: whoever has opened its transaction may still live; else it is aborted at once."""
+        """Set the open transaction's deadline after loading.
+
+        `can_end` means that its producer may still be alive. If not, the transaction times out immediately.
+        """
         state = self.state
         if state is not None and state.state is State.ONGOING:
             left_ms = min(
                 state.started_ms + state.timeout_ms - wall_ms, state.timeout_ms
-            )  # the clock may be set back
+            )  # the wall clock may have been set back
             self.deadline_ms = now_ms + (left_ms if can_end else 0)
 
     def fork(self) -> Any:

@@ -1,1 +1,1 @@
-"""Topics as columns, and expressions over them: what all queries stand on."""
+"""Columnar access to topics and expression evaluation, shared by all kinds of queries."""

@@ -1,13 +1,15 @@
-"""Expressions to one Python loop for a column of rows, with SQL's rules for NULL.
+"""Compile SQL expressions into Python loops over columns, with SQL's NULL semantics.
 
-    ms / 1000 > 2   -->   lambda rows: [... for r, k in zip(values, keys)]     only what is used is looked at
+An expression such as `ms / 1000 > 2` becomes a single list comprehension that reads only the columns it uses.
+Each node compiles to Python source that evaluates to a value or None. Strings and field names from the
+statement are never embedded in that source; they are bound to global names instead.
 
-Each part becomes Python source that gives a value or None; what comes from the statement (texts, field names) is never
-part of the source, but a name in its surroundings. NULL makes anything NULL but AND, OR, IS and the functions that say
-so.
+NULL propagates through everything except AND, OR, IS and the functions that handle it explicitly.
 
-    5 / 2 = 2      whole numbers divide to whole ones, towards zero          1 / 0     NULL
-    NULL = NULL    NULL; IS NOT DISTINCT FROM compares                       'a' < 1   refused where the types are known
+    5 / 2          2, because integer division truncates towards zero
+    1 / 0          NULL
+    NULL = NULL    NULL; use IS NOT DISTINCT FROM to compare NULLs
+    'a' < 1        an error if the types are known
 """
 
 from __future__ import annotations
@@ -19,11 +21,11 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.errors import SqlError
+from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.topic_source import OF_RECORDS
 from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
-from streamlog.sql.functions.moments import to_moment, to_timestamp, unit_of
 from streamlog.sql.functions.operators import (
     OPERATORS,
     between,
@@ -36,6 +38,7 @@ from streamlog.sql.functions.operators import (
     opposite,
 )
 from streamlog.sql.functions.time_functions import TAKE_UNITS
+from streamlog.sql.functions.timestamps import to_moment, to_timestamp, unit_of
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
@@ -57,24 +60,24 @@ _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">
 
 
 class Values(list[Any]):
-    """The values of a statement's `?`, which may be others next time."""
+    """The values of a statement's `?` placeholders, which may differ between executions."""
 
     are_fixed = False
-    """Whether something was made of them once for all."""
+    """Whether a value was used as a compile-time constant, so that it cannot be rebound."""
 
 
 class Known(msgspec.Struct, frozen=True):
-    """A column that expressions may name: the source that reads it, and its type."""
+    """A column that expressions can refer to, with its type and the Python source that reads it."""
 
     name: str
-    """As it is spelled."""
+    """The name in its original letter case."""
     source: str
     type: SqlType = UNKNOWN
     has_null: bool = True
 
 
 class Scope:
-    """The columns of a query, by name in any letter case; with their sources where these have names."""
+    """The columns visible to a query, looked up by case-insensitive name and optional source name."""
 
     def __init__(
         self, text: str, columns: Sequence[tuple[str | None, Known]], parameters: Sequence[Any] = ()
@@ -87,17 +90,21 @@ class Scope:
             self._by_name.setdefault(known.name.upper(), []).append((source, known))
 
     def find(self, name: syntax.Name) -> Known:
-        """Raises SqlError that names the columns there are."""
+        """Resolve a column reference.
+
+        Raises:
+            SqlError: The column is ambiguous or unknown. The message lists the available columns.
+        """
         found = [
             known
             for source, known in self._by_name.get(name.name.upper(), [])
             if name.source is None or (source or "").upper() == name.source.upper()
         ]
-        if not found and name.source is not None:  # a field of a column: `address.city` as people write it
+        if not found and name.source is not None:  # Users often write `address.city` for `address->city`.
             holders = self._by_name.get(name.source.upper())
             if holders and holders[0][1].type.name in ("STRUCT", "MAP", ANY):
                 raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
-        if len(found) > 1:  # spelled alike but for the case of letters
+        if len(found) > 1:  # Prefer the name whose case matches exactly.
             found = [known for known in found if known.name == name.name] or found
         if len(found) > 1 and len({known.source for known in found}) > 1:
             sources = " or ".join(f"{source}.{name.name}" for source, _ in self._by_name[name.name.upper()])
@@ -107,11 +114,9 @@ class Scope:
         return found[0]
 
     def _unknown(self, name: syntax.Name) -> SqlError:
-        from difflib import get_close_matches
-
         names = list(dict.fromkeys(known.name for _, known in self.columns))
-        near = get_close_matches(name.name.upper(), [one.upper() for one in names], 1, 0.6)
-        hint = f"; did you mean {next(one for one in names if one.upper() == near[0])}?" if near else ""
+        near = closest(name.name.upper(), [one.upper() for one in names])
+        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
         told = f"there is no column {name.name!r}{hint}; there are {', '.join(names) or 'none'}"
         if self.text[name.at : name.at + 1] == '"':
             told = f"there is no column {name.name!r}; a text stands in single quotes"
@@ -127,42 +132,54 @@ class Scope:
 
 
 class Compiled(msgspec.Struct):
-    """An expression as Python source, in which `names` stand for values."""
+    """An expression compiled to Python source, which refers to values through `Compiler.names`."""
 
     source: str
     type: SqlType
     has_null: bool = True
-    """Whether it may be NULL: what never is needs no look."""
+    """Whether the result can be NULL. If not, NULL checks are omitted."""
     is_sure: bool = True
-    """Whether all values are of this type: a column that nobody has declared may have brought others."""
+    """Whether all values are guaranteed to have `type`. An undeclared column may supply other types."""
 
     @property
     def sure_type(self) -> SqlType:
-        """What a column of these values can be declared as."""
+        """The type with which a column of these values can safely be declared."""
         return self.type if self.is_sure else UNKNOWN
 
     @property
     def may_be_anything(self) -> bool:
-        """NULL itself is something."""
+        """Whether the result can have any type. This is false for the NULL literal."""
         return self.type.name == ANY and self.source != "None"
 
 
 class Compiler:
-    """Compiles the expressions of one query: what they share has one set of names."""
+    """A compiler for the expressions of one query, which share a namespace."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
         self.names: dict[str, Any] = {}
         self._locals: list[dict[str, str]] = []
-        """The names of lambdas around the expression under way."""
+        """The parameters of the lambdas that enclose the current expression."""
         self._temporary = 0
 
     def compile(self, expression: syntax.Expression) -> Compiled:
-        """Raises SqlError at what cannot be."""
+        """Compile an expression to Python source.
+
+        Raises:
+            SqlError: The expression is invalid.
+        """
         return _PARTS[type(expression)](self, expression)
 
     def loop(self, sources: Sequence[str], result: str) -> Callable[..., list[Any]]:
-        """A function of columns, one for each name in `sources` (at least one), that gives a result for each row."""
+        """Build a function that takes columns and evaluates an expression for each row.
+
+        Args:
+            sources: The variable name for each column. At least one is required.
+            result: The Python source of the expression.
+
+        Raises:
+            SqlError: The expression is too complex for Python to compile.
+        """
         names = ", ".join(sources)
         rows = f"zip({', '.join(f'{name}s' for name in sources)})" if len(sources) > 1 else f"{names}s"
         arguments = ", ".join(f"{name}s" for name in sources)
@@ -170,12 +187,12 @@ class Compiler:
             made: Callable[..., list[Any]] = eval(
                 f"lambda {arguments}: [{result} for {names} in {rows}]", self.names
             )
-        except (SyntaxError, MemoryError, RecursionError):  # Python's own bounds for what is in brackets
+        except (SyntaxError, MemoryError, RecursionError):  # Python limits the nesting of parentheses.
             raise error_at(self.scope.text, 0, 1, "too many operators in one expression") from None
         return made
 
     def value(self, given: Any) -> str:
-        """A name that stands for a value of the statement."""
+        """Return Python source for a constant, binding it to a name unless it is None, a bool or an int."""
         if given is None or isinstance(given, (bool, int)):
             return repr(given)
         name = f"v{len(self.names)}"
@@ -186,7 +203,7 @@ class Compiler:
         self._temporary += 1
         return f"t{self._temporary}"
 
-    # -- parts ---------------------------------------------------------------------------------------------------------
+    # -- nodes -------------------------------------------------------------------------------------------
 
     def literal(self, node: syntax.Literal) -> Compiled:
         return Compiled(self.value(node.value), type_of_value(node.value), node.value is None)
@@ -243,12 +260,12 @@ class Compiler:
         type = type_of_arithmetic(sign, left.type, right.type)
         if sign in "+-*" and {left.type.name, right.type.name} <= {"INTEGER", "BIGINT", "DOUBLE"}:
             return self._made(both, f"{{}} {sign} {{}}".format, type)
-        if sign == "/" and type.name == "DOUBLE":  # whole numbers in such a column are no whole numbers
+        if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
             call = f"{self.value(divide_parts)}({{}}, {{}})".format
         return self._made(both, call, type, makes_null=True)
 
     def _as_moment(self, node: syntax.Expression, found: Compiled, other: Compiled) -> Compiled:
-        """A text of the statement that stands beside a moment: read once, not for each row."""
+        """Parse a string constant that is compared with a date or timestamp once, instead of per row."""
         if found.type != STRING or other.type.name not in MOMENTS:
             return found
         value = self.constant(node)
@@ -263,7 +280,7 @@ class Compiler:
         return Compiled(self.value(moment), type_of_value(moment), False)
 
     def constant(self, node: syntax.Expression) -> object:
-        """A value that stands in the statement, or beside it; None for anything else."""
+        """Return the value of a literal or parameter, or None for any other expression."""
         if isinstance(node, syntax.Parameter):
             if isinstance(self.scope.parameters, Values):
                 self.scope.parameters.are_fixed = True
@@ -278,7 +295,10 @@ class Compiler:
         *,
         makes_null: bool = False,
     ) -> Compiled:
-        """NULL if a part is; else `result` of the parts' sources, each of which it has once."""
+        """Apply `result` to the sources of the operands, evaluating to NULL if any operand is NULL.
+
+        `result` must use each source once.
+        """
         checks, sources = [], []
         for part in parts:
             name = self.temporary() if part.has_null else part.source
@@ -291,7 +311,7 @@ class Compiler:
         return Compiled(f"({source})", type, bool(checks) or makes_null, all(part.is_sure for part in parts))
 
     def _connected(self, node: syntax.Binary, sign: str) -> Compiled:
-        """All that one kind of AND or OR connects, side by side: chains are long where programs write them."""
+        """Compile a chain of ANDs or ORs into a flat expression, because generated SQL has long chains."""
         parts: list[syntax.Expression] = []
         left: syntax.Expression = node
         while isinstance(left, syntax.Binary) and left.operator == sign:
@@ -325,7 +345,7 @@ class Compiler:
 
     def contained(self, node: syntax.In) -> Compiled:
         operand = self.compile(node.operand)
-        if not node.values:  # what a query in brackets has not found
+        if not node.values:  # A subquery returned no rows.
             return Compiled(f"({node.is_not})", BOOLEAN, False)
         values = [self._as_moment(value, self.compile(value), operand) for value in node.values]
         constants = [self.constant(value) for value in node.values]
@@ -352,7 +372,8 @@ class Compiler:
         return Compiled(f"(None if {nothing} else {found})", BOOLEAN)
 
     def is_null(self, node: syntax.IsNull) -> Compiled:
-        found = f"({self.temporary()} := {self.compile(node.operand).source})"  # Python warns of `1 is None`
+        # Python warns about `1 is None`.
+        found = f"({self.temporary()} := {self.compile(node.operand).source})"
         return Compiled(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> Compiled:
@@ -420,7 +441,7 @@ class Compiler:
     def call(self, node: syntax.Call) -> Compiled:
         given = list(node.arguments)
         if node.name in PATTERN_FIRST and len(given) > 1 and not isinstance(given[0], _CONSTANTS):
-            given[:2] = given[1], given[0]  # as everybody else has them
+            given[:2] = given[1], given[0]  # Other databases take the string first.
         arguments = [self.compile(argument) for argument in given]
         found = find_function(node.name, [argument.type for argument in arguments])
         if isinstance(found, str):
@@ -431,7 +452,7 @@ class Compiler:
         return Compiled(source, found.type, is_sure=is_sure)
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
-        """What is wrong with a text of the statement is told before any row is looked at."""
+        """Validate constant time units and regular expressions before any row is read."""
         if name not in TAKE_UNITS and not name.startswith("REGEXP_"):
             return
         constants = [self.constant(argument) for argument in arguments]
@@ -448,7 +469,7 @@ class Compiler:
             raise self.scope.error(arguments[0], str(error)) from None
 
     def over(self, node: syntax.Over) -> Compiled:
-        """Its type: whoever answers has a column for it."""
+        """Type-check a window function call. The query executor computes its column separately."""
         given = [one for one in node.arguments if not isinstance(one, syntax.Star)]
         for one in (*node.partition_by, *(each.expression for each in node.order_by)):
             self.compile(one)
@@ -460,7 +481,7 @@ class Compiler:
     def subquery(self, node: syntax.Subquery) -> Compiled:
         raise self.scope.error(node, "a query in brackets is not possible here")
 
-    # -- types ---------------------------------------------------------------------------------------------------------
+    # -- types -------------------------------------------------------------------------------------------
 
     def _check(self, node: syntax.Node, found: Compiled, wanted: str) -> None:
         if found.type.name not in (wanted, ANY):
@@ -478,19 +499,23 @@ class Compiler:
         if {left.name, right.name} <= {"STRING", *MOMENTS, "TIME", "BIGINT", "INTEGER"} and (
             {left.name, right.name} & {"DATE", "TIME", "TIMESTAMP"}
         ):
-            return  # a moment and its text, or its ms
+            return  # Dates and times can be compared with strings and epoch milliseconds.
         raise self.scope.error(node, f"{left} and {right} cannot be compared; CAST one of them")
 
 
 def value_of(text: str, expression: syntax.Expression, parameters: Sequence[Any]) -> Any:
-    """The value of an expression that stands alone, and names no column. Raises SqlError."""
+    """Evaluate an expression that refers to no columns.
+
+    Raises:
+        SqlError: The expression is invalid.
+    """
     compiler = Compiler(Scope(text, [], parameters))
     (found,) = compiler.loop(["row"], compiler.compile(expression).source)([0])
     return found
 
 
 def _is_same_kind(left: SqlType, right: SqlType) -> bool:
-    """Whether Python compares them as SQL does."""
+    """Return whether Python's comparison operators have SQL semantics for these types."""
     return (left.is_number and right.is_number) or (left.name == right.name != ANY)
 
 

@@ -1,6 +1,7 @@
-"""Log lines as columns: the formats that log files commonly have, by name, and which of them some lines have.
+"""Detect common log file formats and parse log lines into columns.
 
-A line in another format, such as one of a stack trace, has NULL in all columns; `value` has it whole.
+A line that does not match the format, such as part of a stack trace, is NULL in every parsed column. The
+`value` column still contains the entire line.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from streamlog.sql.functions.moments import to_timestamp
+from streamlog.sql.functions.timestamps import to_timestamp
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _MOMENT: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
@@ -37,13 +38,13 @@ FORMATS: Final[dict[str, re.Pattern[str]]] = {
         r"(?P<message>.*)",
     }.items()
 }
-"""By name: a pattern whose groups are the columns. The first that fits is taken."""
+"""The pattern of each format, by name. Its named groups are the columns. The first matching format wins."""
 WHOLE: Final = ("status", "bytes", "pid")
-"""Columns that are numbers."""
+"""The names of the integer columns."""
 
 
 def format_of(lines: Sequence[str]) -> str | None:
-    """The name of the format that at least half of these lines have."""
+    """Return the name of the first format that matches at least half of the lines, or None."""
     for name, pattern in FORMATS.items():
         if lines and 2 * sum(pattern.fullmatch(line) is not None for line in lines) >= len(lines):
             return name
@@ -51,14 +52,21 @@ def format_of(lines: Sequence[str]) -> str | None:
 
 
 def columns_of(format: str) -> list[str]:
-    """The names of a format's columns, in their order."""
+    """Return the column names of a format, in order."""
     return list(FORMATS[format].groupindex)
 
 
 def read(
     lines: Sequence[str | None], format: str, names: Sequence[str], times_ms: Sequence[int]
 ) -> list[list[str | int | datetime | None]]:
-    """Some columns of these lines. times_ms: when each was written, for those that do not say the year."""
+    """Parse log lines and return the requested columns.
+
+    Args:
+        lines: The log lines.
+        format: A key of `FORMATS`.
+        names: The columns to return.
+        times_ms: The record timestamp of each line, used to infer the year if the format omits it.
+    """
     match, groups = FORMATS[format].fullmatch, FORMATS[format].groupindex
     found = [None if line is None else match(line) for line in lines]
     columns: list[list[str | int | datetime | None]] = []
@@ -76,7 +84,7 @@ def _number(text: str | None) -> int | None:
     return int(text) if text is not None and text.isdecimal() else None
 
 
-# -- times -------------------------------------------------------------------------------------------------------------
+# -- timestamps ------------------------------------------------------------------------------------------
 
 _MONTHS: Final = {
     name: f"{number:02d}"
@@ -87,7 +95,7 @@ _MONTHS: Final = {
 
 
 def _of_apache_error(text: str) -> str:
-    """Sun Dec 04 04:47:44 2005"""
+    """Convert a timestamp such as `Sun Dec 04 04:47:44 2005` to ISO format."""
     _, month, day, clock, year = text.split()
     return f"{year}-{_MONTHS[month]}-{day:0>2} {clock}"
 
@@ -104,7 +112,7 @@ _AS_ISO: Final[dict[str, Callable[[str], str]]] = {
 
 
 def _moments(texts: Sequence[str | None], format: str, times_ms: Sequence[int]) -> list[datetime | None]:
-    known: dict[Any, datetime | None] = {}  # many lines are of the same second
+    known: dict[Any, datetime | None] = {}  # Many lines share the same timestamp.
     found: list[datetime | None] = []
     for text, time_ms in zip(texts, times_ms, strict=True):
         if text is None:
@@ -124,12 +132,15 @@ def _moment(text: str, format: str, time_ms: int | None) -> datetime | None:
             return _last(text, to_timestamp(time_ms))
         iso = _AS_ISO.get(format, str)(text)
         return to_timestamp(f"20{iso}" if iso[2:3] in "/-" else iso)
-    except (ValueError, KeyError):  # 31 February, or another language
+    except (ValueError, KeyError):  # An invalid date such as 31 February, or a non-English month.
         return None
 
 
 def _last(text: str, written: datetime) -> datetime:
-    """`Dec 10 06:55:46` as it was last, when it was written; clocks may be a day apart."""
+    """Resolve a timestamp without a year, such as `Dec 10 06:55:46`, to its last occurrence at `written`.
+
+    Up to one day of clock skew is tolerated.
+    """
     month, day, clock = text.split()
     found = to_timestamp(f"{written.year}-{_MONTHS[month]}-{day:0>2} {clock}")
     return found.replace(year=found.year - 1) if (found - written).days >= 1 else found

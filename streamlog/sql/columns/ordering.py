@@ -1,4 +1,4 @@
-"""Rows of columns, put in order and into groups."""
+"""Sort and group rows that are stored as columns."""
 
 from __future__ import annotations
 
@@ -11,38 +11,44 @@ from streamlog.sql.functions.identity import are_several, kinds_of, written_out
 
 
 def ordered(columns: Sequence[Sequence[Any]], how: Sequence[syntax.Order]) -> list[int]:
-    """The places of rows in their order."""
+    """Return the row indexes in sorted order."""
     places = list(range(len(columns[0])))
     for column, one in reversed(list(zip(columns, how, strict=True))):
         there = [place for place in places if column[place] is not None]
         nulls = [place for place in places if column[place] is None] if len(there) < len(places) else []
         try:
             there.sort(key=column.__getitem__, reverse=one.is_descending)
-        except TypeError:  # values of several kinds
+        except TypeError:  # The column has mixed types.
             there.sort(key=[_rank(value) for value in column].__getitem__, reverse=one.is_descending)
         places = [*nulls, *there] if one.nulls_first else [*there, *nulls]
     return places
 
 
 def _rank(value: Any) -> tuple[str, Any]:
-    """By kind, then by value: numbers, then texts."""
+    """Return a sort key for mixed types that orders by type and then by value, numbers before strings."""
     if isinstance(value, (int, float, Decimal)):
         return "number", value
     return type(value).__name__, value if isinstance(value, str) else str(value)
 
 
 class GroupKeys:
-    """What rows are grouped by, block by block: equal keys are one group."""
+    """A builder of grouping keys, block by block. Rows with equal keys belong to the same group."""
 
     def __init__(self, is_written_out: Sequence[bool]) -> None:
-        """is_written_out: for each column whether it has values of several kinds."""
+        """`is_written_out` specifies for each column whether it has mixed types and must be serialized."""
         self._is_written_out = list(is_written_out)
         self._kinds: list[set[type]] = [set() for _ in is_written_out]
         self._values: list[dict[Any, Any]] = [{} for _ in is_written_out]
-        """What stands behind keys that are no values themselves; of several the last one."""
+        """For each column, the last original value seen for each serialized key."""
 
     def of(self, columns: Sequence[Sequence[Any]], count: int, is_plain: bool = False) -> list[Any]:
-        """The keys of more rows. is_plain: there is one column, and its values are the keys; else these are tuples."""
+        """Return the grouping keys of a block of rows.
+
+        Args:
+            columns: The grouping columns.
+            count: The number of rows.
+            is_plain: Use the values of the only column as keys, instead of tuples.
+        """
         found = [self._column(number, column) for number, column in enumerate(columns)]
         if is_plain:
             return list(found[0])
@@ -58,18 +64,21 @@ class GroupKeys:
         return written
 
     def mixed(self) -> GroupKeys | None:
-        """What to begin again with, behind the last row: a column has turned out to have values of several kinds."""
+        """Return a new builder to regroup with if a column turned out to have mixed types, or else None.
+
+        Call this after the last row.
+        """
         is_mixed = list(map(are_several, self._kinds))
         return GroupKeys(is_mixed) if any(is_mixed) and is_mixed != self._is_written_out else None
 
     def values(self, number: int, keys: Sequence[Any]) -> Sequence[Any]:
-        """The values of a column that its part of some keys stands for."""
+        """Return the original values of column `number`, given that column's component of each key."""
         known = self._values[number]
         return [known.get(one, one) for one in keys] if known else keys
 
 
 def keys_of(columns: Sequence[Sequence[Any]], count: int) -> list[tuple[Any, ...]]:
-    """What each row is grouped by, where all of them are there."""
+    """Return the grouping key of each row, for input that is available as a single block."""
     keys = GroupKeys([False] * len(columns))
     found = keys.of(columns, count)
     mixed = keys.mixed()

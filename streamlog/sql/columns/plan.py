@@ -1,7 +1,7 @@
-"""What all queries have in common: their plan, and expressions over blocks of columns.
+"""Query plans and expression evaluation over column blocks, shared by all kinds of queries.
 
-Each expression is compiled once for the types that a block's columns have indeed, so a column of whole numbers without
-NULL is compared as Python compares numbers.
+Each expression is compiled once per combination of the actual column types in a block. For example, an
+integer column without NULLs is compared with Python's native operators.
 """
 
 from __future__ import annotations
@@ -29,37 +29,37 @@ if TYPE_CHECKING:
     from typing import TypeGuard
 
 WINDOW_COLUMNS: Final = ("windowstart", "windowend")
-"""Of a group in a window, in ms; the end is the first ms that is not in it."""
+"""The columns that hold the bounds of a window, in milliseconds. The end is exclusive."""
 
 
 Named = tuple["str | None", str]
-"""The source of a column, and its name there."""
+"""The source of a column and the column's name within that source."""
 
 
 class Table(Protocol):
-    """What can be asked: a topic, or several that are joined."""
+    """The input of a query: a topic or a join of several topics."""
 
     @property
     def named(self) -> Mapping[str, Named] | None:
-        """Of joined ones: what each column is called."""
+        """For a join, the source and original name of each column. Otherwise None."""
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
-        """All that may be named."""
+        """All columns that a query can refer to, with their types."""
 
     @property
     def shown(self) -> Sequence[str]:
-        """What `*` stands for."""
+        """The columns that `*` expands to."""
 
     def look_at_all(self) -> bool:
-        """Find what only late records have. Whether there was more to look at."""
+        """Scan beyond the sample for more columns, and return whether there were more records to scan."""
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        """Columns, block by block. follows: go on with what comes."""
+        """Yield the row count and columns of each block. If `follows` is true, wait for new records."""
 
 
 class Expressions:
-    """Expressions over columns, compiled for the types of each block."""
+    """An evaluator of expressions over columns, which compiles them for the types of each block."""
 
     def __init__(
         self,
@@ -69,17 +69,25 @@ class Expressions:
         source: str | None = None,
         named: Mapping[str, Named] | None = None,
     ) -> None:
-        """source: the name that may stand before a column.   named: of each column, where there are several sources."""
+        """Create an evaluator.
+
+        Args:
+            text: The SQL text, for error messages.
+            columns: The type of each column.
+            parameters: The values of the `?` placeholders.
+            source: The name that can qualify a column.
+            named: The source and name of each column, if there are several sources.
+        """
         self._text, self._columns, self._parameters = text, columns, parameters
         self.named = named or {name: (source, name) for name in columns}
         self._loops: dict[Any, Callable[..., list[Any]]] = {}
         self._used: dict[int, tuple[syntax.Expression, list[str]]] = {}
-        """What expressions name that were computed before."""
+        """A cache of the columns that each previously evaluated expression refers to."""
         self._places = {name: f"c{number}" for number, name in enumerate(columns)}
         self._by_place = {place: name for name, place in self._places.items()}
 
     def scope(self, types: Mapping[str, tuple[SqlType, bool]] | None = None) -> Scope:
-        """What may be named; types: as a block has them."""
+        """Return the scope for name resolution, using the actual `types` of a block if they are given."""
         known = [
             (source, Known(shown, self._places[name], *(types or {}).get(name, (self._columns[name], True))))
             for name, (source, shown) in self.named.items()
@@ -87,20 +95,20 @@ class Expressions:
         return Scope(self._text, known, self._parameters)
 
     def check(self, expression: syntax.Expression) -> Compiled:
-        """Raises SqlError for what cannot be computed of these columns."""
+        """Type-check an expression against these columns, and raise `SqlError` if it is invalid."""
         return Compiler(self.scope()).compile(expression)
 
     def with_more(self, columns: Mapping[str, SqlType]) -> Expressions:
-        """The same, with more columns."""
+        """Return a new evaluator with additional columns."""
         named = {**self.named, **{name: (None, name) for name in columns}}
         return Expressions(self._text, {**self._columns, **columns}, self._parameters, named=named)
 
     def constant(self, expression: syntax.Expression) -> Any:
-        """The value that stands in the statement, or beside it; None for anything else."""
+        """Return the value of a literal or parameter, or None for any other expression."""
         return Compiler(self.scope()).constant(expression)
 
     def used(self, expressions: Sequence[syntax.Expression]) -> list[str]:
-        """The columns that they name."""
+        """Return the names of the columns that the expressions refer to."""
         scope = self.scope()
         names: list[str] = []
         for expression in expressions:
@@ -108,7 +116,7 @@ class Expressions:
         return list(dict.fromkeys(names))
 
     def bind(self, parameters: Sequence[Any]) -> None:
-        """Other values for each `?`, of the same kinds."""
+        """Bind new values to the `?` placeholders. They must have the same types as the previous values."""
         self._parameters = parameters
         values = {f"p{number}": value for number, value in enumerate(parameters)}
         for loop in self._loops.values():
@@ -117,7 +125,7 @@ class Expressions:
     def compute(
         self, expression: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
     ) -> Sequence[Any]:
-        """A result for each row of a block."""
+        """Evaluate an expression for each row of a block."""
         known = self._used.get(id(expression))
         if known is None:
             known = self._used[id(expression)] = expression, self.used([expression])
@@ -130,7 +138,7 @@ class Expressions:
         if loop is None:
             try:
                 loop = self._loop(expression, names, types)
-            except SqlError:  # nobody has declared them: here all are texts, and numbers in another block
+            except SqlError:  # An undeclared column may hold strings in this block and numbers in another.
                 loop = self._loop(expression, names, dict.fromkeys(names, (UNKNOWN, True)))
             self._loops[key] = loop
         try:
@@ -148,14 +156,14 @@ class Expressions:
 
 
 class Selected(msgspec.Struct):
-    """A column of the result."""
+    """A column of the query result."""
 
     name: str
     expression: syntax.Expression
 
 
 class Folded(msgspec.Struct):
-    """An aggregate of a query: a kind, and what it is of."""
+    """An aggregate call in a query: the aggregate function and its arguments."""
 
     about: SqlAggregate
     aggregate: Aggregate
@@ -163,16 +171,16 @@ class Folded(msgspec.Struct):
     type: SqlType
     constants: tuple[Any, ...] = ()
     takes_numbers: bool = False
-    """Whether what is no number counts for nothing."""
+    """Whether non-numeric values are ignored."""
     types: tuple[SqlType, ...] = ()
-    """Of the arguments."""
+    """The types of the arguments."""
 
 
 class Plan:
-    """A query, checked: the columns of its result, and the groups and aggregates that these are made of."""
+    """A validated query: its result columns, and the groups and aggregates that they are computed from."""
 
     def __init__(self, text: str, query: syntax.Query, table: Table, parameters: Sequence[Any]) -> None:
-        """Raises SqlError."""
+        """Validate and plan a query, raising `SqlError` if it is invalid."""
         self.text, self.query = text, query
         source = query.source.alias or query.source.name
         self.rows = Expressions(text, table.columns, parameters, source, table.named)
@@ -185,7 +193,7 @@ class Plan:
         known = {name.upper() for _, name in self.rows.named.values()}
 
         def resolved(expression: syntax.Expression) -> syntax.Expression:
-            """The column of the result that GROUP BY, HAVING and ORDER BY may name, by its name or place."""
+            """Resolve an alias or ordinal in GROUP BY, HAVING or ORDER BY to its select expression."""
             if isinstance(expression, syntax.Literal) and type(expression.value) is int:
                 if not 0 < expression.value <= len(self.selected):
                     raise error_at(
@@ -241,7 +249,7 @@ class Plan:
                 )
 
     def _check_functions(self) -> None:
-        """A function that is not there is told before what would be wrong with its arguments."""
+        """Report an unknown function before any errors in its arguments."""
         for part in own_parts_of(self.query):
             if isinstance(part, syntax.Call) and part.name not in AGGREGATES and not is_function(part.name):
                 raise error_at(self.text, part.at, part.width, unknown_function(part.name, AGGREGATES))
@@ -261,7 +269,7 @@ class Plan:
         return found
 
     def _all(self, star: syntax.Star, table: Table) -> list[Selected]:
-        """What `*` or `c.*` stands for."""
+        """Expand `*` or `c.*` into result columns."""
         found = []
         for column in table.shown:
             source, name = self.rows.named[column]
@@ -272,10 +280,10 @@ class Plan:
             raise error_at(self.text, star.at, star.width, f"there is no source {star.source!r}")
         return found
 
-    # -- groups --------------------------------------------------------------------------------------------------------
+    # -- grouping ----------------------------------------------------------------------------------------
 
     def _fold(self) -> None:
-        """Say all behind the groups in terms of these and of aggregates."""
+        """Rewrite SELECT, HAVING and ORDER BY in terms of the grouping keys and aggregates."""
         types: dict[str, SqlType] = {}
         places: dict[Any, str] = {}
         for name in WINDOW_COLUMNS if self.query.window is not None else ():
@@ -310,7 +318,7 @@ class Plan:
             self.results.check(self.having)
 
     def _folded(self, node: syntax.Call) -> Folded:
-        """Raises SqlError."""
+        """Validate and plan an aggregate call, raising `SqlError` if its arguments are invalid."""
         about = AGGREGATES[node.name]
         given = node.arguments
         if node.name == "COUNT" and (not given or isinstance(given[0], syntax.Star)):
@@ -356,7 +364,7 @@ class Plan:
 
     @property
     def inputs(self) -> list[syntax.Expression]:
-        """All that is computed of the rows of the table."""
+        """All expressions that are evaluated on the input rows."""
         if self.is_grouped:
             found = [*self.groups, *(one for fold in self.folds for one in fold.arguments)]
         else:
@@ -367,7 +375,11 @@ class Plan:
 def follow(
     text: str, query: syntax.Query, table: Table, parameters: Sequence[Any]
 ) -> tuple[list[str], Callable[[], Generator[Row, None, None]]]:
-    """The names of a query's columns, and its rows: first those that are there, then each that comes."""
+    """Plan a push query that reads directly from its source.
+
+    Returns:
+        The column names, and a generator function that yields existing rows and then new ones as they arrive.
+    """
     plan = Plan(text, query, table, parameters)
     if query.partition_by:
         told = "EMIT CHANGES gives rows as they come; CREATE STREAM ... AS SELECT, and follow that stream"
@@ -385,7 +397,7 @@ def follow(
 def chosen_rows(
     plan: Plan, table: Table, names: Sequence[str], follows: bool = False
 ) -> Iterator[tuple[int, Block]]:
-    """The blocks with these columns, without the rows that WHERE leaves out."""
+    """Yield blocks of the named columns, keeping only the rows that satisfy WHERE."""
     where = plan.query.where
     for count, block in table.blocks(names, follows):
         if where is not None:
@@ -397,7 +409,7 @@ def chosen_rows(
 
 
 def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequence[Any]:
-    """What an aggregate is of, for each row."""
+    """Evaluate the arguments of an aggregate for each row."""
     given = [rows.compute(one, block, count) for one in fold.arguments]
     if fold.takes_numbers:
         given = [numbers_only(column, type) for column, type in zip(given, fold.types, strict=True)]
@@ -407,7 +419,7 @@ def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Seque
 
 
 def _different(names: list[str]) -> list[str]:
-    """The same names, with a number behind those that come again."""
+    """Make names unique by appending a numeric suffix to duplicates."""
     found: list[str] = []
     for name in names:
         number, unique = 1, name

@@ -1,15 +1,15 @@
-"""Topics as tables: the columns that their records have, found by looking at them, and these columns, block by block.
+"""Read topics as tables: infer the columns from the records, and decode them block by block.
 
+    Record value                                                      Columns
     {"level": "INFO", "ms": 4}                                        level, ms
-    [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message      (see `log_lines`)
-    anything                                                          value
+    [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message (see `log_lines`)
+    anything else                                                     value
 
-`key`, `value`, `rowtime`, `rowpartition`, `rowoffset` and `headers` are there for all of them.
+Every topic also has the columns `key`, `value`, `rowtime`, `rowpartition`, `rowoffset` and `headers`.
 
 Invariants:
- 1. A record that does not decode, or lacks a field, is a row with NULL there: a query over what is in a topic does not
-    fail at one of its records.
- 2. Only the fields that a query names are decoded.
+ 1. A field that is missing or cannot be decoded is NULL, so a malformed record never fails a pull query.
+ 2. Only the fields that a query refers to are decoded.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 SAMPLE_RECORDS: Final = 1_000
 Block = dict[str, Sequence[Any]]
-"""Columns by name, all equally long."""
+"""Columns by name, all of the same length."""
 
 OF_RECORDS: Final[dict[str, SqlType]] = {
     "key": UNKNOWN,
@@ -70,7 +70,7 @@ _FIELDS: Final = {"key": "key", "rowtime": "timestamp", "headers": "headers"}
 
 
 class Values:
-    """How the values of a topic are read. This kind: as texts, without columns of their own."""
+    """A decoder for record values. This base class reads them as strings and defines no columns."""
 
     columns: dict[str, SqlType]
     needs_times = False
@@ -81,16 +81,16 @@ class Values:
     def read(
         self, values: list[bytes | None], names: Sequence[str], times_ms: Sequence[int] = ()
     ) -> list[Sequence[Any]]:
-        """Some of the columns. times_ms: of the records, where `needs_times` says so."""
+        """Decode the named columns. `times_ms` holds the record timestamps if `needs_times` is true."""
         return []
 
     def whole(self, values: list[bytes | None]) -> Sequence[Any]:
-        """The values themselves."""
+        """Decode the entire values, for the `value` column."""
         return texts(values)
 
 
 class LineValues(Values):
-    """Log lines in a known format."""
+    """A decoder for log lines in a known format."""
 
     def __init__(self, format: str) -> None:
         self.format = format
@@ -106,19 +106,19 @@ class LineValues(Values):
 
 
 def _lines(values: list[bytes | None]) -> Sequence[str | None]:
-    """Values as lines without their ends."""
+    """Decode values as lines of text, without line endings or color codes."""
     try:
         text = b"\n".join(values).decode()  # type: ignore[arg-type]
         lines = text.split("\n")
         if len(lines) == len(values) and "\r" not in text and "\x1b" not in text:
             return lines
-    except (TypeError, UnicodeDecodeError):  # one without a value, or in another encoding
+    except (TypeError, UnicodeDecodeError):  # A value is null or is not UTF-8.
         pass
     return [None if value is None else _line(value) for value in values]
 
 
 _COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")
-"""What programs write for a terminal."""
+"""ANSI color escape sequences."""
 
 
 def _line(value: bytes) -> str:
@@ -130,12 +130,12 @@ _NO_FIELD: Final = re.compile(r'["\\\x00-\x1f]')
 
 
 def can_be_field(name: str) -> bool:
-    """Whether msgspec knows fields that are called so. Others are looked up in the whole object."""
+    """Return whether msgspec accepts this field name. Other fields require decoding the entire object."""
     return _NO_FIELD.search(name) is None
 
 
 class JsonValues(Values):
-    """JSON objects."""
+    """A decoder for JSON objects."""
 
     def __init__(self, columns: dict[str, SqlType], nonce: str, is_declared: bool = False) -> None:
         self.columns = columns
@@ -154,7 +154,7 @@ class JsonValues(Values):
         if not self._is_declared:
             return columns
         for number, name in enumerate(names):
-            if None in columns[number]:  # declared as PAGE, stored as page
+            if None in columns[number]:  # The case may differ: declared as PAGE, stored as page.
                 columns[number] = [item(row, name) for row in self.whole(values)]
             columns[number] = from_texts(columns[number], self.columns[name])
         return columns
@@ -170,7 +170,7 @@ class JsonValues(Values):
         return [_reader_of(f"f{number}")(rows) for number in range(len(names))]
 
     def _fields_as(self, names: Sequence[str]) -> tuple[Any, Format]:
-        """A type with these fields, and what decodes it."""
+        """Create a struct type with the named fields, and a format that decodes it."""
         places = [f"f{number}" for number in range(len(names))]
         fields: Any = msgspec.defstruct(
             "Fields",
@@ -185,7 +185,7 @@ class JsonValues(Values):
 
 
 class DelimitedValues(Values):
-    """Lines of fields with a delimiter between them."""
+    """A decoder for delimited text, such as CSV."""
 
     def __init__(self, columns: dict[str, SqlType], delimiter: str) -> None:
         self.columns, self._delimiter = columns, delimiter
@@ -205,12 +205,12 @@ class DelimitedValues(Values):
 
         try:
             return next(reader([line], delimiter=self._delimiter), [])
-        except Error:  # several lines, or a field that is too long
+        except Error:  # The value has several lines, or a field is too long.
             return []
 
 
 class PlainValues(Values):
-    """One column, as Kafka's serializers write it."""
+    """A decoder for a single column written by Kafka's primitive serializers."""
 
     def __init__(self, columns: dict[str, SqlType]) -> None:
         self.columns = columns
@@ -222,14 +222,20 @@ class PlainValues(Values):
 
 
 NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
-"""Kafka's serializers of numbers."""
+"""The `struct` formats of Kafka's numeric serializers."""
 
 
 _NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?")
 
 
 def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False) -> Sequence[Any]:
-    """Bytes that hold one value each. is_binary: numbers are as Kafka's serializers write them, where they can be."""
+    """Decode byte strings that each hold a single value.
+
+    Args:
+        column: The raw values.
+        type: The SQL type to convert them to.
+        is_binary: Prefer Kafka's binary encoding over text for numbers that have the right size.
+    """
     if type.name == "BYTES":
         return column
     if type.name not in NUMBERS:
@@ -240,7 +246,7 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
             if len(found) == len(column):
                 return identifying(found, type)
         except (TypeError, msgspec.DecodeError):
-            pass  # bytes, or NULL among them
+            pass  # The column contains binary data or NULLs.
     size = calcsize(NUMBERS[type.name])
     values = [
         unpack(NUMBERS[type.name], one)[0]
@@ -252,7 +258,7 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
 
 
 def _value(data: bytes | None) -> Any:
-    """What JSON says, or the text itself."""
+    """Decode a value as JSON, falling back to plain text."""
     try:
         return None if data is None else msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -263,7 +269,7 @@ _PYTHON: Final = {"INTEGER": int, "BIGINT": int, "DOUBLE": float, "STRING": str,
 
 
 def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
-    """Values of keys as a type: they say which row it is, so 5.5 does not become a whole number, nor does '5.5'."""
+    """Convert key values to a type. Keys identify rows, so 5.5 and '5.5' are not truncated to integers."""
     found = conformed(column, to)
     if found is column or to.name not in ("INTEGER", "BIGINT"):
         return found
@@ -274,32 +280,32 @@ def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
 
 
 def _exact(value: Any, whole: int) -> int | float:
-    """The whole number that a value was taken for, if it is that."""
+    """Return `whole` if it equals the original value, or else the original value as a float."""
     number = Decimal(value.strip()) if isinstance(value, str) else value
     return whole if number == whole else float(number)
 
 
 def conformed(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
-    """Values of the type that somebody has declared; NULL where that cannot be."""
+    """Cast values to a declared type. Values that cannot be cast become NULL."""
     if type == UNKNOWN or set(map(_type_of, column)) <= {_PYTHON.get(type.name), NoneType}:
         return column
     return [cast(one, type) for one in column]
 
 
 def from_texts(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
-    """The same of what JSON or a line holds."""
+    """Cast values from JSON or delimited text to a declared type, decoding base64 for BYTES."""
     return conformed(with_bytes(column, type), type)
 
 
 def with_bytes(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
-    """BYTES are base64 in JSON, and in lines."""
+    """Decode BYTES values, which are base64-encoded in JSON and delimited text."""
     return [_with_bytes(one, type) for one in column] if "BYTES" in str(type) else column
 
 
 def _with_bytes(value: Any, type: SqlType) -> Any:
     if type.name == "BYTES" and isinstance(value, str):
         try:
-            return b64decode("".join(value.split()), validate=True)  # some break its lines
+            return b64decode("".join(value.split()), validate=True)  # Some encoders wrap lines.
         except ValueError:
             return value
     if type.element is not None and isinstance(value, list):
@@ -313,16 +319,16 @@ def _with_bytes(value: Any, type: SqlType) -> Any:
 
 @lru_cache(1024)
 def _reader_of(field: str) -> Callable[[list[Any]], list[Any]]:
-    """A loop that takes a field of each row."""
+    """Return a function that extracts the given attribute from each row."""
     loop: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [row.{field} for row in rows]")
     return loop
 
 
 def decoded(format: Format, values: list[bytes | None]) -> list[Any]:
-    """All values; None for those that do not decode."""
+    """Decode all values, using None for those that cannot be decoded."""
     try:
         return format.decode(values)
-    except Exception:  # a Serde may raise anything
+    except Exception:  # A Serde can raise any exception.
         return [_decoded_one(format, value) for value in values]
 
 
@@ -334,7 +340,7 @@ def _decoded_one(format: Format, value: bytes | None) -> Any:
 
 
 def texts(column: Sequence[bytes | None]) -> list[Any]:
-    """Bytes as text; what is no UTF-8 stays bytes."""
+    """Decode values as UTF-8. Values that are not valid UTF-8 remain bytes."""
     try:
         return [None if one is None else one.decode() for one in column]
     except UnicodeDecodeError:
@@ -349,25 +355,25 @@ def _text(data: bytes) -> str | bytes:
 
 
 Found = str | dict[str, SqlType]
-"""The format of log lines, or the fields of JSON and their types."""
+"""An inferred schema: the name of a log format, or JSON fields and their types."""
 
 
 class Layout(msgspec.Struct):
-    """How a topic was declared."""
+    """The schema of a topic, which maps the parts of its records to columns."""
 
     values: Values
     keys: Keys | None = None
-    """The columns that are in the records' keys."""
+    """The columns that are stored in the record keys."""
     is_table: bool = False
-    """Whether only the newest record of each key counts."""
+    """Whether only the latest record for each key is a row."""
     shown: Sequence[str] = ()
-    """All columns, in their order."""
+    """The names of all columns, in order."""
     headers: Mapping[str, tuple[str | None, SqlType]] = {}
-    """Columns that are headers: of this name, or all of them."""
+    """The header name and type of each header column. A name of None selects all headers."""
 
 
 class TopicSource:
-    """A topic as a query sees it."""
+    """A topic as the input of a query."""
 
     def __init__(
         self,
@@ -378,10 +384,16 @@ class TopicSource:
         layout: Layout | None = None,
         remembered: Found | None = None,
     ) -> None:
-        """layout: None = found by looking at records.
+        """Create a source, sampling the topic if it has no declared schema.
 
-        remembered: what was found before, when a query was made: these columns stay what they were, whatever has come
-                    and gone since.
+        Args:
+            make_consumer: A factory for the consumers that read the topic.
+            topic: The name of the topic.
+            partitions: The number of partitions.
+            nonce: The nonce to pass to the value formats.
+            layout: The declared schema, or None to infer it from the records.
+            remembered: The schema that was inferred when the query was created. Its columns stay the same
+                regardless of the records added or deleted since.
         """
         self.name = topic
         self._make_consumer, self.partitions, self._nonce = make_consumer, partitions, nonce
@@ -391,11 +403,11 @@ class TopicSource:
 
     @property
     def named(self) -> None:
-        """Its columns are called as they are."""
+        """Always None, because the columns of a single topic keep their own names."""
 
     @property
     def found(self) -> Found | None:
-        """What is to be remembered of a topic that nobody has declared."""
+        """The inferred schema to store with a query, or None if the schema is declared or empty."""
         values = self._layout.values
         if self._is_declared or not values.columns:
             return None
@@ -403,22 +415,24 @@ class TopicSource:
 
     @property
     def is_declared(self) -> bool:
-        """Whether columns have the types that somebody has said."""
+        """Whether the column types were declared rather than inferred."""
         return self._is_declared
 
     def are_fields(self, names: Sequence[str]) -> bool:
-        """Whether all these columns are in the records' values."""
+        """Return whether all the named columns are fields of the record values."""
         return all(map(self._is_own, names))
 
     def rows_as(self, row: type[Any]) -> Format | None:
-        """What decodes values as such rows at once, if they are JSON objects."""
+        """Return a format that decodes values directly into `row`, or None if they are not JSON objects."""
         is_json = isinstance(self._layout.values, JsonValues)
         return format_of(row, "value", self._nonce) if is_json else None
 
     @property
     def columns(self) -> dict[str, SqlType]:
-        """All that a query may name. A column of all records wins over a field that is called like it, and loses
-        against a column that was declared.
+        """All columns that a query can refer to, with their types.
+
+        A built-in column takes precedence over an inferred field of the same name, and a declared column
+        takes precedence over a built-in one.
         """
         keys, own = self._layout.keys, self._layout.values.columns
         if keys is None:
@@ -429,23 +443,29 @@ class TopicSource:
 
     @property
     def shown(self) -> list[str]:
-        """What `*` stands for."""
+        """The columns that `*` expands to."""
         if self._is_declared:
             return list(self._layout.shown)
         own = [name for name in self._layout.values.columns if name not in OF_RECORDS]
         return [*(["key"] if self._has_keys else []), *(own or ["value"])]
 
     def look_at_all(self) -> bool:
-        """Find the fields of all records, also of those that come late and seldom. Whether there were more."""
+        """Infer the schema from all records, to find fields that the sample missed.
+
+        Returns:
+            Whether there were records beyond the sample to scan.
+        """
         if not self._is_sample:
             return False
         self._layout = Layout(self._found(None))
         return True
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        """The topic as it is now: how many rows a block has, and the columns that are asked for.
+        """Yield the current contents of the topic as pairs of a row count and a block.
 
-        follows: go on with the records that come; of a table, each change.
+        Args:
+            names: The columns to read.
+            follows: Continue with new records as they arrive. For a table, yield every change.
         """
         fields = {field for name in names if (field := self._field(name)) is not None}
         if self._layout.values.needs_times and "time" in names:
@@ -458,19 +478,19 @@ class TopicSource:
             yield len(part), self.block(part, names)
 
     def read_with(self, make_consumer: Callable[..., Consumer]) -> None:
-        """Have others make the consumers, who may close them."""
+        """Replace the consumer factory, so that the caller can track and close the consumers."""
         self._make_consumer = make_consumer
 
     def records(self) -> Iterator[Columns]:
-        """All records as they are, also those that delete rows of a table."""
+        """Return all raw records, including tombstones."""
         return self._parts({"key", "value", "timestamp", "headers"})
 
     def is_in_values(self, names: Sequence[str]) -> bool:
-        """Whether key and value of a record say all of these columns."""
+        """Return whether all the named columns can be read from the record key and value alone."""
         return all(self._field(name) in ("key", "value") for name in names)
 
     def _field(self, name: str) -> str | None:
-        """The part of a record that a column is in."""
+        """Return the name of the record field that stores a column."""
         if self._is_own(name) or name == "value":
             return "value"
         if name in self._layout.headers:
@@ -485,7 +505,7 @@ class TopicSource:
         return name in self._layout.values.columns and (self._is_declared or name not in OF_RECORDS)
 
     def block(self, part: Columns, names: Sequence[str]) -> Block:
-        """Some columns of records."""
+        """Decode the named columns from a batch of records."""
         own = [name for name in names if self._is_own(name)]
         values = part.values or []
         read = self._layout.values.read(values, own, part.timestamps or [0] * len(values)) if own else []
@@ -509,11 +529,11 @@ class TopicSource:
         return block
 
     def stream(self, app: Streams, names: Sequence[str]) -> Stream[Any, Any]:
-        """The records as bytes, for a query that goes on."""
+        """Return the topic as a stream of raw records, for a persistent or push query."""
         return app.stream(self.name)
 
     def columns_of(self, batch: Batch, names: Sequence[str]) -> Block:
-        """Some columns of the records of a step."""
+        """Decode the named columns from the batch of a stream processing step."""
         values: list[Any] = batch.records
         part = Columns(self.name, 0, range(len(values)), batch.timestamps, batch.stored_keys, values)
         if self.needs_headers(names) or {"rowoffset", "rowpartition"}.intersection(names):
@@ -527,11 +547,11 @@ class TopicSource:
         return self.block(part, names)
 
     def needs_headers(self, names: Sequence[str]) -> bool:
-        """Whether some of these columns are in the records' headers."""
+        """Return whether any of the named columns is read from the record headers."""
         return any(self._field(name) == "headers" for name in names)
 
     def _newest(self, fields: set[str]) -> Iterator[Columns]:
-        """The newest record of each key, without those that delete one."""
+        """Yield the latest record for each key, omitting deleted keys."""
         newest: dict[int, dict[bytes | None, tuple[Any, ...]]] = {}
         for part in self._parts(fields | {"timestamp", "headers"}):
             rows = zip(
@@ -557,10 +577,10 @@ class TopicSource:
                 yield from consumer.poll_columns(max_records=count, fields=fields)
 
     def _found(self, count: int | None) -> Values:
-        """The columns of so many records, or of all."""
+        """Infer the columns from about `count` records, or from all records if `count` is None."""
         seen = 0
         lines: list[bytes] = []
-        columns: dict[str, SqlType | None] = {}  # None: only NULL so far
+        columns: dict[str, SqlType | None] = {}  # None means that only NULLs have been seen.
         format = format_of("json", "value", self._nonce)
         for part in self._parts({"key", "value"}, count):
             there = [value for value in part.values or () if value is not None]
@@ -596,7 +616,7 @@ def _of_records(part: Columns, name: str) -> Sequence[Any]:
 
 
 def _header(part: Columns, name: str | None, type: SqlType) -> Sequence[Any]:
-    """The last header of a name, or all as names and values."""
+    """Return each record's last header called `name`, or all its headers if `name` is None."""
     every = part.headers or ()
     if name is None:
         return [[{"KEY": key, "VALUE": value} for key, value in one] for one in every]
@@ -607,7 +627,7 @@ WHOLE: Final = SqlType("BIGINT", may_have_fractions=True)
 
 
 def _type(value: Any) -> SqlType:
-    """Without what is in it: another record may have other fields there."""
+    """Return the type of a value without element or field types, which may differ between records."""
     found = type_of_value(value)
     if found.name in ("INTEGER", "BIGINT"):
         return WHOLE
@@ -615,7 +635,7 @@ def _type(value: Any) -> SqlType:
 
 
 def _both(known: SqlType | None, value: Any) -> SqlType | None:
-    """The type of a column in which another value is found."""
+    """Widen the inferred type of a column to include another value."""
     if value is None:
         return known
     found = _type(value)
@@ -637,7 +657,7 @@ KINDS: Final = {
 
 
 def exact_type(column: Sequence[Any], expected: SqlType) -> tuple[SqlType, bool]:
-    """The type that the values of a block have indeed, and whether NULL is among them."""
+    """Return the actual type of a column in one block, and whether the column contains NULL."""
     if isinstance(column, range):
         return BIGINT, False
     kinds = set(map(type, column))
@@ -646,6 +666,6 @@ def exact_type(column: Sequence[Any], expected: SqlType) -> tuple[SqlType, bool]
     if kinds == {int, float}:
         return DOUBLE, has_null
     found = KINDS.get(kinds.pop(), UNKNOWN) if len(kinds) == 1 else UNKNOWN
-    if found.is_number and expected.is_number:  # 5 in a column of 5.5 is 5.0
+    if found.is_number and expected.is_number:  # In a DOUBLE column, 5 is treated as 5.0.
         return (DOUBLE if expected.name == "DOUBLE" else found), has_null
     return (expected if found.name == expected.name else found), has_null

@@ -1,9 +1,10 @@
-"""Functions OVER rows: each row is told something of those around it.
+"""Window functions (OVER), which compute a value for each row from the rows around it.
 
-    SUM(ms) OVER (PARTITION BY page ORDER BY time)     of the rows with its page up to it, and to those of the same time
-    ... ROWS BETWEEN 6 PRECEDING AND CURRENT ROW       of it and the six before
+`SUM(ms) OVER (PARTITION BY page ORDER BY time)` covers the rows with the same page up to the current row,
+including rows with the same time. `ROWS BETWEEN 6 PRECEDING AND CURRENT ROW` limits the frame to the current
+row and the six before it.
 
-Not implemented: RANGE with numbers, GROUPS, EXCLUDE.
+Not implemented: RANGE with numeric offsets, GROUPS and EXCLUDE.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import keys_of, ordered
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
@@ -21,12 +23,12 @@ from streamlog.streams.rows.expressions import col
 
 
 class Part(msgspec.Struct):
-    """Rows that belong together, in their order."""
+    """The rows of one window partition, in sort order."""
 
     arguments: list[list[Any]]
     """The values of each argument."""
     peers: list[int]
-    """For each row the first one that is equal to it in the order."""
+    """For each row, the index of its first peer (the first row with the same sort key)."""
 
     def __len__(self) -> int:
         return len(self.peers)
@@ -43,7 +45,7 @@ def _shifted(sign: int) -> Callable[[Part], list[Any]]:
 
 
 def _whole(value: Any) -> int:
-    """Raises ValueError."""
+    """Return the value if it is an integer, or raise `ValueError`."""
     if type(value) is not int:
         raise ValueError(f"{value!r:.80} is not possible; allowed: a whole number, such as 1")
     return value
@@ -75,14 +77,17 @@ FUNCTIONS: Final[dict[str, tuple[Callable[[Part], list[Any]], SqlType | None, in
     "LAG": (_shifted(-1), None, 1, 3),
     "LEAD": (_shifted(1), None, 1, 3),
 }
-"""What they give, its type (None: that of the argument), and how many arguments they take."""
+"""The implementation, return type, and minimum and maximum argument count of each function.
+
+A return type of None means the type of the first argument.
+"""
 _ENDS: Final = {"FIRST_VALUE": 0, "LAST_VALUE": -1}
-"""Of the rows that a row looks at."""
+"""The index within the frame of the row that each function returns."""
 NAMES: Final = (*FUNCTIONS, *_ENDS)
 
 
 def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
-    """The type of a function over rows; a text says what is wrong with the call."""
+    """Return the result type of a window function, or an error message if the call is invalid."""
     if name in _ENDS:
         return types[0] if len(types) == 1 else f"{name} takes 1 argument, not {len(types)}"
     if name in FUNCTIONS:
@@ -94,10 +99,8 @@ def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
         return type or types[0]
     about = AGGREGATES.get(name)
     if about is None:
-        from difflib import get_close_matches
-
-        near = get_close_matches(name, [*NAMES, *AGGREGATES], 1, 0.6)
-        return f"there is no function {name} OVER rows" + (f"; did you mean {near[0]}?" if near else "")
+        near = closest(name, [*NAMES, *AGGREGATES])
+        return f"there is no function {name} OVER rows" + (f"; did you mean {near}?" if near else "")
     if not types and name == "COUNT":
         return BIGINT
     if mistake := about.mistake(name, len(types)):
@@ -106,7 +109,17 @@ def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
 
 
 def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]], count: int) -> list[Any]:
-    """A result for each row. compute: a column for an expression.   Raises ValueError, TypeError."""
+    """Evaluate a window function for each row.
+
+    Args:
+        node: The window function call.
+        compute: A function that evaluates an expression to a column.
+        count: The number of rows.
+
+    Raises:
+        ValueError: An argument has an invalid value.
+        TypeError: The values cannot be compared or aggregated.
+    """
     arguments = [list(compute(one)) for one in node.arguments if not isinstance(one, syntax.Star)]
     order = [compute(one.expression) for one in node.order_by]
     groups = keys_of([compute(one) for one in node.partition_by], count)
@@ -127,7 +140,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
 
 
 def _frames(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
-    """The rows that each row looks at: the first, and the end."""
+    """Return the start and exclusive end of each row's frame."""
     count = len(part)
     if node.rows is not None:
         low, high = node.rows
@@ -138,7 +151,7 @@ def _frames(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
             )
             for row in range(count)
         ]
-    ends = dict(zip(part.peers, range(1, count + 1), strict=True))  # the last of each kind
+    ends = dict(zip(part.peers, range(1, count + 1), strict=True))  # The end of each peer group.
     return [(0, ends[first]) for first in part.peers]
 
 

@@ -1,1 +1,1 @@
-"""SQL's types, and what functions, operators and aggregates do with their values."""
+"""SQL types, scalar functions, operators and aggregates."""

@@ -1,6 +1,7 @@
-"""SQL's aggregates, made of those of streams: the same folds count a topic once and a stream for ever.
+"""SQL aggregate functions, built on those of `streams` and shared by pull and persistent queries.
 
-NULL counts for nothing but COUNT(*). Of nothing COUNT is 0, lists are empty, and all others are NULL.
+All aggregates except COUNT(*) ignore NULL. For empty input, counts are 0, collections are empty, and all
+other aggregates are NULL.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from streamlog.streams.steps.aggregates import (
     collect,
     count,
     first,
+    halves,
     last,
     max_,
     min_,
@@ -32,25 +34,28 @@ from streamlog.streams.steps.aggregates import (
 
 
 class SqlAggregate(msgspec.Struct, frozen=True):
-    """An aggregate under its name. Arguments behind its columns are constants, such as the 3 of TOPK(ms, 3)."""
+    """The definition of a SQL aggregate function.
+
+    The column arguments come first. Any further arguments are constants, such as the 3 in `TOPK(ms, 3)`.
+    """
 
     make: Callable[..., Aggregate]
-    """From a selector and the constants."""
+    """A factory that takes a selector and the constants."""
     returns: SqlType | TypeRule
     of_nothing: Any = None
     columns: int = 1
     constants: int = 0
-    """At most."""
+    """The maximum number of constant arguments."""
     needs_constant: bool = False
     takes_numbers: bool = False
     compares: bool = False
-    """Whether it looks for the smallest or largest: values of several kinds are neither."""
+    """Whether the aggregate orders its values, which requires them to have comparable types."""
     constant: Callable[[Any], bool] = lambda value: type(value) is int and value > 0
-    """What a constant may be."""
+    """A predicate that validates a constant argument."""
     example: str = "a number, such as 3"
 
     def mistake(self, name: str, count: int) -> str | None:
-        """What is wrong with a call that has so many arguments."""
+        """Return an error message if `count` is not a valid number of arguments, or else None."""
         least = self.columns + self.needs_constant
         if least <= count <= self.columns + self.constants:
             return None
@@ -60,7 +65,7 @@ class SqlAggregate(msgspec.Struct, frozen=True):
 
 
 class _Values(Aggregate):
-    """How many values are not NULL."""
+    """The number of non-NULL values."""
 
     name = "count"
 
@@ -96,7 +101,7 @@ class _CountDistinct(_Distinct):
 
 
 class _OfDistinct(_Distinct):
-    """Another aggregate, of each value once."""
+    """Another aggregate, applied to the distinct values."""
 
     def __init__(self, argument: Selector, of: Aggregate) -> None:
         super().__init__(argument)
@@ -108,7 +113,7 @@ class _OfDistinct(_Distinct):
 
 
 class _Histogram(Aggregate):
-    """How often each value comes, by its text."""
+    """The number of occurrences of each value, keyed by its string form."""
 
     name = "histogram"
 
@@ -118,12 +123,15 @@ class _Histogram(Aggregate):
     def join(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
         return dict(Counter(state or {}) + Counter(partial))
 
+    def split(self, partial: dict[str, int]) -> tuple[Any, Any]:
+        return halves(partial)
+
     def remove(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
         return dict(Counter(state or {}) - Counter(partial))
 
 
 class _Top(Aggregate):
-    """The largest, the largest first."""
+    """The `limit` largest values, in descending order."""
 
     name = "topk"
     holds = 2
@@ -143,7 +151,7 @@ class _Top(Aggregate):
 
 
 class _Latest(Aggregate):
-    """The last ones, in their order."""
+    """The last `limit` values, in their original order."""
 
     name = "latest"
     holds = 2
@@ -160,7 +168,7 @@ class _Latest(Aggregate):
 
 
 class _Moments(Aggregate):
-    """Count, means and sums of squares around them: [n, mean x, mean y, xx, yy, xy], which two of can be joined."""
+    """Mergeable count, means and centered sums of products: [n, mean x, mean y, xx, yy, xy]."""
 
     name = "moments"
 
@@ -200,7 +208,7 @@ class _Variance(_Moments):
 
 
 class _Percentile(Aggregate):
-    """The value that a part of all values is below; between two of them, so far from the one to the other."""
+    """A percentile, interpolated linearly between adjacent values unless `is_one_of_them` is true."""
 
     name = "percentile"
     holds = 2
@@ -225,7 +233,7 @@ class _Percentile(Aggregate):
 
 
 class _Mode(Aggregate):
-    """The value that comes most often; the first of several."""
+    """The most frequent value. In a tie, the value that was seen first wins."""
 
     name = "mode"
 
@@ -241,12 +249,15 @@ class _Mode(Aggregate):
             counts.setdefault(key, [value, 0])[1] += times
         return list(counts.values())
 
+    def split(self, partial: list[list[Any]]) -> tuple[Any, Any]:
+        return halves(partial)
+
     def result(self, state: list[list[Any]]) -> Any:
         return max(state, key=lambda one: int(one[1]))[0]
 
 
 class _At(Aggregate):
-    """The first value where another one is largest, or smallest."""
+    """The value from the first row in which a second argument is largest or smallest (ARG_MAX, ARG_MIN)."""
 
     name = "at"
 
@@ -265,7 +276,7 @@ class _At(Aggregate):
 
 
 class _Texts(Aggregate):
-    """Texts with another one between them."""
+    """The values as strings, joined with a separator."""
 
     name = "string_agg"
     holds = 2
@@ -295,9 +306,9 @@ _NUMBERS: Final[set[type]] = {int, float, Decimal, type(None)}
 
 
 def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any]:
-    """What nobody has declared may be no number: it counts for nothing then. TRUE is 1.
+    """Replace non-numeric values, which can occur in undeclared columns, with NULL. TRUE becomes 1.
 
-    A DECIMAL among DOUBLEs is one: nothing adds up both.
+    DECIMAL values in a DOUBLE column are converted to floats, because Python cannot add the two types.
     """
     kinds = set(map(type, column))
     if Decimal in kinds and (float in kinds or expected.name == "DOUBLE"):
@@ -308,7 +319,7 @@ def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any
 
 
 def _sum_type(types: Sequence[SqlType]) -> SqlType:
-    """With room for a sum of many."""
+    """Return a result type that is wide enough for the sum of many values."""
     type = types[0]
     if type.name == "DECIMAL" and type.precision is not None:
         return SqlType("DECIMAL", precision=DIGITS_MAX, scale=type.scale)
@@ -324,7 +335,7 @@ def _list(types: Sequence[SqlType]) -> SqlType:
 
 
 def _end(one: Callable[..., Aggregate], many: Callable[..., Aggregate]) -> Callable[..., Aggregate]:
-    """With a number: so many of them."""
+    """Return a factory that uses `many` if it is given a limit, and `one` otherwise."""
     return lambda of, limit=None: one(of) if limit is None else many(of, limit)
 
 
@@ -361,7 +372,7 @@ AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "HISTOGRAM": SqlAggregate(_Histogram, SqlType("MAP", BIGINT), {}),
     "STDDEV_SAMP": SqlAggregate(_Deviation, DOUBLE, takes_numbers=True),
     "CORRELATION": SqlAggregate(_Correlation, DOUBLE, columns=2, takes_numbers=True),
-    # as other databases have them
+    # Aggregates from other SQL dialects.
     "VARIANCE": SqlAggregate(_Variance, DOUBLE, takes_numbers=True),
     "MEDIAN": SqlAggregate(lambda of: _Percentile(of, 0.5), DOUBLE, takes_numbers=True),
     "PERCENTILE": SqlAggregate(_Percentile, DOUBLE, takes_numbers=True, **_PART),

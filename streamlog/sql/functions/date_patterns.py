@@ -1,4 +1,4 @@
-"""Java's patterns of dates, which ksqlDB's users write: `yyyy-MM-dd HH:mm:ss.SSS`, to Python's."""
+"""Format and parse timestamps with Java date patterns such as `yyyy-MM-dd HH:mm:ss.SSS`, as ksqlDB does."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ _LETTERS: Final = {
 
 @lru_cache(256)
 def _parts(pattern: str) -> tuple[str, ...]:
-    """Directives of Python, runs of S (fractions of a second), and text after a NUL. Raises ValueError."""
+    """Split a pattern into `strftime` directives, runs of S (fractional seconds) and NUL-prefixed literals.
+
+    Raises:
+        ValueError: The pattern contains an unsupported sequence of letters.
+    """
     parts = []
     for found in re.finditer(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+", pattern):
         run = found.group()
@@ -35,7 +39,7 @@ def _parts(pattern: str) -> tuple[str, ...]:
 
 
 def java_format(moment: datetime, pattern: str) -> str:
-    """A moment, written as the pattern says."""
+    """Format a timestamp with a Java date pattern."""
     shown = []
     for part in _parts(pattern):
         if part.startswith("\0"):
@@ -49,7 +53,11 @@ def java_format(moment: datetime, pattern: str) -> str:
 
 
 def java_parse(text: str, pattern: str) -> datetime:
-    """The moment that a text says, in UTC. Raises ValueError."""
+    """Parse a string with a Java date pattern, and return a naive timestamp in UTC.
+
+    Raises:
+        ValueError: The pattern is invalid or the string does not match it.
+    """
     python, fraction = "", ""
     for part in _parts(pattern):
         if part.startswith("\0"):
@@ -59,7 +67,7 @@ def java_parse(text: str, pattern: str) -> datetime:
             fraction = part
         else:
             python += part
-    if len(fraction) > 6:  # Python knows six digits
+    if len(fraction) > 6:  # Python supports at most six fractional digits.
         text = re.sub(r"(\.\d{6})\d+", r"\1", text)
     moment = datetime.strptime(text, python)
     if moment.tzinfo is not None:

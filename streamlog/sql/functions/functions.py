@@ -1,7 +1,7 @@
-"""SQL's scalar functions, by name: ksqlDB's, with its rules.
+"""The registry of SQL scalar functions, which follow the names and semantics of ksqlDB.
 
-A function is called with values; if one of them is None the result is None, unless it `sees_null`. What it cannot do
-with the values (a text that is no date, an index outside) gives None, too. Your own are added with `register`.
+A function returns None if any argument is None, unless it is registered with `sees_null`. Invalid input, such
+as a malformed date or an index out of range, also results in None. Use `register` to add a function.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from urllib.parse import parse_qs, quote_plus, unquote_plus, urlsplit
 
 import msgspec
 
+from streamlog.errors.wording import closest
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.time_functions import TIMES
 from streamlog.sql.functions.types import (
@@ -37,11 +38,11 @@ _STRINGS: Final = SqlType("ARRAY", STRING)
 
 
 class Function(msgspec.Struct, frozen=True):
-    """A function under its name."""
+    """A registered scalar function."""
 
     name: str
     call: Values
-    """With SQL's rule for NULL."""
+    """The implementation, wrapped to apply SQL's NULL semantics."""
     returns: SqlType | TypeRule
     least: int
     most: int | None
@@ -52,12 +53,12 @@ class Function(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """A function for certain arguments."""
+    """A function resolved for specific argument types."""
 
     call: Values
     type: SqlType
     is_always: bool
-    """Whether that is its type for any arguments."""
+    """Whether the result type is independent of the argument types."""
 
 
 FUNCTIONS: Final[dict[str, Function]] = {}
@@ -69,9 +70,12 @@ SYNONYMS: Final = {
     "DATE_PART": "EXTRACT", "DATEDIFF": "DATE_DIFF", "TIMESTAMPDIFF": "DATE_DIFF", "DATETRUNC": "DATE_TRUNC",
     "DAYOFMONTH": "DAY", "WEEKOFYEAR": "WEEK", "CURRENT_TIMESTAMP": "NOW",
 }  # fmt: skip
-"""What other databases call them."""
+"""Function names from other SQL dialects, mapped to their registered names."""
 PATTERN_FIRST: Final = ("REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
-"""ksqlDB's; all others take the text first. The pattern is the one that is a constant."""
+"""Functions that take the pattern first in ksqlDB but the string first in other databases.
+
+Both orders are accepted. The constant argument is taken to be the pattern.
+"""
 
 
 _CANNOT_BE: Final = (
@@ -89,9 +93,17 @@ def register(
     takes: tuple[int, int | None] | None = None,
     hides_errors: bool = True,
 ) -> None:
-    """Make a function known under a name, in any letter case.
+    """Register a scalar function.
 
-    takes: how many arguments, at least and at most; None = as its signature says, which Python's own may not have.
+    Args:
+        name: The case-insensitive SQL name.
+        function: The implementation.
+        returns: The result type, or a function that derives it from the argument types.
+        about: A description of the function.
+        sees_null: Call the function even if an argument is NULL.
+        takes: The minimum and maximum number of arguments. By default they are read from the signature, which
+            some Python built-ins lack.
+        hides_errors: Return NULL instead of raising an exception for invalid input.
     """
     least, most = takes or _arguments_of(function)
 
@@ -130,17 +142,15 @@ def is_function(name: str) -> bool:
 
 
 def unknown_function(name: str, others: Iterable[str] = ()) -> str:
-    """What to say of a function that is not there. others: names that it could have been, too."""
-    from difflib import get_close_matches
-
-    near = get_close_matches(name.upper(), [*FUNCTIONS, *SYNONYMS, *others], 1, 0.6)
+    """Return the error message for an unknown function. `others` are additional names to suggest."""
+    near = closest(name.upper(), [*FUNCTIONS, *SYNONYMS, *others])
     return f"there is no function {name}" + (
-        f"; did you mean {near[0]}?" if near else "; SHOW FUNCTIONS lists them"
+        f"; did you mean {near}?" if near else "; SHOW FUNCTIONS lists them"
     )
 
 
 def find_function(name: str, arguments: Sequence[SqlType]) -> Found | str:
-    """A function for these arguments; a text says what is wrong with the call."""
+    """Resolve a function for the given argument types, or return an error message if the call is invalid."""
     function = FUNCTIONS.get(name.upper()) or FUNCTIONS.get(SYNONYMS.get(name.upper(), ""))
     if function is None:
         return unknown_function(name)
@@ -164,22 +174,22 @@ def _element(types: Sequence[SqlType]) -> SqlType:
 
 
 def _common_behind(first: int) -> TypeRule:
-    """Of the arguments from there on any may be the result."""
+    """Return a rule that finds the common type of the arguments from index `first` onwards."""
     return lambda types: common(types[first:])
 
 
-# -- numbers -----------------------------------------------------------------------------------------------------------
+# -- numbers ---------------------------------------------------------------------------------------------
 
 
 def _round(value: Any, places: int = 0) -> Any:
-    """Half up, as in ksqlDB: -1.5 gives -1."""
+    """Round half towards positive infinity, as ksqlDB does. For example, -1.5 rounds to -1."""
     scaled = Decimal(str(value)).scaleb(places)
     found = (scaled + Decimal("0.5")).to_integral_value("ROUND_FLOOR").scaleb(-places)
     return int(found) if not places else type(value)(found) if isinstance(value, Decimal) else float(found)
 
 
 def _whole(how: Callable[[Any], int]) -> Values:
-    """A whole number of the kind that was given."""
+    """Wrap a rounding function so that its result has the same type as its argument."""
     return lambda value: type(value)(how(value))
 
 
@@ -193,7 +203,7 @@ def _log(base_or_value: Any, value: Any = None) -> float:
 
 
 def _cube_root(value: float) -> float:
-    """Of 64 it is 4, and not what comes before."""
+    """Return the cube root. It is exact for perfect cubes, so 64 gives 4 rather than 3.999..."""
     root = abs(value) ** (1 / 3)
     return math.copysign(round(root) if round(root) ** 3 == abs(value) else root, value)
 
@@ -230,11 +240,11 @@ _register_all(_OF_ONE_NUMBER, takes=(1, 1))
 _register_all(_NUMBERS)
 _register_all(_SEES_NULL, sees_null=True)
 
-# -- texts -------------------------------------------------------------------------------------------------------------
+# -- strings ---------------------------------------------------------------------------------------------
 
 
 def _substring(text: str, start: int, length: int | None = None) -> str:
-    """From 1 on; from -1 at the end."""
+    """Return a substring. `start` is 1-based, and negative values count from the end."""
     first = start - 1 if start > 0 else max(0, len(text) + start) if start < 0 else 0
     return text[first:] if length is None else text[first : first + max(0, length)]
 
@@ -258,7 +268,7 @@ def _pad(text: str, length: int, padding: str, left: bool) -> str:
 
 
 def _character(code: int | str) -> str:
-    """Of a number, or of a text such as \\u004b."""
+    """Return the character for a code point, or for an escape sequence such as \\u004b."""
     return chr(code) if isinstance(code, int) else code.encode("ascii").decode("unicode_escape")
 
 
@@ -269,7 +279,7 @@ def _masked(
     digit: str | None = "n",
     other: str | None = "-",
 ) -> str | None:
-    """None instead of a mask leaves such letters as they are."""
+    """Mask each character according to its class. A mask of None leaves that class unchanged."""
 
     def one(letter: str) -> str:
         mask = (
@@ -298,13 +308,13 @@ def _split(text: str, by: str) -> list[str]:
 
 
 def _split_part(text: str, by: str, number: int) -> str:
-    """From 1 on; from -1 at the end."""
+    """Split a string and return one part. `number` is 1-based, and negative values count from the end."""
     parts = _split(text, by)
     return parts[number - 1 if number > 0 else number] if 0 < abs(number) <= len(parts) else ""
 
 
 def _replace(text: str, pattern: str, by: str, flags: str = "") -> str:
-    """All that the pattern finds. flags: `i` in any letter case; `g`, all, as elsewhere, is always so."""
+    """Replace all matches of a pattern. The flag `i` ignores case, and `g` (global) is always implied."""
     return re.sub(pattern, by, text, flags=re.IGNORECASE if "i" in flags else 0)
 
 
@@ -377,7 +387,7 @@ for _side, _is_first in (("LEFT", True), ("RIGHT", False)):
 register("CONCAT", _concat, STRING, sees_null=True)
 register("CONCAT_WS", _concat_ws, STRING, sees_null=True)
 
-# -- arrays and maps ---------------------------------------------------------------------------------------------------
+# -- arrays and maps -------------------------------------------------------------------------------------
 
 
 def _distinct(values: list[Any]) -> list[Any]:
@@ -471,11 +481,11 @@ register(
     sees_null=True,
 )
 
-# -- JSON and URLs -----------------------------------------------------------------------------------------------------
+# -- JSON and URLs ---------------------------------------------------------------------------------------
 
 
 def _json_field(value: Any, path: str) -> str | None:
-    """`$.cart[0].price`, as text."""
+    """Return the value at a JSON path such as `$.cart[0].price`, as a string."""
     found = msgspec.json.decode(value) if isinstance(value, str) else value
     for name, index in re.findall(r"\.([^.\[\]]+)|\[(\d+)\]", path):
         found = found[int(index)] if index else found[name]

@@ -1,10 +1,10 @@
-"""Which values are one: what GROUP BY, DISTINCT and UNION have once.
+"""Value equality for GROUP BY, DISTINCT and UNION.
 
-    5, 5.0 and '5'      one: in the key of a table that a query keeps each is written as 5
-    '5' and '5.0'       two texts
+5, 5.0 and '5' are equal, because each is serialized as 5 in the key of a materialized table. The strings '5'
+and '5.0' are different.
 
-Values of one kind are compared as they are, and TRUE is 1 among numbers. Only a column of several kinds, which nobody has
-declared, is written out.
+Values of the same kind are compared directly, and TRUE equals 1 among numbers. Serializing for equality is
+needed only for nested values and for undeclared columns with mixed types.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ import msgspec
 from streamlog.streams.rows.formats import written_keys
 
 WHOLE_MAX: Final = 1 << 63
-"""A larger number is as good with an exponent."""
+"""Floats of this magnitude or more keep their exponent notation instead of becoming integers."""
 _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
 _NUMBERS: Final = frozenset({int, float, Decimal})
 
 
 def kinds_of(column: Iterable[Any]) -> set[type]:
-    """The kinds of its values. All numbers are one."""
+    """Return the Python types of the non-NULL values in a column. All numeric types are reported as `int`."""
     kinds = set(map(type, column))
     kinds.discard(type(None))
     return {int, *(kinds - _NUMBERS)} if kinds & _NUMBERS else kinds
 
 
 def are_several(kinds: set[type]) -> bool:
-    """Whether a column of these kinds has to be written out."""
+    """Return whether a column with these types is mixed and must be serialized for comparison."""
     return len(kinds - {bool} if int in kinds else kinds) > 1
 
 
 def storable(column: Sequence[Any]) -> list[Any]:
-    """What a store or a key can hold: moments and exact numbers are texts there."""
+    """Convert values to types that a store or key can hold. Dates, times and decimals become strings."""
     if isinstance(column, list) and _STORABLE.issuperset(map(type, column)):
         return column
     return [
@@ -46,7 +46,7 @@ def storable(column: Sequence[Any]) -> list[Any]:
 
 
 def unified(value: Any) -> Any:
-    """The same for all values that are equal: 5 for 5.0, also within arrays and structs."""
+    """Normalize a value so that equal values serialize identically: 5.0 becomes 5, even when nested."""
     if isinstance(value, float):
         return int(value) if value.is_integer() and abs(value) < WHOLE_MAX else value
     if isinstance(value, list):
@@ -57,12 +57,12 @@ def unified(value: Any) -> Any:
 
 
 def written_out(column: Sequence[Any]) -> list[bytes | None]:
-    """What each value is in the key of a table: the same for all that are one."""
+    """Serialize each value as a table key. Equal values produce the same bytes."""
     return written_keys([unified(one) for one in storable(column)])
 
 
 def unique(values: list[Any]) -> list[Any]:
-    """Each value once, in the order of the first of each."""
+    """Return the distinct values, in order of first occurrence."""
     kinds = kinds_of(values)
     if not are_several(kinds) and kinds.isdisjoint((list, dict)):
         return list(dict.fromkeys(values))

@@ -1,4 +1,7 @@
-"""What SQL's operators do where Python's own do something else. None comes in only where it says so."""
+"""SQL operators whose semantics differ from Python's.
+
+Operands are never None unless a function explicitly handles NULL.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from streamlog.sql.functions.identity import written_out
-from streamlog.sql.functions.moments import Months, moved, to_moment, to_timestamp
+from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
 from streamlog.sql.functions.types import text_of
 
 _NUMBERS: Final = (int, float, Decimal)
@@ -18,7 +21,7 @@ _SPANS: Final = (timedelta, Months)
 
 
 def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
-    """Both as one kind: a moment and its text, or its ms; else as they are."""
+    """Coerce a date or time and a string or epoch milliseconds to one type. Other pairs are unchanged."""
     for one, other, is_swapped in ((left, right, False), (right, left, True)):
         if isinstance(one, (date, time)) and isinstance(other, (str, int)):
             other = time.fromisoformat(other) if isinstance(one, time) else to_timestamp(other)  # type: ignore[arg-type]
@@ -34,13 +37,16 @@ def _comparing(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool
         try:
             return compare(*_comparable(left, right))
         except (TypeError, ValueError, OverflowError):
-            return None  # a text and a number, or a moment and one in no calendar: nobody had declared them
+            return None  # Undeclared columns can hold incomparable values or invalid dates.
 
     return operate
 
 
 def _equal(left: Any, right: Any) -> bool:
-    """Also a text and a number that are written alike: nobody had declared them."""
+    """Compare two values for equality.
+
+    In undeclared columns, a string equals a number if both have the same serialized form.
+    """
     if left == right or type(left) is type(right):
         return bool(left == right)
     text, other = (left, right) if isinstance(left, str) else (right, left)
@@ -63,11 +69,11 @@ def _difference(left: Any, right: Any) -> Any:
 
 
 def _moved(left: Any, right: Any, sign: int) -> Any:
-    """Numbers, moments and spans, added or taken away."""
+    """Add or subtract numbers, dates, timestamps and intervals, depending on `sign`."""
     try:
         if isinstance(right, _SPANS) and isinstance(left, (str, date, int)):
             return moved(left, right, sign)
-        if isinstance(left, date) and isinstance(right, int):  # days
+        if isinstance(left, date) and isinstance(right, int):  # The integer is a number of days.
             return moved(left, timedelta(days=right), sign)
         if isinstance(left, timedelta) and isinstance(right, timedelta):
             return left + sign * right
@@ -79,7 +85,7 @@ def _moved(left: Any, right: Any, sign: int) -> Any:
 
 
 def _apart(left: Any, right: Any) -> timedelta | int | None:
-    """How far two moments are apart; two days: how many days."""
+    """Return the interval between two timestamps, or the number of days between two dates."""
     try:
         one, other = to_moment(left), to_moment(right)
     except (ValueError, TypeError, OverflowError):
@@ -111,12 +117,12 @@ def _divide(left: Any, right: Any) -> Any:
 
 
 def divide_parts(left: Any, right: Any) -> Any:
-    """A quotient with its part behind the point, also of whole numbers."""
+    """Divide without truncating, even if both operands are integers."""
     return _numbers(left, right, lambda one, other: one / other) if right else None
 
 
 def _rest(left: Any, right: Any) -> Any:
-    """With the sign of the left side, as in Java and SQL; Python has that of the right one."""
+    """Return the remainder with the sign of the dividend, as in Java and SQL. Python uses the divisor's."""
     if not right or not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
         return None
     rest = _numbers(abs(left), abs(right), lambda one, other: one % other)
@@ -129,7 +135,7 @@ def _numbers(left: Any, right: Any, operate: Callable[[Any, Any], Any]) -> Any:
     elif isinstance(right, Decimal) and isinstance(left, float):
         right = float(right)
     if not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
-        return None  # nobody had declared them; Python would join texts and repeat lists
+        return None  # Python would concatenate strings or repeat lists from undeclared columns.
     return operate(left, right)
 
 
@@ -156,12 +162,12 @@ OPERATORS: Final[dict[str, Callable[[Any, Any], Any]]] = {
 
 
 def opposite(value: Any) -> bool | None:
-    """NOT."""
+    """Evaluate NOT. The result is NULL if the value is not a boolean."""
     return not value if isinstance(value, bool) else None
 
 
 def between(value: Any, low: Any, high: Any, is_not: bool) -> bool | None:
-    """value >= low AND value <= high, with what AND makes of NULL."""
+    """Evaluate `value >= low AND value <= high` with three-valued logic."""
     above = None if value is None or low is None else OPERATORS[">="](value, low)
     below = None if value is None or high is None else OPERATORS["<="](value, high)
     if above is False or below is False:
@@ -170,7 +176,7 @@ def between(value: Any, low: Any, high: Any, is_not: bool) -> bool | None:
 
 
 def is_in(value: Any, values: Sequence[Any], is_not: bool) -> bool | None:
-    """SQL's IN: unknown, if it is not among them and one of them is NULL."""
+    """Evaluate IN. The result is NULL if the value is NULL, or if it is not found and the list has a NULL."""
     if value is None:
         return None
     if any(one is not None and OPERATORS["="](value, one) for one in values):
@@ -179,7 +185,7 @@ def is_in(value: Any, values: Sequence[Any], is_not: bool) -> bool | None:
 
 
 def distinct(left: Any, right: Any) -> bool:
-    """Whether they differ, where NULL is like NULL."""
+    """Evaluate IS DISTINCT FROM, which treats two NULLs as equal."""
     if left is None or right is None:
         return left is not right
     return not OPERATORS["="](left, right)
@@ -189,7 +195,7 @@ def distinct(left: Any, right: Any) -> bool:
 def like_pattern(
     pattern: str | None, escape: str | None, ignores_case: bool = False
 ) -> re.Pattern[str] | None:
-    """The regular expression of a LIKE: % any text, _ any letter."""
+    """Compile a LIKE pattern to a regular expression. `%` matches any string and `_` any one character."""
     if pattern is None:
         return None
     parts, letters = [], iter(pattern)
@@ -202,7 +208,7 @@ def like_pattern(
 
 
 def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool) -> bool | None:
-    """LIKE of values that nobody has declared: what is no text is like nothing."""
+    """Evaluate LIKE for values of unknown type. The result is NULL unless both are strings."""
     if not isinstance(text, str) or not isinstance(pattern, str):
         return None
     found = like_pattern(pattern, escape, ignores_case)
@@ -210,7 +216,11 @@ def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool)
 
 
 def item(holder: Any, index: Any) -> Any:
-    """An element of an array, from 1 on (from -1 at its end); of a map or struct, by name in any letter case."""
+    """Return an element of an array, map or struct, or None if there is no such element.
+
+    Array indexes are 1-based, and negative indexes count from the end. Names are case-insensitive, but an
+    exact match takes precedence.
+    """
     if holder is None or index is None:
         return None
     if isinstance(holder, list):

@@ -1,4 +1,4 @@
-"""SQL's functions of dates and times: ksqlDB's, and what other databases call by other names."""
+"""SQL date and time functions from ksqlDB and other SQL dialects."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from typing import Any, Final
 
-from streamlog.clock import SystemClock
+from streamlog.runtime.clock import SystemClock
 from streamlog.sql.functions.date_patterns import java_format, java_parse
-from streamlog.sql.functions.moments import (
+from streamlog.sql.functions.timestamps import (
     EPOCH,
     MONTHS,
     PARTS,
@@ -52,7 +52,7 @@ TAKE_UNITS: Final = {
     ),
     **dict.fromkeys(("EXTRACT", "DATE_PART"), tuple(PARTS)),
 }
-"""Functions whose first argument is a word such as DAYS or 'days', and the words there are."""
+"""The functions whose first argument is a unit such as DAYS or 'days', with the units that each accepts."""
 
 _MONDAY: Final = datetime(2000, 1, 3)
 _DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
@@ -97,7 +97,7 @@ def _part(name: str) -> Callable[[Any], int | float]:
 
 
 def _bucket(width: timedelta | Months, moment: Any) -> datetime:
-    """The start of the 5 minutes, 2 hours, 3 months, ... that a moment is in, counted from 2000 on."""
+    """Return the start of the bucket of size `width` that contains a timestamp, with its origin in 2000."""
     at = to_timestamp(moment)
     if isinstance(width, Months):
         months = (at.year - 2000) * 12 + at.month - 1
@@ -113,12 +113,12 @@ def _last_day(moment: Any) -> date:
 
 
 def _trunc_type(types: Sequence[SqlType]) -> SqlType:
-    """What undeclared texts are, date or time, only they know."""
+    """Return the result type of DATE_TRUNC. A string may hold a date or a timestamp, so it gives ANY."""
     return types[1] if types[1].name == "DATE" else TIMESTAMP if types[1].name != "STRING" else UNKNOWN
 
 
 def _strftime(moment: Any, pattern: Any) -> str:
-    """The time first, or the pattern, as in SQLite."""
+    """Format a timestamp. The pattern can be the second argument or, as in SQLite, the first."""
     if isinstance(moment, str) and "%" in moment:
         moment, pattern = pattern, moment
     return to_timestamp(moment).strftime(pattern)
@@ -140,7 +140,7 @@ TIMES: Final[Mapping[str, tuple[Callable[..., Any], SqlType | Callable[[Sequence
     "TIMESTAMPADD": (_added(1), TIMESTAMP), "TIMESTAMPSUB": (_added(-1), TIMESTAMP),
     "DATEADD": (_day_added(1), DATE), "DATESUB": (_day_added(-1), DATE),
     "TIMEADD": (_time_added(1), TIME), "TIMESUB": (_time_added(-1), TIME),
-    # as other databases have them
+    # Functions from other SQL dialects.
     "NOW": (lambda: to_timestamp(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: _day(_wall_ms()), DATE),
     "DATE": (_day, DATE), "DATE_TRUNC": (truncated, _trunc_type), "TIME_BUCKET": (_bucket, TIMESTAMP),
     "DATE_DIFF": (between, BIGINT), "LAST_DAY": (_last_day, DATE),

@@ -1,10 +1,11 @@
-"""SQL's types, and how a value of one becomes one of another.
+"""SQL types, type inference and casts.
 
     BOOLEAN  INTEGER  BIGINT  DOUBLE  DECIMAL  STRING  BYTES  DATE  TIME  TIMESTAMP  ARRAY  MAP  STRUCT
     True     5        5       1.5     Decimal  "a"     b"a"   date  time  datetime   list   dict dict
 
-ANY is the type of what nobody has declared: a field of JSON found in a topic. Rules that need a type look at the value
-then. A cast that cannot be is NULL, as in ksqlDB. TIMESTAMPs are in UTC, and in milliseconds where they are numbers.
+ANY is the type of undeclared data, such as a JSON field found in a topic. Operations on ANY inspect each
+value at run time. A failed cast results in NULL, as in ksqlDB. Timestamps are in UTC, and numeric timestamps
+are in milliseconds.
 """
 
 from __future__ import annotations
@@ -17,12 +18,13 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.functions.moments import Months, to_timestamp
+from streamlog.sql.functions.timestamps import Months, to_timestamp
 
 ANY: Final = "ANY"
 NUMBERS: Final = ("INTEGER", "BIGINT", "DECIMAL", "DOUBLE")
-"""From narrow to wide: arithmetic gives the wider of two."""
+"""The numeric types, from narrowest to widest. Arithmetic results in the wider of the two operand types."""
 SYNONYMS: Final = {
     "INT": "INTEGER", "VARCHAR": "STRING", "TEXT": "STRING", "BOOL": "BOOLEAN", "LONG": "BIGINT", "FLOAT": "DOUBLE",
     "REAL": "DOUBLE", "NUMERIC": "DECIMAL", "DEC": "DECIMAL", "BINARY": "BYTES", "VARBINARY": "BYTES",
@@ -34,7 +36,7 @@ _INT32, _INT64 = 2**31, 2**63
 
 
 class SqlType(msgspec.Struct, frozen=True):
-    """A type. Of ARRAY and MAP `element` says what is in them, of STRUCT `fields`."""
+    """A SQL type. `element` is the element type of an ARRAY or MAP, and `fields` describes a STRUCT."""
 
     name: str
     element: SqlType | None = None
@@ -42,7 +44,7 @@ class SqlType(msgspec.Struct, frozen=True):
     precision: int | None = None
     scale: int | None = None
     may_have_fractions: bool = False
-    """Of a BIGINT that nobody has declared: the numbers found so far are whole."""
+    """Whether this BIGINT was inferred from the integers seen so far, so other values may be fractional."""
 
     def __str__(self) -> str:
         if self.element is None and not self.fields and self.precision is None:
@@ -66,18 +68,16 @@ UNKNOWN: Final = SqlType(ANY)
 BOOLEAN, INTEGER, BIGINT, DOUBLE, STRING = map(SqlType, ("BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "STRING"))
 BYTES, DATE, TIME, TIMESTAMP, DECIMAL = map(SqlType, ("BYTES", "DATE", "TIME", "TIMESTAMP", "DECIMAL"))
 INTERVAL: Final = SqlType("INTERVAL")
-"""A span of time: between two moments, or behind the word INTERVAL. No column is one."""
+"""The type of INTERVAL literals and timestamp differences. A column cannot be declared with it."""
 
 
 def type_of(written: syntax.Type) -> SqlType | str:
-    """The type that a statement names; a text says what is wrong with it."""
+    """Resolve a parsed type, or return an error message if it is invalid."""
     name = SYNONYMS.get(written.name, written.name)
     if name not in NAMES:
-        from difflib import get_close_matches
-
-        near = get_close_matches(name, [*NAMES, *SYNONYMS], 1, 0.6)
+        near = closest(name, [*NAMES, *SYNONYMS])
         return f"{written.name} is no type" + (
-            f"; did you mean {near[0]}?" if near else f"; allowed: {', '.join(NAMES)}"
+            f"; did you mean {near}?" if near else f"; allowed: {', '.join(NAMES)}"
         )
     if name == "DECIMAL":
         precision, scale = (*written.numbers, 0, 0)[:2] if written.numbers else (38, 10)
@@ -99,7 +99,7 @@ def type_of(written: syntax.Type) -> SqlType | str:
 
 
 def type_of_value(value: object) -> SqlType:
-    """The type that a value has by itself."""
+    """Infer the SQL type of a Python value."""
     if isinstance(value, bool):
         return BOOLEAN
     if isinstance(value, int):
@@ -118,7 +118,7 @@ def type_of_value(value: object) -> SqlType:
 
 
 def wider(left: SqlType, right: SqlType) -> SqlType:
-    """The type that has room for both."""
+    """Return a numeric type that can hold both types, or ANY if either is not numeric."""
     if _are_exact(left, right) and left != right:
         both = _digits_of(left), _digits_of(right)
         return DECIMAL if None in both else _decimal(*map(max, *both))
@@ -131,11 +131,14 @@ def wider(left: SqlType, right: SqlType) -> SqlType:
 
 
 DIGITS_MAX: Final = 38
-"""Of a DECIMAL, on both sides of the point."""
+"""The maximum precision of a DECIMAL, counting the digits on both sides of the decimal point."""
 
 
 def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
-    """The type of what numbers come to. Of DECIMALs it has room for every result, as in ksqlDB."""
+    """Return the result type of an arithmetic operator.
+
+    A DECIMAL result is widened to hold every possible value, as in ksqlDB.
+    """
     both = _digits_of(left), _digits_of(right)
     if not _are_exact(left, right) or None in both:
         return wider(left, right)
@@ -148,26 +151,26 @@ def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
 
 
 def _are_exact(left: SqlType, right: SqlType) -> bool:
-    """Whether a DECIMAL comes of them."""
+    """Return whether arithmetic on these types results in a DECIMAL."""
     names = {left.name, right.name}
     return "DECIMAL" in names and names <= {"INTEGER", "BIGINT", "DECIMAL"}
 
 
 def _digits_of(type: SqlType) -> Any:
-    """How many digits a number has at most before the point, and behind it; None if nobody knows."""
+    """Return the maximum number of digits before and after the decimal point, or None if unknown."""
     if type.name in ("INTEGER", "BIGINT"):
         return (10 if type.name == "INTEGER" else 19), 0
     return None if type.precision is None else (type.precision - (type.scale or 0), type.scale or 0)
 
 
 def _decimal(whole: int, scale: int) -> SqlType:
-    """Where there are too many digits, the last ones go."""
+    """Create a DECIMAL type, reducing the scale if the precision would exceed `DIGITS_MAX`."""
     scale = max(min(scale, DIGITS_MAX - whole), min(scale, 6))
     return SqlType("DECIMAL", precision=min(DIGITS_MAX, whole + scale), scale=scale)
 
 
 def common(types: Iterable[SqlType]) -> SqlType:
-    """The type of a value that may be of any of these."""
+    """Return a type that can hold a value of any of the given types."""
     known = list(dict.fromkeys(type for type in types if type.name != ANY))
     return reduce(_either, known) if known else UNKNOWN
 
@@ -184,9 +187,10 @@ MOMENTS: Final = ("DATE", "TIMESTAMP")
 
 
 def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
-    """The type of arithmetic with time; None where there is none in it.
+    """Return the result type of date and time arithmetic, or None if the operation is not of that kind.
 
-    TIMESTAMP - TIMESTAMP: INTERVAL     DATE - DATE: days     TIMESTAMP + INTERVAL     DATE + 1
+    For example, TIMESTAMP - TIMESTAMP is an INTERVAL, DATE - DATE is a number of days, TIMESTAMP + INTERVAL
+    is a TIMESTAMP, and DATE + 1 is a DATE.
     """
     names = (left.name, right.name)
     if sign in "*/" and "INTERVAL" in names:
@@ -196,7 +200,7 @@ def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
     if "INTERVAL" in names:
         other = left if right.name == "INTERVAL" else right
         if other.name == "DATE":
-            return UNKNOWN  # a date and some hours are none
+            return UNKNOWN  # A date plus a few hours is a timestamp, not a date.
         return other if other.name in ("INTERVAL", "TIMESTAMP") else UNKNOWN
     if "TIMESTAMP" in names:
         return INTERVAL if sign == "-" else None
@@ -205,11 +209,11 @@ def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
     return BIGINT if sign == "-" and names == ("DATE", "DATE") else UNKNOWN
 
 
-# -- casts -------------------------------------------------------------------------------------------------------------
+# -- casts -----------------------------------------------------------------------------------------------
 
 
 def cast(value: Any, to: SqlType) -> Any:
-    """A value as one of another type; None where that cannot be."""
+    """Cast a value to a SQL type, returning None if it cannot be converted."""
     if value is None or to.name == ANY:
         return value
     try:
@@ -223,20 +227,20 @@ def _to_whole(value: Any, to: SqlType) -> int | None:
         value = Decimal(_digits(value))
     if isinstance(value, (datetime, date, time)):
         return None
-    whole = int(value)  # towards zero
+    whole = int(value)  # Truncates towards zero.
     limit = _INT32 if to.name == "INTEGER" else _INT64
     return whole if -limit <= whole < limit else None
 
 
 def _digits(text: str) -> str:
-    """The text of a number. Python would take 1_000 for one, too."""
+    """Strip a numeric string and reject underscores, which Python would accept in `1_000`."""
     if "_" in text:
         raise ValueError
     return text.strip()
 
 
 def text_of(value: Any) -> str:
-    """A value as part of a longer text: as CAST has it, but moments as people write them."""
+    """Convert a value to a string for concatenation. Unlike CAST, this formats timestamps with `str`."""
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):

@@ -1,1 +1,1 @@
-"""From text to syntax trees, and back."""
+"""Parse SQL text into syntax trees, rewrite them, and render them as text."""

@@ -1,4 +1,7 @@
-"""Clauses that would change nothing where they stand. Who writes one is told; a query that was made with one goes on."""
+"""Reject clauses that would have no effect where they appear.
+
+Only newly submitted statements are checked, so a stored persistent query with such a clause still runs.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from streamlog.sql.syntax import CreateAs, Explain, InsertQuery, Query, Statemen
 
 
 def check_clauses(text: str, statement: Statement) -> None:
-    """Raises SqlError."""
+    """Raise `SqlError` if the statement contains a clause that would have no effect."""
     whole: Query | None = None
     if isinstance(statement, Query):
         whole = statement
@@ -27,7 +30,11 @@ def check_clauses(text: str, statement: Statement) -> None:
 
 
 def _check_endless(text: str, query: Query, is_watched: bool) -> None:
-    """Of a query that goes on. is_watched: somebody takes its rows one by one, and can count them."""
+    """Check the ORDER BY, LIMIT and OFFSET clauses of a persistent or push query.
+
+    `is_watched` is true for a push query. It allows LIMIT and OFFSET because the caller reads the rows one at
+    a time, so they can be counted.
+    """
     for order in query.order_by:
         raise error_at(text, order.at, order.width, "ORDER BY is not possible in a query that goes on")
     names = [name.upper() for name, _ in query.counts]

@@ -1,7 +1,7 @@
-"""The words of a statement, and the expressions in them: a Pratt parser.
+"""A Pratt parser for SQL expressions, and the token handling that the statement parser shares.
 
-Words that begin a clause are reserved as names there only; `"in quotes"` anything is a name. Every error says where, what
-was expected, and the nearest word that would do.
+Only keywords that begin or structure a clause are reserved, and any `"quoted identifier"` is a valid name.
+Syntax errors report the position, the expected tokens and the closest matching keyword.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
+from streamlog.errors.wording import closest
 from streamlog.sql.lexer import Word, error_at, words_of
 from streamlog.sql.parsing import phrases
 from streamlog.sql.syntax import (
@@ -42,10 +43,10 @@ from streamlog.sql.syntax import (
 T = TypeVar("T")
 
 DEPTH_MAX: Final = 100
-"""Expressions within expressions: more is refused, before Python's own stack ends."""
+"""The maximum nesting depth of expressions. It prevents Python's stack from overflowing."""
 
 LINKS_MAX: Final = 200
-"""Operators that follow each other, for the same reason."""
+"""The maximum number of chained operators. It also prevents a stack overflow."""
 
 UNITS_MS: Final = {
     "MILLISECOND": 1,
@@ -71,7 +72,7 @@ RESERVED: Final = frozenset(
     - {"OFFSET", "CROSS"}
 )  # fmt: skip
 NO_ALIAS: Final = RESERVED | {"OFFSET", "FETCH", "CROSS", "USING", "ILIKE", "UNION", "EXCEPT", "INTERSECT"}
-"""What is no other name for something unless AS stands before it."""
+"""Keywords that are never parsed as an implicit alias, that is, one without AS."""
 
 
 class ExpressionParser:
@@ -82,9 +83,9 @@ class ExpressionParser:
         self._depth = 0
         self._parameters = 0
         self._named: dict[str, Query] = {}
-        """The queries that WITH has given a name."""
+        """The common table expressions defined by WITH, by name."""
 
-    # -- words ---------------------------------------------------------------------------------------------------------
+    # -- tokens ------------------------------------------------------------------------------------------
 
     @property
     def _word(self) -> Word:
@@ -94,7 +95,7 @@ class ExpressionParser:
         return self._word.upper in wanted and bool(self._word.upper)
 
     def _take(self, *wanted: str) -> str | None:
-        """The next word, if it is one of these."""
+        """Consume and return the next token if it is one of `wanted`. Otherwise return None."""
         if not self._is(*wanted):
             return None
         self._place += 1
@@ -104,7 +105,7 @@ class ExpressionParser:
         return self._take(*wanted) or self._fail(wanted)
 
     def _fail(self, wanted: Sequence[str], words: Sequence[str] = ()) -> NoReturn:
-        """Raises SqlError: this word is not possible here."""
+        """Raise `SqlError` because the current token is not one of `wanted`."""
         word = self._word
         what = word.text if word.kind == "end" else repr(word.text)
         expected = " or ".join([", ".join(wanted[:-1]), wanted[-1]] if len(wanted) > 1 else wanted)
@@ -124,7 +125,7 @@ class ExpressionParser:
         self._fail([what])
 
     def _topic_name(self, what: str) -> str:
-        """A name in which - and . may be, as in those of topics: shop.orders-2026."""
+        """Parse a name that may contain `-` and `.`, such as the topic name `shop.orders-2026`."""
         begin = self._word
         name = self._name(what)
         while begin.kind == "word" and self._word.upper in ("-", "."):
@@ -137,7 +138,7 @@ class ExpressionParser:
         return name
 
     def _list(self, item: Callable[[], T], end: str | None = None) -> tuple[T, ...]:
-        """Things with commas between them, up to `end`, which is taken."""
+        """Parse a comma-separated list, and consume the closing token `end` if one is given."""
         found: list[T] = []
         if end is not None and self._take(end):
             return ()
@@ -163,10 +164,10 @@ class ExpressionParser:
         units = [*UNITS_MS, *(f"{unit}S" for unit in UNITS_MS)]
         return count * UNITS_MS[self._need(*units).removesuffix("S")]
 
-    # -- expressions ---------------------------------------------------------------------------------------------------
+    # -- expressions -------------------------------------------------------------------------------------
 
     def _go_deeper(self) -> None:
-        """Into what is in something else. Whoever comes back takes one from `_depth`."""
+        """Enter a nesting level and check the limit. The caller must decrement `_depth` afterwards."""
         self._depth += 1
         if self._depth > DEPTH_MAX:
             told = f"nested too deep; allowed: {DEPTH_MAX} expressions in each other"
@@ -187,7 +188,7 @@ class ExpressionParser:
             left = self._go_on(left, word)
 
     def _go_on(self, left: Expression, word: Word) -> Expression:
-        """An expression with what stands behind it."""
+        """Parse the infix or postfix operator `word` that follows `left`, with its remaining operands."""
         self._place += 1
         at, width, sign = word.at, word.width, word.upper
         is_not = sign == "NOT"
@@ -225,7 +226,7 @@ class ExpressionParser:
         )
 
     def _field(self, left: Expression, sign: str, at: int, width: int) -> Expression:
-        """address->city, or as PostgreSQL has it: address->'city', and ->> for its text."""
+        """Parse `address->city`, or PostgreSQL's `address->'city'`. `->>` casts the field to a string."""
         word = self._word
         if word.kind == "text":
             self._place += 1
@@ -234,7 +235,7 @@ class ExpressionParser:
         return found if sign == "->" else Cast(found, Type("STRING"), at=at, width=width)
 
     def _begin(self) -> Expression:
-        """An expression by its first word."""
+        """Parse a primary or prefix expression, dispatching on its first token."""
         word = self._word
         at, width = word.at, word.width
         if word.kind in ("number", "text"):
@@ -263,7 +264,7 @@ class ExpressionParser:
         return Name(word.text, at=at, width=width)
 
     def _is_call(self) -> bool:
-        """LEFT, RIGHT and their like are functions, too."""
+        """Return whether `(` follows the current token. Keywords such as LEFT are also function names."""
         return self._words[self._place + 1].upper == "("
 
     def _begin_with_sign(self, word: Word) -> Expression:
@@ -298,7 +299,7 @@ class ExpressionParser:
         return Parameter(self._parameters - 1, at=word.at, width=word.width)
 
     def _subquery(self, word: Word) -> Subquery:
-        """A query in brackets, of which the first is taken."""
+        """Parse a subquery whose opening parenthesis has already been consumed."""
         self._go_deeper()
         query = self._query()
         self._depth -= 1
@@ -345,7 +346,7 @@ class ExpressionParser:
         return MakeArray(self._list(self._expression, "]"), at=at, width=width)
 
     def _pairs(self, at: int, width: int) -> Expression | None:
-        """MAP(k := v) and STRUCT(f := v)."""
+        """Parse `MAP(k := v)` or `STRUCT(f := v)`."""
         if not self._is_call():
             return None
         is_map = self._word.upper == "MAP"
@@ -392,7 +393,7 @@ class ExpressionParser:
         return Order(expression, is_descending, nulls_first, at=word.at, width=word.width)
 
     def _query(self) -> Query:
-        """A query, from SELECT or WITH on."""
+        """Parse a query that starts with SELECT or WITH."""
         raise NotImplementedError
 
 
@@ -401,7 +402,5 @@ def _number(text: str) -> int | float:
 
 
 def _nearest(word: Word, words: Sequence[str]) -> str:
-    from difflib import get_close_matches
-
-    near = get_close_matches(word.upper, words, 1, 0.6) if word.kind == "word" else []
-    return f"; did you mean {near[0]}?" if near and near[0] != word.upper else ""
+    near = closest(word.upper, words) if word.kind == "word" else None
+    return f"; did you mean {near}?" if near and near != word.upper else ""

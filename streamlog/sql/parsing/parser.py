@@ -1,4 +1,4 @@
-"""From text to statements: one method for each kind of them, and for each clause of a query."""
+"""The statement parser, with one method for each kind of statement and each clause of a query."""
 
 from __future__ import annotations
 
@@ -59,30 +59,42 @@ _NOT_HERE: Final = {
 
 
 class Part(NamedTuple):
-    """One of several statements in a text."""
+    """A single statement of a SQL script, with its text."""
 
     statement: Statement
     text: str
     parameters: slice
-    """Those that belong to it."""
+    """The slice of the script's parameters that belongs to this statement."""
     has_counts: bool
-    """Whether some of them are behind LIMIT or OFFSET."""
+    """Whether a placeholder is used for LIMIT or OFFSET."""
 
 
 def parse(text: str) -> list[Statement]:
-    """All statements of a text. Raises SqlError."""
+    """Parse all statements in `text`.
+
+    Raises:
+        SqlError: The text has a syntax error.
+    """
     return [part.statement for part in _Parser(text).parts()]
 
 
 def parse_type(text: str) -> Type:
-    """A type as statements name it: `ARRAY<STRING>`. Raises SqlError."""
+    """Parse a SQL type, such as `ARRAY<STRING>`.
+
+    Raises:
+        SqlError: The text has a syntax error.
+    """
     return _Parser(text).only_type()
 
 
 def parse_parts(text: str) -> list[Part]:
-    """The same, each with its own text, as somebody writes them now: clauses that say nothing are refused.
+    """Parse newly submitted SQL, and return each statement with its own text.
 
-    Short ones are remembered: programs ask the same again and again.
+    Unlike `parse`, this rejects clauses that have no effect. Results for short input are cached because
+    applications tend to repeat the same statements.
+
+    Raises:
+        SqlError: The text has a syntax error or a clause that has no effect.
     """
     return list(_remembered(text)) if len(text) <= REMEMBERED_CHARS_MAX else _checked(text)
 
@@ -100,14 +112,14 @@ def _checked(text: str) -> list[Part]:
 
 
 def _united(begin: Word, one: Query, others: Sequence[tuple[str, Query]]) -> Query:
-    """The rows of several queries, which begin at a word."""
+    """Combine queries with set operations into one query, positioned at the token `begin`."""
     place: dict[str, Any] = {"at": begin.at, "width": begin.width}
     everything = Selected(Star(**place), **place)
     return Query((everything,), Source("", None, one, tuple(others), **place), **place)
 
 
 class _Parser(ExpressionParser):
-    # -- queries -------------------------------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------------
 
     def _query(self) -> Query:
         begin, outer = self._word, self._named
@@ -120,7 +132,7 @@ class _Parser(ExpressionParser):
             is_all = kind == "UNION" and self._take("ALL") is not None
             self._take("DISTINCT")
             other = self._rows()
-            if kind == "INTERSECT" and others:  # binds closer than the other two
+            if kind == "INTERSECT" and others:  # INTERSECT binds tighter than UNION and EXCEPT.
                 kind, one = others.pop()
                 other = _united(begin, one, [("INTERSECT", other)])
             others.append((f"{kind} ALL" if is_all else kind, other))
@@ -140,7 +152,10 @@ class _Parser(ExpressionParser):
         return phrases.without_using(made) if any(join.using for join in made.joins) else made
 
     def _counts(self, *names: str) -> dict[str, Any]:
-        """LIMIT and OFFSET, as fields of what they belong to. The standard says OFFSET 5 ROWS FETCH FIRST 2 ROWS ONLY."""
+        """Parse LIMIT and OFFSET into fields for the enclosing node.
+
+        The standard form `OFFSET 5 ROWS FETCH FIRST 2 ROWS ONLY` is also accepted.
+        """
         found: dict[str, Any] = {"counts": ()}
         left = list(names)
         while name := self._take(*left):
@@ -159,7 +174,7 @@ class _Parser(ExpressionParser):
         return found
 
     def _rows(self) -> Query:
-        """A query up to where its order is said."""
+        """Parse a SELECT up to, but not including, any set operation or ORDER BY."""
         begin = self._word
         self._need("SELECT")
         query: dict[str, Any] = {"is_distinct": self._take("DISTINCT") is not None}
@@ -167,7 +182,7 @@ class _Parser(ExpressionParser):
         if self._take("FROM"):
             source = self._source()
         elif self._ends_query() or self._is(*UNITING, "WHERE", "ORDER", "LIMIT"):
-            source = Source("", at=begin.at, width=begin.width)  # of one row: SELECT NOW()
+            source = Source("", at=begin.at, width=begin.width)  # A single row: SELECT NOW()
         else:
             self._fail([",", "FROM"])
         joins = []
@@ -191,7 +206,7 @@ class _Parser(ExpressionParser):
         return self._word.kind == "end" or self._is(";", ")")
 
     def _query_with_name(self) -> None:
-        """name AS (SELECT ...): what FROM may name in the query behind."""
+        """Parse `name AS (SELECT ...)`, and make the name available to later FROM clauses."""
         word = self._word
         name = self._name()
         self._need("AS")
@@ -221,7 +236,7 @@ class _Parser(ExpressionParser):
 
     def _join(self) -> Join:
         word = self._word
-        if self._take(","):  # WHERE says how they belong together
+        if self._take(","):  # An implicit join has its condition in WHERE.
             return Join("INNER", self._source(), Literal(True), at=word.at, width=word.width)
         kind = self._take("INNER", "LEFT", "RIGHT", "FULL", "CROSS") or "INNER"
         self._take("OUTER")
@@ -279,7 +294,7 @@ class _Parser(ExpressionParser):
             self._fail([",", ")"])
         return Window(kind, at=word.at, width=word.width, **found)
 
-    # -- statements ----------------------------------------------------------------------------------------------------
+    # -- statements --------------------------------------------------------------------------------------
 
     def only_type(self) -> Type:
         type = self._type()

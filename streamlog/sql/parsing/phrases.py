@@ -1,5 +1,6 @@
-"""Expressions that standard SQL writes as phrases, said in terms of plain functions.
+"""Parse the special syntax forms of standard SQL, and rewrite them as plain function calls.
 
+Written as                                      Parsed as
 EXTRACT(YEAR FROM t)                            EXTRACT('YEAR', t)
 SUBSTRING(s FROM 2 FOR 3)                       SUBSTRING(s, 2, 3)
 SUM(ms) FILTER (WHERE ok)                       SUM(CASE WHEN ok THEN ms END)
@@ -14,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.sql.functions.moments import interval_of
 from streamlog.sql.functions.time_functions import TAKE_UNITS
+from streamlog.sql.functions.timestamps import interval_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import changed
 from streamlog.sql.syntax import (
@@ -45,7 +46,7 @@ _OF_DISTINCT: Final = {
 
 
 def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
-    """What stands in the brackets of a call, and the bracket that closes it."""
+    """Parse the arguments of a function call, and consume the closing parenthesis."""
     if name == "EXTRACT" and parser._words[parser._place + 1].upper == "FROM":
         unit = parser._name("a part such as YEAR")
         parser._need("FROM")
@@ -72,7 +73,7 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
 
 
 def distinct(parser: ExpressionParser, name: str) -> str:
-    """SUM(DISTINCT x) is an aggregate of its own; the next word is DISTINCT."""
+    """Consume DISTINCT and return the name of the aggregate's distinct variant, such as SUM_DISTINCT."""
     if name not in _OF_DISTINCT:
         parser._fail([f"no DISTINCT: it is for {', '.join(_OF_DISTINCT)}"])
     parser._place += 1
@@ -80,14 +81,14 @@ def distinct(parser: ExpressionParser, name: str) -> str:
 
 
 def exists(parser: ExpressionParser, at: int, width: int) -> None:
-    """Raises SqlError: a query in brackets does not see the rows around it."""
+    """Raise `SqlError` for `EXISTS (...)`, because correlated subqueries are not supported."""
     if parser._is_call():
         told = "there is no EXISTS: write column IN (SELECT column FROM ...)"
         raise error_at(parser._text, at, width, told)
 
 
 def behind(parser: ExpressionParser, call: Call) -> Call | Over:
-    """A call with what may follow it: the order of its values, which rows it counts, and OVER which it is."""
+    """Parse the optional WITHIN GROUP, FILTER and OVER clauses that follow a function call."""
     name, arguments = call.name, call.arguments
     if parser._is("WITHIN") and parser._words[parser._place + 1].upper == "GROUP":
         for word in ("WITHIN", "GROUP", "(", "ORDER", "BY"):
@@ -111,7 +112,7 @@ def behind(parser: ExpressionParser, call: Call) -> Call | Over:
 
 
 def _over(parser: ExpressionParser, made: Over) -> Over:
-    """OVER (PARTITION BY ... ORDER BY ... ROWS ...)"""
+    """Parse `OVER (PARTITION BY ... ORDER BY ... ROWS ...)`."""
     parser._place += 2
     partition_by: tuple[Expression, ...] = ()
     order_by: tuple[Order, ...] = ()
@@ -131,7 +132,7 @@ def _over(parser: ExpressionParser, made: Over) -> Over:
         if is_both:
             parser._need("AND")
             rows = (low, _border(parser, 1))
-        if kind == "RANGE":  # in which equal rows are one
+        if kind == "RANGE":  # A RANGE frame includes all peers of a row.
             if rows not in ((None, 0), (None, None)):
                 parser._fail(["ROWS, which counts them"])
             rows = None if rows[1] == 0 else rows
@@ -140,7 +141,7 @@ def _over(parser: ExpressionParser, made: Over) -> Over:
 
 
 def _border(parser: ExpressionParser, side: int) -> int | None:
-    """UNBOUNDED PRECEDING, 6 PRECEDING, CURRENT ROW, ..."""
+    """Parse a frame bound, such as UNBOUNDED PRECEDING, 6 PRECEDING or CURRENT ROW."""
     if parser._take("CURRENT"):
         parser._need("ROW")
         return 0
@@ -152,7 +153,11 @@ def _border(parser: ExpressionParser, side: int) -> int | None:
 
 
 def moment(parser: ExpressionParser, at: int, width: int) -> Expression | None:
-    """DATE '2026-01-05', TIMESTAMP '...' and TIME '...'; without the text they are names."""
+    """Parse a DATE, TIMESTAMP or TIME literal, such as `DATE '2026-01-05'`.
+
+    Returns:
+        None if no string follows the keyword, which is then an ordinary name.
+    """
     text = parser._words[parser._place + 1]
     if text.kind != "text":
         return None
@@ -162,7 +167,7 @@ def moment(parser: ExpressionParser, at: int, width: int) -> Expression | None:
 
 
 def interval(parser: ExpressionParser, at: int, width: int) -> Expression | None:
-    """INTERVAL 2 HOURS, INTERVAL '2' HOURS and INTERVAL '2 hours'."""
+    """Parse `INTERVAL 2 HOURS`, `INTERVAL '2' HOURS` or `INTERVAL '2 hours'`."""
     count = parser._words[parser._place + 1]
     if count.kind not in ("text", "number"):
         return None
@@ -177,7 +182,7 @@ def interval(parser: ExpressionParser, at: int, width: int) -> Expression | None
 
 
 def now(parser: ExpressionParser, at: int, width: int) -> Expression | None:
-    """CURRENT_TIMESTAMP and CURRENT_DATE, which stand without brackets."""
+    """Parse CURRENT_TIMESTAMP or CURRENT_DATE written without parentheses."""
     if parser._is_call():
         return None
     parser._place += 1
@@ -185,7 +190,11 @@ def now(parser: ExpressionParser, at: int, width: int) -> Expression | None:
 
 
 def without_using(query: Query) -> Query:
-    """A query whose joins say ON, and in which a column of USING is that of the side that always has it."""
+    """Rewrite the USING clauses of a query as ON conditions.
+
+    An unqualified USING column resolves to the side of the join that is always present. In a FULL join, it
+    resolves to the COALESCE of both sides.
+    """
     sources = [query.source, *(join.source for join in query.joins)]
     names = [source.alias or source.name for source in sources]
     merged: dict[str, Expression] = {}
@@ -227,7 +236,7 @@ def without_using(query: Query) -> Query:
 
 
 def _name_of(expression: Expression, merged: Mapping[str, Expression]) -> str | None:
-    """The name that a column keeps."""
+    """Return the name of a USING column so that the result keeps it, or None for other expressions."""
     is_merged = (
         isinstance(expression, Name) and expression.source is None and expression.name.upper() in merged
     )

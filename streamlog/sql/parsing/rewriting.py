@@ -1,4 +1,4 @@
-"""Syntax trees as trees: walked, compared without their places, and changed part by part."""
+"""Traverse, compare and transform syntax trees."""
 
 from __future__ import annotations
 
@@ -14,14 +14,19 @@ _PLACE = ("at", "width")
 
 
 def parts_of(node: Node) -> Iterator[Node]:
-    """A node and all that is in it, the outer ones first."""
+    """Yield a node and all its descendants, parents first."""
     yield node
     for name in node.__struct_fields__:
         yield from _nodes_in(getattr(node, name))
 
 
 def columns_in(node: Any, of_lambda: frozenset[str] = frozenset()) -> Iterator[Name]:
-    """The columns that an expression names. of_lambda: what a lambda around it calls its elements, which are none."""
+    """Yield the column references in an expression.
+
+    Args:
+        node: A node or a tuple of nodes.
+        of_lambda: The parameter names of enclosing lambdas, which do not refer to columns.
+    """
     if isinstance(node, tuple):
         for one in node:
             yield from columns_in(one, of_lambda)
@@ -43,7 +48,7 @@ def _is_one_of(node: Node, names: frozenset[str]) -> bool:
 
 
 def own_parts_of(query: Query) -> Iterator[Node]:
-    """What a query says itself, without the queries that it reads."""
+    """Return the nodes of a query, excluding its source and joins."""
     return parts_of(replace(query, source=Source(""), joins=()))
 
 
@@ -56,12 +61,16 @@ def _nodes_in(value: Any) -> Iterator[Node]:
 
 
 def has_counts(statement: Node) -> bool:
-    """Whether a `?` stands behind LIMIT or OFFSET."""
+    """Return whether a `?` placeholder is used for LIMIT or OFFSET."""
     return any(getattr(part, "counts", ()) for part in parts_of(statement))
 
 
 def with_counts(text: str, statement: Any, parameters: Sequence[Any]) -> Any:
-    """The statement with the numbers that stand for these `?`: plans are made for them. Raises SqlError."""
+    """Replace the LIMIT and OFFSET placeholders with their values, because query plans depend on them.
+
+    Raises:
+        SqlError: A value is missing or is not a non-negative integer.
+    """
 
     def change(node: Node) -> Node | None:
         counts = getattr(node, "counts", ())
@@ -85,14 +94,14 @@ def _count(text: str, name: str, node: Parameter, parameters: Sequence[Any]) -> 
 
 
 def conditions_of(condition: Expression) -> list[Expression]:
-    """What AND connects."""
+    """Split a condition into the terms that are combined with AND."""
     if isinstance(condition, Binary) and condition.operator == "AND":
         return [*conditions_of(condition.left), *conditions_of(condition.right)]
     return [condition]
 
 
 def shape(value: Any) -> Any:
-    """What two nodes have in common that mean the same, wherever they stand and in any letter case."""
+    """Return a key that is equal for equivalent nodes, ignoring their position and the case of names."""
     if isinstance(value, Name):
         return ("Name", value.name.upper(), (value.source or "").upper())
     if isinstance(value, Node):
@@ -100,13 +109,14 @@ def shape(value: Any) -> Any:
         return (type(value).__name__, *fields)
     if isinstance(value, tuple):
         return tuple(map(shape, value))
-    return (type(value).__name__, value)  # 1 is not TRUE
+    return (type(value).__name__, value)  # The type distinguishes 1 from TRUE.
 
 
 def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
-    """The tree with what `change` gives for a node in its place; None leaves it, and looks at what is in it.
+    """Return a copy of the tree in which each node is replaced by `change(node)`.
 
-    What a lambda calls its elements stays.
+    If `change` returns None, the node is kept and its children are visited. References to lambda parameters
+    are never replaced.
     """
     if isinstance(node, tuple):
         return tuple(changed(one, change) for one in node)
@@ -122,11 +132,11 @@ def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
 
 
 def name_of(expression: Expression, number: int) -> str:
-    """What a column is called that has no other name: by its column, field or function."""
+    """Derive the name of a result column without an alias from its column, field or function."""
     given = getattr(expression, "name", None)
     if isinstance(given, str) and given != "*":
         return given.lower() if hasattr(expression, "arguments") else given
     operand = getattr(expression, "operand", None)
-    if hasattr(expression, "to") and operand is not None:  # a cast
+    if hasattr(expression, "to") and operand is not None:  # A cast keeps the name of its operand.
         return name_of(operand, number)
     return f"column_{number}"

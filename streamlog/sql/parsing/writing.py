@@ -1,6 +1,7 @@
-"""Expressions as text again: what steps of a query are called, in a plan and in what is on record of their state.
+"""Render expressions as canonical SQL text, which names query steps in plans and in stored state metadata.
 
-Equal texts mean equal computations: places, letter case of names and spaces in the statement do not count.
+Equal strings denote equal computations. Source positions, whitespace and the case of names do not affect the
+output.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from streamlog.sql import syntax
 
 
 def written(node: syntax.Node, parameters: Sequence[Any] = ()) -> str:
-    """The text of an expression. parameters: the values of its `?`."""
+    """Return the SQL text of an expression, substituting `parameters` for its `?` placeholders."""
     if isinstance(node, syntax.Parameter):
         return _value(parameters[node.number]) if node.number < len(parameters) else "?"
     return _WRITTEN[type(node)](node, lambda inner: written(inner, parameters))

@@ -1,1 +1,1 @@
-"""Queries that go on, persistent ones and push queries: applications of `streams`, and their catalogue."""
+"""Persistent and push queries, which run as `streams` applications, and the catalogue that records them."""

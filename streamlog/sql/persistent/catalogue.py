@@ -1,8 +1,8 @@
-"""The catalogue: streams, tables and queries, as records of the compacted topic `_sql`.
+"""The catalogue of streams, tables and queries, stored in the compacted topic `_sql`.
 
     key: CLICKS     value: {"create": "CREATE STREAM clicks (...) WITH (...)", "query": null, ...}
 
-A record says in SQL what was created, so `streamlog consume _sql` shows it, and reading it is parsing.
+Each record holds its definition as SQL, so `streamlog consume _sql` displays it and the SQL parser loads it.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import WHOLE, Found
 from streamlog.sql.functions.types import BIGINT, UNKNOWN, SqlType, type_of
@@ -28,41 +29,46 @@ TOPIC: Final = "_sql"
 
 
 class Entry(msgspec.Struct):
-    """A stream or table; with a query that fills it; or a query that fills another one."""
+    """A catalogue entry: a stream or table, optionally with the query that fills it, or an INSERT query."""
 
     create: str | None
     query: str | None = None
     parameters: list[Any] = []
     found: dict[str, str | dict[str, str]] = {}
-    """What a query reads that nobody has declared, as it was found when the query was made: by topic the format of its
-    log lines, or its columns and their types.
+    """The schemas of the query's undeclared source topics, as inferred when the query was created.
+
+    Maps each topic to its log line format, or to its column names and types.
     """
     into: str | None = None
-    """Of INSERT INTO ... SELECT."""
+    """The target of an INSERT INTO ... SELECT query."""
     is_paused: bool = False
     name: str = ""
 
     @property
     def declared(self) -> Declared:
-        """Raises SqlError."""
+        """The declaration parsed from the entry's CREATE statement.
+
+        Raises:
+            SqlError: The statement is invalid.
+        """
         assert self.create is not None
         found = declared_in(self.create)
         if (
             self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
-        ):  # once taken, and never done
+        ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
             return msgspec.structs.replace(found, keys=msgspec.structs.replace(found.keys, format="PLAIN"))
         return found
 
 
 def as_text(found: Found) -> str | dict[str, str]:
-    """What was found in a topic, as an entry has it."""
+    """Convert an inferred schema to the form that a catalogue entry stores."""
     if isinstance(found, str):
         return found
     return {name: str(_whole(type, is_key=True)) for name, type in found.items()}
 
 
 def from_text(found: str | dict[str, str]) -> Found:
-    """The other way round."""
+    """Convert a schema stored in a catalogue entry back to an inferred schema."""
     if isinstance(found, str):
         return found
     types = {name: type_of(parse_type(text)) for name, text in found.items()}
@@ -72,16 +78,19 @@ def from_text(found: str | dict[str, str]) -> Found:
 
 
 class Catalogue:
-    """Read anew whenever its topic has grown: another process may have written it."""
+    """A cached view of the catalogue topic.
+
+    The topic is read again whenever it has grown, because another process may have written to it.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._end = -1
-        """How long the topic was when we read it."""
+        """The high watermark of the topic when it was last read."""
         self._records: dict[str, bytes] = {}
 
     def entries(self) -> dict[str, Entry]:
-        """By name in capitals, in the order in which they were made."""
+        """Return all entries in creation order, keyed by uppercase name."""
         if TOPIC not in self._cluster.topics:
             return {}
         end = self._cluster.topic(TOPIC)[0].high_watermark
@@ -91,7 +100,7 @@ class Catalogue:
 
     @property
     def end(self) -> int:
-        """How long the topic is now: as long as that is the same, so is all that is in it."""
+        """The current high watermark of the topic. It changes whenever an entry changes."""
         return self._cluster.topic(TOPIC)[0].high_watermark
 
     def _read(self) -> dict[str, bytes]:
@@ -111,9 +120,8 @@ class Catalogue:
         return self.entries().get(name.upper())
 
     def put(self, name: str, entry: Entry | None) -> None:
-        """None: forget it."""
-        if TOPIC not in self._cluster.topics:
-            self._cluster.create_topic(TOPIC, partitions=1, cleanup_policy="compact", exist_ok=True)
+        """Store an entry under `name`, or delete the entry if `entry` is None."""
+        DerivedTopics(self._cluster).ensure(TOPIC, 1, COMPACTED)
         if entry is not None:
             entry.name = name
         with self._cluster.producer() as producer:
@@ -124,7 +132,7 @@ class Catalogue:
 KINDS: Final[dict[str, type]] = {
     kind.__name__: kind for kind in (bytes, date, datetime, Decimal, time, timedelta)
 }
-"""Of values that JSON has no type for: a parameter is `{"is": "date", "value": "2026-01-05"}`."""
+"""Parameter types that JSON lacks. They are stored as `{"is": "date", "value": "2026-01-05"}`."""
 
 
 def _encoded(entry: Entry) -> bytes:
@@ -148,7 +156,11 @@ def _decoded(data: bytes) -> Entry:
 
 @lru_cache(1024)
 def declared_in(text: str) -> Declared:
-    """What the text of a CREATE declares. Raises SqlError."""
+    """Parse a CREATE statement and return its declaration.
+
+    Raises:
+        SqlError: The statement is invalid.
+    """
     (create,) = parse(text)
     assert isinstance(create, syntax.Create)
     return declared(text, create)
@@ -157,7 +169,16 @@ def declared_in(text: str) -> Declared:
 def create_text(
     kind: str, name: str, columns: dict[str, SqlType], keys: Sequence[str], topic: str, **options: Any
 ) -> str:
-    """The statement that declares what a query makes. keys: the columns that are in the records' keys."""
+    """Build the CREATE statement that declares the result of a query.
+
+    Args:
+        kind: "STREAM" or "TABLE".
+        name: The name of the stream or table.
+        columns: The column types, by name.
+        keys: The columns that are stored in the record key.
+        topic: The topic that holds the result.
+        **options: Additional options for the WITH clause. Options set to None are omitted.
+    """
     role = " PRIMARY KEY" if kind == "TABLE" else " KEY"
     shown = ", ".join(
         f"{quoted(column)} {_whole(type, column in keys)}{role if column in keys else ''}"
@@ -169,7 +190,7 @@ def create_text(
 
 
 def _whole(type: SqlType, is_key: bool = False) -> SqlType:
-    """A type as it can be written: what is in a value that nobody has declared may be anything."""
+    """Return a type that can be written in a declaration, with ANY for parts that may hold other values."""
     if type.name in ("ARRAY", "MAP"):
         return SqlType(type.name, _whole(type.element or UNKNOWN))
     if type.name == "STRUCT" and type.fields:

@@ -1,11 +1,11 @@
-"""What CREATE says about a topic: its columns, and how keys and values are stored.
+"""Declarations from CREATE statements: a topic's columns and the formats of its keys and values.
 
-format      values                                       keys (see `keys`)
-JSON        an object of the columns                     as PLAIN
-DELIMITED   the columns, with a delimiter between them   as PLAIN
-KAFKA       one column: texts in UTF-8, numbers in the bytes of Kafka's serializers
-NONE        no columns
-PLAIN       texts in UTF-8, anything else as JSON: what people and other programs here write
+    Format      Values                                  Keys (see `keys`)
+    JSON        an object with a field per column       same as PLAIN
+    DELIMITED   the columns, separated by a delimiter   same as PLAIN
+
+KAFKA stores one column: strings as UTF-8, and numbers in the binary form of Kafka's serializers. NONE stores
+no columns. PLAIN stores strings as UTF-8 and everything else as JSON, like the rest of streamlog.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.columns.topic_source import (
@@ -35,7 +36,7 @@ from streamlog.streams.rows.formats import json_column
 
 FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE")
 OF_KEYS: Final = ("key", "window_type", "window_size")
-"""Options that say what is in the records' keys."""
+"""The options that describe the contents of the record key."""
 OPTIONS: Final = (
     *("kafka_topic", "value_format", "key_format", "format", "partitions", "replicas", "value_delimiter"),
     *OF_KEYS,
@@ -45,31 +46,31 @@ _DELIMITERS: Final = {"SPACE": " ", "TAB": "\t"}
 
 
 class Declared(msgspec.Struct, frozen=True):
-    """A stream or table over a topic."""
+    """The declaration of a stream or table over a topic."""
 
     kind: str
     name: str
     topic: str
     columns: dict[str, SqlType] | None = None
-    """Of the values. None: found by looking at records."""
+    """The columns in the record value, or None if they are inferred from the records."""
     keys: Keys = Keys()
-    """Of the records' keys."""
+    """The layout of the record key."""
     order: tuple[str, ...] = ()
-    """All columns, as they were declared."""
+    """All column names, in declaration order."""
     value_format: str = "JSON"
     delimiter: str = ","
     partitions: int | None = None
     replicas: int | None = None
     key_column: str | None = None
-    """The column that says what the key says, alone."""
+    """The single column whose value equals the record key, if there is one."""
     headers: dict[str, tuple[str | None, SqlType]] = {}
-    """Columns that are in the records' headers: the name there, or None for all of them."""
+    """The columns read from record headers, each with its header name (None for all headers) and type."""
     is_source: bool = False
-    """Others write its topic, and no statement does."""
+    """Whether it was declared as SOURCE: other programs write the topic, and statements cannot."""
 
     @property
     def types(self) -> dict[str, SqlType]:
-        """Of all columns that can be written, in their order."""
+        """The types of all writable columns, in declaration order."""
         known = {**dict(self.keys.columns), **(self.columns or {})}
         return {name: known[name] for name in self.order if name in known}
 
@@ -89,7 +90,10 @@ class Declared(msgspec.Struct, frozen=True):
         return Layout(values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers)
 
     def encoder(self) -> Encode:
-        """What makes stored values of columns: those of the values, in their order, and how many rows there are."""
+        """Return a function that serializes rows to record values.
+
+        The function takes the value columns, in declaration order, and the number of rows.
+        """
         names = list(self.columns or ())
         if self.value_format == "NONE":
             return lambda columns, count: [None] * count
@@ -118,7 +122,11 @@ class Declared(msgspec.Struct, frozen=True):
 
 
 def declared(text: str, create: syntax.Create) -> Declared:
-    """Raises SqlError."""
+    """Validate a parsed CREATE statement and return its declaration.
+
+    Raises:
+        SqlError: A column or option is invalid.
+    """
     options = options_of(text, create, create.options)
     columns: dict[str, SqlType] = {}
     keys: dict[str, SqlType] = {}
@@ -169,7 +177,7 @@ def declared(text: str, create: syntax.Create) -> Declared:
 
 
 def _header(text: str, column: syntax.Column, type: SqlType) -> tuple[str | None, SqlType]:
-    """Raises SqlError for a type that headers do not have."""
+    """Return the header name and type of a column. Raise SqlError if a header cannot have that type."""
     if column.header is None and str(type).upper() != "ARRAY<STRUCT<KEY STRING, VALUE BYTES>>":
         told = "all headers are ARRAY<STRUCT<key STRING, value BYTES>> HEADERS; one of them is BYTES HEADER('name')"
         raise error_at(text, column.type.at, column.type.width, told)
@@ -179,7 +187,7 @@ def _header(text: str, column: syntax.Column, type: SqlType) -> tuple[str | None
 
 
 def _window_ms(text: str, create: syntax.Node, options: Mapping[str, Any]) -> int | None:
-    """How long the windows are that keys end in: 0 of sessions, None without windows."""
+    """Return the size of the window in the key: 0 for session windows, None if keys are not windowed."""
     kind, size = options.get("window_type"), str(options.get("window_size", ""))
     if kind is None:
         return None
@@ -200,14 +208,16 @@ def _window_ms(text: str, create: syntax.Node, options: Mapping[str, Any]) -> in
 
 
 def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str, Any]:
-    """What stands behind WITH, checked. Raises SqlError."""
+    """Validate the options of a WITH clause and return them by name.
+
+    Raises:
+        SqlError: An option is unknown or has an invalid value.
+    """
     found: dict[str, Any] = {}
     for name, value in given:
         if name not in OPTIONS:
-            from difflib import get_close_matches
-
-            near = get_close_matches(name, OPTIONS, 1, 0.6)
-            hint = f"did you mean {near[0]}?" if near else f"allowed: {', '.join(OPTIONS)}"
+            near = closest(name, OPTIONS)
+            hint = f"did you mean {near}?" if near else f"allowed: {', '.join(OPTIONS)}"
             raise error_at(text, node.at, node.width, f"there is no option {name!r}; {hint}")
         if "format" in name:
             value = str(value).upper()
@@ -221,9 +231,17 @@ def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str,
 
 
 def check_options(text: str, made: syntax.Create | syntax.CreateAs, known: Declared) -> None:
-    """Raises SqlError for an option that would say nothing, or what is not so. What was taken once goes on.
+    """Reject options that would have no effect or that contradict the declaration.
 
-    known: what the statement makes.
+    Only new statements are checked, so entries that are already in the catalogue remain valid.
+
+    Args:
+        text: The SQL text, for error positions.
+        made: The parsed statement.
+        known: The declaration that the statement creates.
+
+    Raises:
+        SqlError: An option is repeated, has no effect or is contradictory.
     """
 
     def refuse(told: str) -> None:

@@ -1,8 +1,8 @@
-"""Aggregates over values that JSON has no kind for, in queries that go on.
+"""Aggregates over types that JSON cannot represent, for persistent and push queries.
 
-    MAX(price)    state "12.35"    and then 9.50:    12.35, though '9.50' is the larger text
+    MAX(price)    state "12.35", next value 9.50    -->    12.35, although "9.50" sorts higher as a string
 
-States hold texts, as they always have. What adds values up or looks for the largest gets these as what they are.
+The state stores such values as strings. Aggregates that add or compare them receive them as their SQL types.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.steps.aggregates import Aggregate
 
 _TEXTS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
-"""Types whose values are texts in a store."""
+"""Types whose values are stored as strings in a state store."""
 _IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
-"""Their texts are in the order of the values."""
+"""Types whose strings sort in the same order as their values."""
 
 
 def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
-    """Whether an aggregate of such arguments has to see these, and not the texts of a store."""
+    """Return whether an aggregate needs typed values for these arguments instead of the stored strings."""
     names = [type.name for type in types]
-    if about is AGGREGATES["HISTOGRAM"]:  # its keys are not what JSON has
+    if about is AGGREGATES["HISTOGRAM"]:  # Its keys are formatted differently from JSON.
         return names[0] in (*_IN_ORDER, "BOOLEAN")
     if about is AGGREGATES["STRING_AGG_DISTINCT"]:
         return names[0] in _TEXTS
@@ -39,18 +39,19 @@ def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
 
 
 def read_back(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
-    """What states hold, as values of their type."""
+    """Convert a column of stored states to values of the given type."""
     return from_texts(column, type) if any(name in str(type) for name in _TEXTS) else column
 
 
 class ExactFold(Aggregate):
-    """Another aggregate, with texts in its states."""
+    """A wrapper that passes typed values to another aggregate and stores its state as strings."""
 
     def __init__(self, of: Aggregate, argument: Selector, types: Sequence[SqlType]) -> None:
-        """types: of its arguments."""
+        """Wrap the aggregate `of`, whose arguments have the given `types`."""
         super().__init__(argument)
         self.name, self.holds = of.name, 2 if of.holds == 2 else 0
-        self._of, self._types = of, [SqlType(type.name) for type in types]  # a sum has more digits
+        # Drop the precision of the types, because a sum can have more digits than its operands.
+        self._of, self._types = of, [SqlType(type.name) for type in types]
 
     def gather(self, values: list[Any]) -> Any:
         return msgspec.to_builtins(self._of.gather(values))
@@ -60,6 +61,9 @@ class ExactFold(Aggregate):
 
     def combined(self, partial: Any, later: Any) -> Any:
         return msgspec.to_builtins(self._of.combined(self._read(partial), self._read(later)))
+
+    def split(self, partial: Any) -> tuple[Any, Any]:
+        return self._of.split(partial)
 
     def merge(self, state: Any, later: Any) -> Any:
         return msgspec.to_builtins(self._of.merge(self._read(state), self._read(later)))
@@ -71,7 +75,11 @@ class ExactFold(Aggregate):
         return msgspec.to_builtins(self._of.result(self._read(state)))
 
     def _read(self, state: Any) -> Any:
-        """A value, or a list of them: the values of one argument, or one of each. Or how often each text came."""
+        """Convert a stored state to typed values.
+
+        The state is a single value, a list (of values of one argument, or of one value per argument), or a
+        dict that counts the occurrences of each string.
+        """
         if isinstance(state, dict):
             counts: Counter[str] = Counter()
             for text, count in state.items():

@@ -1,9 +1,10 @@
-"""EXPLODE: a row for each element of an array.
+"""The table functions EXPLODE and CUBE_EXPLODE, which produce one row per array element or combination.
 
-    SELECT id, EXPLODE(tags) AS tag         ann, ["a","b"]      -->  ann, a    ann, b
-    CUBE_EXPLODE(ARRAY[a, b])               each of them or NULL, in all ways: 4 rows of 2, 8 of 3
+    SELECT id, EXPLODE(tags) AS tag    ann, ["a","b"]    -->    ann, a    ann, b
+    CUBE_EXPLODE(ARRAY[a, b])          each element or NULL, in every combination: 2**n rows for n elements
 
-Several of them go side by side, and the shorter ones are filled up with NULL. Nothing in all of them is no row.
+Several calls in one query are zipped together, and shorter arrays are padded with NULL. If all arrays are
+empty, no row is produced.
 """
 
 from __future__ import annotations
@@ -23,17 +24,21 @@ NAMES: Final = ("EXPLODE", "CUBE_EXPLODE")
 
 
 class Exploded(msgspec.Struct):
-    """What a query explodes: the arrays, which stand in their places."""
+    """A query whose EXPLODE calls have been replaced by their array arguments."""
 
     query: syntax.Query
     cubes: dict[int, bool]
-    """By the identity of each array: whether it is made a cube."""
+    """Maps the `id()` of each array expression to whether it is an argument of CUBE_EXPLODE."""
 
     def is_one(self, expression: syntax.Expression) -> bool:
         return id(expression) in self.cubes
 
     def type_of(self, text: str, expression: syntax.Expression, type: SqlType) -> SqlType:
-        """Of a column; type: that of its expression. Raises SqlError for what is no array."""
+        """Return the type of a result column, given the `type` of its expression.
+
+        Raises:
+            SqlError: The expression is exploded but is not an array.
+        """
         if not self.is_one(expression):
             return type
         if type.name not in ("ARRAY", ANY):
@@ -41,7 +46,7 @@ class Exploded(msgspec.Struct):
         return type if self.cubes[id(expression)] else type.element or UNKNOWN
 
     def refuse_groups(self, text: str) -> None:
-        """Raises SqlError where something is exploded."""
+        """Raise SqlError if the query uses EXPLODE. Called for queries that cannot support it."""
         if self.cubes:
             told = "EXPLODE is for streams without groups: make a stream of its rows, and go on from that"
             raise error_at(text, self.query.at, self.query.width, told)
@@ -49,7 +54,7 @@ class Exploded(msgspec.Struct):
     def rows(
         self, expressions: Sequence[syntax.Expression], columns: Sequence[Sequence[Any]], count: int
     ) -> tuple[list[list[Any]], list[int]]:
-        """The columns with a row for each element, and how many rows each of the old ones has become."""
+        """Return the exploded columns and the number of output rows for each input row."""
         lists = {
             number: [_elements(value, self.cubes[id(one)]) for value in columns[number]]
             for number, one in enumerate(expressions)
@@ -73,7 +78,11 @@ class Exploded(msgspec.Struct):
 
 
 def exploded(text: str, query: syntax.Query) -> Exploded:
-    """A query with arrays where it explodes them. Raises SqlError where that is not possible."""
+    """Replace the EXPLODE calls of a query with their array arguments.
+
+    Raises:
+        SqlError: A call does not have exactly one argument, or is not a top-level item of the SELECT list.
+    """
     cubes: dict[int, bool] = {}
     select = []
     for number, one in enumerate(query.select, 1):
@@ -94,7 +103,7 @@ def exploded(text: str, query: syntax.Query) -> Exploded:
 
 
 def regrouped(values: Sequence[Any], sizes: Sequence[int]) -> list[list[Any]]:
-    """Results row by row, for those that each row has become."""
+    """Split a flat list of results into one list per input row."""
     rest = iter(values)
     return [list(islice(rest, size)) for size in sizes]
 

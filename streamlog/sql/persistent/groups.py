@@ -1,10 +1,11 @@
-"""GROUP BY of queries that go on: a group of `streams`, and from its states the rows of SQL.
+"""GROUP BY for persistent and push queries: build a `streams` aggregation and convert its states to rows.
 
-    key: page          "/cart"                  state: COUNT(*)              what the aggregate keeps
-    key: page, city    ["/cart","Oulu"]         several: {"a0": 2, "a1": 7}
+    GROUP BY page          key "/cart"             state of one aggregate: stored directly
+    GROUP BY page, city    key ["/cart","Oulu"]    state of several: {"a0": 2, "a1": 7}
 
-Groups are read back from the keys, so a state holds nothing but aggregates, and a row of a table that changes takes
-nothing along that cannot be taken back. Where nobody knows the type of a group, the state keeps it, too.
+Grouping values are read back from the key, so the state holds only aggregates, and an updated table row
+contributes nothing that cannot be retracted. If a grouping value's type is unknown, the state stores the
+value as well.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class _Kept(Aggregate):
-    """A group whose type nobody knows."""
+    """An aggregate that stores the grouping value when its type cannot be recovered from the key."""
 
     name = "group"
     holds = 1
@@ -52,10 +53,10 @@ class _Kept(Aggregate):
 
 
 class Groups:
-    """The groups of one query."""
+    """The grouping and aggregation of one query."""
 
     def __init__(self, plan: Plan, rows: RowExpressions, target: Declared, is_by_key: bool) -> None:
-        """is_by_key: groups are what the records' keys say."""
+        """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
         types = [plan.rows.check(one).type for one in plan.groups]
         self._is_kept = len(types) == 1 and types[0].name not in IN_KEYS
@@ -72,12 +73,12 @@ class Groups:
         ]
         having = [] if plan.having is None else [plan.having]
         self._used = plan.results.used([*self._values, *having])
-        """What has to be known of each group."""
+        """The grouping values and aggregates that the result columns and HAVING refer to."""
 
-    # -- rows to states ------------------------------------------------------------------------------------------------
+    # -- rows to states --------------------------------------------------------------------------------------
 
     def table(self, of: Any) -> Any:
-        """A table of what is kept of each group."""
+        """Group and aggregate a stream or table, and return the table of states."""
         plan, query = self._plan, self._plan.query
         grouped = of.group_by_key() if self._is_by_key else of.group_by(self._rows.key(plan.groups))
         if query.window is not None:
@@ -86,7 +87,7 @@ class Groups:
         if self._is_kept:
             parts["group"] = _Kept(self._rows.key(plan.groups))
         if not any(fold.about is COUNT_ROWS for fold in plan.folds):
-            parts["n"] = count()  # a group is there, whatever its values are
+            parts["n"] = count()  # The group must exist even if all its values are NULL.
         if len(parts) > 1:
             table = grouped.aggregate("groups", **parts)
         else:
@@ -107,7 +108,7 @@ class Groups:
             columns = [one._compute(rows) for one in given]
             if takes_numbers:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
-            elif about.compares:  # of what nobody has declared, too
+            elif about.compares:  # Undeclared columns may hold values of other types.
                 columns[0] = list(conformed(columns[0], types[0]))
             if about is AGGREGATES["STRING_AGG"]:
                 columns = [[None if one is None else text_of(one) for one in columns[0]]]
@@ -128,18 +129,18 @@ class Groups:
         return ExactFold(made, selector, types) if is_exact else made
 
     def state_of_before(self, state: list[Any]) -> Any:
-        """From `migration`: one that has its group in front."""
+        """Convert a legacy state, which starts with the grouping value. See `migration`."""
         group, *parts = state
         if self._is_kept:
             parts.append(group)
         if not any(fold.about is COUNT_ROWS for fold in self._plan.folds):
-            parts.append(1)  # that a group is there: over streams nobody counts down
+            parts.append(1)  # This only marks the group as present; streams never decrement it.
         return parts if self._only is None else parts[0]
 
-    # -- states to results ---------------------------------------------------------------------------------------------
+    # -- states to results -----------------------------------------------------------------------------------
 
     def results(self, batch: Batch) -> list[bytes | None]:
-        """The rows that groups stand for, as they are written; None deletes one."""
+        """Convert a batch of states to serialized result rows. None is a tombstone."""
         plan, states = self._plan, batch.records
         size = len(states)
         found = self._keys.read(batch.stored_keys, self._used)
@@ -154,7 +155,7 @@ class Groups:
         if plan.having is not None:
             chosen = plan.results.compute(plan.having, found, size)
             values = [value if one is True else None for value, one in zip(values, chosen, strict=True)]
-        if plan.query.is_distinct:  # of a table: the last row that had these values may be gone
+        if plan.query.is_distinct:  # Over a table, the last row with these values may have been deleted.
             counts = self._column(states, "n")
             values = [value if count else None for value, count in zip(values, counts, strict=True)]
         if has_none(states):
@@ -162,7 +163,7 @@ class Groups:
         return values
 
     def _column(self, states: list[Any], name: str) -> Sequence[Any]:
-        """One of the things that states hold."""
+        """Extract one named component from each state."""
         if name == self._only:
             return states
         if has_none(states):
@@ -171,7 +172,11 @@ class Groups:
 
 
 def windows_of(text: str, window: syntax.Window) -> Windows:
-    """The windows of streams that a statement means. Raises SqlError."""
+    """Convert a WINDOW clause to a `streams` window definition.
+
+    Raises:
+        SqlError: RETENTION is less than SIZE plus GRACE PERIOD, or ADVANCE BY is out of range.
+    """
     grace_ms, retention_ms = window.grace_ms, window.retention_ms
     if retention_ms is not None:
         room_ms = retention_ms - window.size_ms
@@ -194,7 +199,7 @@ def windows_of(text: str, window: syntax.Window) -> Windows:
 
 
 def check_tables(plan: Plan) -> None:
-    """Raises SqlError for an aggregate that cannot take back a row of a table that has changed."""
+    """Raise SqlError if an aggregate cannot retract the updated rows of a table."""
     for fold in plan.folds:
         if not _takes_back(fold.aggregate):
             name = next(name for name, about in AGGREGATES.items() if about is fold.about)

@@ -1,9 +1,9 @@
-"""What queries that go on read: records as rows with the columns that are used.
+"""The inputs of persistent and push queries: records decoded to rows with only the columns in use.
 
-    topic --> Row(page, ms) --> a stream      each record
-                            --> a table       the newest row of each key, with its changes
+    topic --> Row(page, ms) --> a stream      every record
+                            --> a table       the latest row per key, with its changes
 
-Columns of one source are called as they are, those of several `number.column`: `0.page`, `1.city`.
+With one source, columns keep their names. With several, they are named `number.column`: `0.page`, `1.city`.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from streamlog.streams.stream import Stream
 
 _AS_THEY_ARE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
-"""Types whose values JSON has itself."""
+"""Types that JSON represents natively."""
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
-"""Types of which equal values are equal keys."""
+"""Types for which equal values serialize to equal keys."""
 _NO_KEY: Final = object()
 
 
@@ -39,42 +39,42 @@ class Side(msgspec.Struct):
     """One source of a query."""
 
     name: str
-    """As the query calls it."""
+    """The name or alias that the query uses."""
     source: TopicSource
     is_table: bool = False
     key: str | None = None
-    """The column that says what the records' keys say."""
+    """The column whose value equals the record key."""
     key_type: SqlType = UNKNOWN
     has_plain_key: bool = True
-    """Whether equal values of that column are equal keys, here and wherever a key is made of them."""
+    """Whether the record key has the same bytes as any other key built from the same value."""
     has_binary_key: bool = False
-    """Whether keys are in the bytes of Kafka's serializers."""
+    """Whether keys use the binary form of Kafka's serializers."""
     in_keys: Sequence[str] = ()
-    """The columns that are in the records' keys together, if there are several."""
+    """The columns that make up the record key, if there are several."""
     has_values: bool = True
-    """Whether a record without a value is none: with value_format='NONE' no record has one."""
+    """Whether a null value is a tombstone. False for value_format='NONE', where every value is null."""
 
     @property
     def is_keyed(self) -> bool:
-        """Whether equal values of that column meet. Tables are brought to it."""
+        """Whether equal values of the key column have equal keys. Tables are rekeyed to ensure this."""
         return self.key is not None and (self.has_plain_key or self.is_table)
 
 
 class Flow(msgspec.Struct):
-    """Rows on their way."""
+    """A stream or table of rows, with its schema and partitioning."""
 
     of: Any
-    """A stream, or a table."""
+    """The `streams` stream or table."""
     shape: Shape
     is_table: bool
     keys: frozenset[str]
-    """Columns that say what the records' keys say."""
+    """The columns whose values equal the record key."""
     partitions: int | None
-    """Of the topic they were read from; None: they have moved."""
+    """The partition count of the source topic, or None if the rows have been repartitioned."""
 
 
 class Single:
-    """A query's only source."""
+    """The input of a query that has only one source."""
 
     def __init__(self, side: Side) -> None:
         self._side = side
@@ -85,7 +85,10 @@ class Single:
         self.in_keys = side.in_keys
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> Flow:
-        """Rows with these columns. keeps: of a table, have the newest of each key, to tell what was before."""
+        """Return the rows with the given columns.
+
+        If `keeps` is true, a table stores the latest row per key so that each change includes the old row.
+        """
         return flow_of(app, self._side, {name: name for name in names}, keeps)
 
 
@@ -97,13 +100,19 @@ def flow_of(
     partitions: int | None = None,
     key: str | None = None,
 ) -> Flow:
-    """One source. columns: by the names that the query has for them.   partitions: move the records to so many.
+    """Build the flow of rows for one source.
 
-    key: what the query calls the column of the records' keys.
+    Args:
+        app: The application to add the steps to.
+        side: The source.
+        columns: Maps the query's name for each column to its name in the source.
+        keeps: Whether a table stores the latest row per key.
+        partitions: The partition count to repartition to, if any.
+        key: The query's name for the key column.
     """
     source = side.source
     not_in_values = [name for name, own in columns.items() if not source.are_fields([own])]
-    """Columns that are not in the values: rows get them later."""
+    """Columns stored outside the record value. They are added to the rows after decoding."""
     within = [name for name in columns if name not in not_in_values]
     ordered = {name: columns[name] for name in [*within, *not_in_values]}
     shape = Shape(
@@ -119,8 +128,7 @@ def flow_of(
         moves = True
     if columns or not side.has_values or side.is_table:
         read = Reader(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
-        needs_headers = source.needs_headers(list(columns.values()))
-        stream = batches(stream, read, shape.type, is_by_row=True, needs_headers=needs_headers)
+        stream = batches(stream, read, shape.type, is_by_row=True)
     if side.is_table and not keeps:
         stream = stream.filter(Computed("has a key", lambda rows: [row is not _NO_KEY for row in rows]))
     if moves and partitions is not None:
@@ -133,7 +141,7 @@ def flow_of(
 
 
 class Reader:
-    """From records to rows: a step of `streams`."""
+    """A `streams` step that decodes records to rows."""
 
     def __init__(
         self,
@@ -143,7 +151,15 @@ class Reader:
         not_in_values: Sequence[str],
         needs_key: bool,
     ) -> None:
-        """not_in_values: columns that are not in the values.   needs_key: a record without one is none."""
+        """Prepare the decoder.
+
+        Args:
+            side: The source.
+            shape: The shape of the rows.
+            columns: Maps the query's name for each column to its name in the source.
+            not_in_values: The columns that are stored outside the record value.
+            needs_key: Whether records without a key are marked to be dropped.
+        """
         source, names = side.source, list(columns.values())
         self.__name__ = f"{', '.join(names) or 'records'} of {source.name}"
         self._side, self._shape, self._names, self._needs_key = side, shape, names, needs_key
@@ -165,12 +181,12 @@ class Reader:
         return rows
 
     def _at_once(self, batch: Batch) -> list[Any] | None:
-        """The way of most records: one look at their bytes."""
+        """Decode values directly to rows in one pass. Return None if this fast path does not apply."""
         if self._format is None:
             return None
         try:
             rows = self._format.decode(batch.records)
-        except Exception:  # a field that is missing, or of another type
+        except Exception:  # A field is missing or has a different type.
             return None
         if not set(map(type, rows)) <= self._kinds:
             return None
@@ -193,7 +209,7 @@ class Reader:
 
 
 def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
-    """A step that gives records the key that others make of the same value."""
+    """Return a step that re-encodes record keys in the PLAIN format, so that they match computed keys."""
 
     def under_plain_key(record: Any) -> Any:
         (key,) = plain([record.key], type, is_binary)
@@ -203,5 +219,5 @@ def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
 
 
 def has_plain_key(type: SqlType, key_format: str) -> bool:
-    """Whether the bytes of a declared key are those of any key that is made of its value."""
+    """Return whether a declared key has the same bytes as a key computed from the same value."""
     return type.name in _KEYS and (key_format != "KAFKA" or type == STRING)

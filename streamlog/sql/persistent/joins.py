@@ -1,12 +1,14 @@
-"""Joins of queries that go on, by the joins of `streams`: of what is on the left so far with the next source.
+"""Joins for persistent and push queries, built on the joins of `streams` and applied from left to right.
 
     FROM orders o JOIN users u ON o.user_id = u.id LEFT JOIN cities c ON u.city = c.name
 
-    left \\ right   stream                              table
-    stream         WITHIN: pairs of equal keys         each record with the row of the table's key
-    table          as the other way round              rows of equal keys; or the row that a column of ours names
+    Left     Right    Join
+    stream   stream   pairs of records with equal keys, WITHIN a time range
+    stream   table    each record with the table's row for its key
+    table    stream   the same, with the sides swapped
+    table    table    rows with equal keys, or a foreign-key join on a column of the left table
 
-Invariant: only columns that the query names travel and are kept.
+Invariant: only the columns that the query refers to are repartitioned and stored.
 """
 
 from __future__ import annotations
@@ -32,13 +34,13 @@ from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joining_foreign import join_foreign
 
 GRACE_MS: Final = 86_400_000
-"""How long windows and joins take late records, unless a statement says so: ksqlDB's day."""
+"""The default grace period of windows and joins: one day, as in ksqlDB."""
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 _MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
 
 class On(NamedTuple):
-    """What two sides are joined by."""
+    """The left (`ours`) and right (`theirs`) expressions of an equi-join condition."""
 
     ours: tuple[syntax.Expression, ...]
     theirs: tuple[syntax.Expression, ...]
@@ -50,15 +52,15 @@ class Half(NamedTuple):
     flow: Flow
     by: Sequence[syntax.Expression]
     is_key: bool
-    """Whether that is what the records' keys say: they need not move."""
+    """Whether the join expression is the record key, so that the records need no rekeying."""
 
     @property
     def partitions(self) -> int | None:
-        """How many it is spread over; None: as many as the other side."""
+        """The partition count, or None if this side adopts the count of the other side."""
         return self.flow.partitions if self.is_key else None
 
     def spread(self, partitions: int) -> Half:
-        """The same over so many partitions."""
+        """Return this side, repartitioned to the given partition count if necessary."""
         if self.partitions in (None, partitions):
             return self
         return self._replace(
@@ -67,7 +69,7 @@ class Half(NamedTuple):
 
 
 class How(NamedTuple):
-    """A kind of join, and how far theirs may be before and behind ours."""
+    """The join type, and how much earlier or later a right record may be than a left record."""
 
     kind: str
     before_ms: int | None
@@ -78,21 +80,25 @@ class How(NamedTuple):
 
 
 def _stands_on_the_right(ours: Half, theirs: Half, kind: str) -> bool:
-    """Whether `streams` has the two sides the other way round: a stream before a table, and a key on the right."""
+    """Return whether to swap the sides, because `streams` needs a stream on the left, a key on the right."""
     if ours.flow.is_table and theirs.flow.is_table:
         return not theirs.is_key or (kind == "RIGHT" and ours.is_key)
     return ours.flow.is_table or (kind == "RIGHT" and not theirs.flow.is_table)
 
 
 class Joined:
-    """Several sources as one."""
+    """The input of a query that joins several sources."""
 
     in_keys = ()
 
     def __init__(
         self, text: str, joins: Sequence[syntax.Join], sides: Sequence[Side], parameters: Sequence[Any]
     ) -> None:
-        """sides: the first one, and that of each join. Raises SqlError."""
+        """Validate the joins. `sides` holds the first source, followed by the source of each join.
+
+        Raises:
+            SqlError: Two sources have the same name, or an ON condition is invalid.
+        """
         self._text, self._joins, self._sides, self._parameters = text, joins, sides, parameters
         names = [side.name.upper() for side in sides]
         for join, name in zip(joins, names[1:], strict=True):
@@ -109,7 +115,7 @@ class Joined:
         self._ons = [self._on(number, join) for number, join in enumerate(joins, 1)]
         self.partitions = max(side.source.partitions for side in sides)
         self._computed: list[set[str]] | None = None
-        """The columns that each join computes keys of."""
+        """For each join, the columns from which it computes new keys."""
         self.topics = list(dict.fromkeys(side.source.name for side in sides))
         self.is_table = all(side.is_table for side in sides)
 
@@ -117,7 +123,7 @@ class Joined:
         return error_at(self._text, node.at, node.width, message)
 
     def _on(self, number: int, join: syntax.Join) -> On:
-        """What the left side and the source of this number are joined by."""
+        """Parse the condition that joins the left side to the source with the given number."""
         pairs = []
         name = self._sides[number].name
         told = f"ON takes a column of each side: {self._sides[0].name}.a = {name}.b"
@@ -140,7 +146,7 @@ class Joined:
         return On(ours, theirs)
 
     def _check_kinds(self, node: syntax.Node, *pair: syntax.Expression) -> None:
-        """Equal values have to be equal keys."""
+        """Raise SqlError unless equal values of the two types serialize to equal keys."""
         left, right = (self._expressions.check(one).type for one in pair)
         same = {"INTEGER": "BIGINT"}
         if ANY not in (left.name, right.name) and same.get(left.name, left.name) != same.get(
@@ -148,7 +154,7 @@ class Joined:
         ):
             raise self._error(node, f"{left} and {right} are not joined; CAST one of them")
 
-    # -- as a table ----------------------------------------------------------------------------------------------------
+    # -- the Table interface ---------------------------------------------------------------------------------
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -163,26 +169,26 @@ class Joined:
         return [f"{number}.{name}" for number, side in enumerate(self._sides) for name in side.source.shown]
 
     def look_at_all(self) -> bool:
-        """Joined topics have the columns that their first records have, or those that CREATE says."""
+        """Return False: the columns of joined topics are declared, or inferred from their first records."""
         return False
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         raise self._error(self._joins[0], "JOIN is for queries that go on: CREATE STREAM ... AS SELECT")
 
-    # -- as a stream ---------------------------------------------------------------------------------------------------
+    # -- the Input interface ---------------------------------------------------------------------------------
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> Flow:
-        """Rows with these columns."""
-        if self._computed is None:  # find out by which columns: all others are read for nothing
+        """Return the joined rows with the given columns."""
+        if self._computed is None:  # A dry run finds the columns to rekey by, so no others are read.
             every = [set(self._expressions.used([*on.ours, *on.theirs])) for on in self._ons]
             self._computed = [set() for _ in self._ons]
             self._flow(Streams(app.cluster, app.name), names, every)
         return self._flow(app, names, self._computed)
 
     def _flow(self, app: Streams, names: Sequence[str], by: Sequence[set[str]]) -> Flow:
-        """by: the columns that each join computes keys of."""
+        """Build the chain of joins. `by` holds the columns from which each join computes keys."""
         needed = [list(names)]
-        """Behind each join, the last one first."""
+        """The columns needed after each join, last join first."""
         for used in reversed(by):
             needed.append(list(dict.fromkeys([*needed[-1], *sorted(used)])))
         wanted = needed.pop()
@@ -199,12 +205,13 @@ class Joined:
     def _join(
         self, app: Streams, flow: Flow, number: int, wanted: Sequence[str], needed: Sequence[str]
     ) -> Flow:
-        """What is there so far, joined with the next source. needed: the columns behind that."""
+        """Join the flow so far with the next source, keeping the `needed` columns."""
         join, on, side = self._joins[number - 1], self._ons[number - 1], self._sides[number]
         ours = Half(flow, on.ours, self._names(on.ours) <= flow.keys)
         is_key = side.is_keyed and self._names(on.theirs) == {f"{number}.{side.key}"}
         meeting = ours.partitions if is_key else None
-        if side.is_table and not flow.is_table and meeting is not None:  # whoever looks a row up comes later
+        # Repartition the stream instead of the table, so that lookups come after the table's updates.
+        if side.is_table and not flow.is_table and meeting is not None:
             ours, meeting = ours.spread(side.source.partitions), None
         theirs = Half(self._source(app, number, wanted, meeting), on.theirs, is_key)
         how = How(join.kind, join.before_ms, join.after_ms)
@@ -251,7 +258,7 @@ class Joined:
         )
 
     def _check(self, join: syntax.Join, kind: str, ours: Half, theirs: Half) -> None:
-        """Raises SqlError for what cannot be joined so."""
+        """Raise SqlError if this kind of join is not supported for these two sides."""
         if not theirs.flow.is_table:
             if join.before_ms is None:
                 raise self._error(join, "a join of streams says how close records are: WITHIN 1 HOUR")
@@ -273,12 +280,12 @@ class Joined:
             raise self._error(join, told)
 
     def _names(self, by: Sequence[syntax.Expression]) -> set[str]:
-        """The column that somebody is joined by; none but itself if it is more than a column."""
+        """Return the join column as a set, or `{""}` if the join expression is not a single column."""
         is_column = len(by) == 1 and isinstance(by[0], syntax.Name)
         return set(self._expressions.used(by)) if is_column else {""}
 
     def _expression(self, half: Half, number: int) -> Computed:
-        """What a side is brought to by a join."""
+        """Return the expression that computes a side's join key, and record the columns it uses."""
         if self._computed is not None:
             self._computed[number - 1].update(self._expressions.used(half.by))
         return RowExpressions(self._text, self._expressions, half.flow.shape, self._parameters).key(
@@ -286,7 +293,7 @@ class Joined:
         )
 
     def _keys(self, kind: str, ours: Half, theirs: Half) -> frozenset[str]:
-        """The columns that say what the result's keys say: not those of a side that may be missing."""
+        """Return the columns that equal the result's key, excluding those of a side that may be missing."""
         found: set[str] = set()
         for half in {"INNER": (ours, theirs), "LEFT": (ours,), "FULL": ()}[kind]:
             found |= (self._names(half.by) - {""}) | (half.flow.keys if half.is_key else set())
@@ -294,7 +301,7 @@ class Joined:
 
 
 def _joiner(left: Shape, right: Shape, made: Shape, text: str) -> Any:
-    """Two rows to one, either of which may be missing."""
+    """Compile a function that merges two rows into one. Either row may be None."""
 
     def fields(has_left: bool, has_right: bool) -> str:
         found = []

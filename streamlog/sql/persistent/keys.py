@@ -1,8 +1,11 @@
-"""Keys: the columns that records have in their keys, and the window that a key ends in.
+"""Encode and decode the columns and the window that are stored in a record key.
 
-one column      its text: /cart              with key_format='KAFKA' numbers in the bytes of Kafka's serializers
-several         as JSON: ["/cart",5]
-of a window     with its start: /cart@1700000000000         of a session also with its last ms: /cart@0-2000
+    One column        as text: /cart
+    Several columns   as JSON: ["/cart",5]
+    Time window       followed by the window start: /cart@1700000000000
+    Session window    followed by the first and last millisecond: /cart@0-2000
+
+With key_format='KAFKA', a single numeric column uses the binary form of Kafka's serializers.
 """
 
 from __future__ import annotations
@@ -20,16 +23,16 @@ from streamlog.sql.functions.types import BIGINT, SqlType
 IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
 )
-"""Types that come back from the text of a key."""
+"""Types whose values can be recovered from the text of a key."""
 
 
 class Keys(msgspec.Struct, frozen=True):
-    """How the keys of a topic are made."""
+    """The layout of a topic's record keys."""
 
     columns: tuple[tuple[str, SqlType], ...] = ()
     format: str = "PLAIN"
     window_ms: int | None = None
-    """Of keys that end in a window: how long that is; 0 of sessions, which say so themselves."""
+    """The window size for windowed keys. It is 0 for session windows, whose keys include their end."""
 
     @property
     def names(self) -> list[str]:
@@ -37,11 +40,11 @@ class Keys(msgspec.Struct, frozen=True):
 
     @property
     def types(self) -> dict[str, SqlType]:
-        """Of all that is read from keys."""
+        """The types of all columns that are read from the key, including the window bounds."""
         return dict(self.columns) | ({} if self.window_ms is None else dict.fromkeys(WINDOW_COLUMNS, BIGINT))
 
     def read(self, keys: Sequence[bytes | None], names: Sequence[str]) -> Block:
-        """Some of these columns."""
+        """Decode the named columns from record keys. Names that are not part of the key are ignored."""
         found: Block = {}
         if self.types.keys().isdisjoint(names):
             return found
@@ -59,24 +62,24 @@ class Keys(msgspec.Struct, frozen=True):
         return {name: found[name] for name in names if name in found}
 
     def write(self, columns: Sequence[Sequence[Any]]) -> list[bytes | None]:
-        """The keys of rows with these values."""
+        """Encode the values of the key columns as one record key per row."""
         if len(self.columns) == 1:
             return [stored(one, self.columns[0][1], self.format) for one in columns[0]]
         return [msgspec.json.encode(row) for row in zip(*columns, strict=True)]
 
 
 def stored(value: Any, type: SqlType, format: str) -> bytes | None:
-    """One value in the bytes of a key, or of a value that is one column."""
+    """Serialize one value as a record key, or as a single-column record value."""
     if value is None or isinstance(value, bytes):
         return value
     if format == "KAFKA" and type.name in NUMBERS:
         return pack(NUMBERS[type.name], value)
-    value = msgspec.to_builtins(value)  # a moment is its text
+    value = msgspec.to_builtins(value)  # Dates and times become strings.
     return value.encode() if isinstance(value, str) else msgspec.json.encode(value, order="deterministic")
 
 
 def _arrays(keys: Sequence[bytes | None], size: int) -> list[Sequence[Any]]:
-    """Keys of several columns; NULLs for what is no such key."""
+    """Decode multi-column keys. A malformed key yields NULL in every column."""
     try:
         rows: list[Any] = msgspec.json.decode(b"[" + b",".join(keys) + b"]")  # type: ignore[arg-type]
         if all(type(row) is list and len(row) == size for row in rows):
@@ -95,7 +98,7 @@ def _array(key: bytes | None, size: int) -> Sequence[Any]:
 
 
 def without_windows(keys: Sequence[bytes | None], size_ms: int) -> tuple[list[bytes | None], Block]:
-    """The same keys without their windows, and the start and end of each."""
+    """Split windowed keys into the plain keys and the window start and end columns."""
     parts = [(None, b"", b"") if key is None else key.rpartition(b"@") for key in keys]
     marks = {mark for _, _, mark in parts}
     spans = {mark: _span(mark, size_ms) for mark in marks}

@@ -1,9 +1,10 @@
-"""States of queries as streamlog wrote them first: with the group itself in front of what is aggregated.
+"""Migrate query state from the legacy format, which stores the grouping value before the aggregates.
 
-    ["/cart",2,[20,2]]    is now    [2,[20,2]]          COUNT(*), AVG(ms)
-    ["/cart",2]                     2                   COUNT(*)
+    Legacy                Current       Aggregates
+    ["/cart",2,[20,2]]    [2,[20,2]]    COUNT(*), AVG(ms)
+    ["/cart",2]           2             COUNT(*)
 
-They are written anew, once, in one transaction with the record of what the store holds.
+The states are rewritten once, in the same transaction that updates the store's signature.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.persistent.planner import query_of
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
-from streamlog.streams.tasks.meanings import meanings_of, recorded
+from streamlog.streams.tasks.store_signatures import meanings_of, recorded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -26,11 +27,11 @@ if TYPE_CHECKING:
 
 STORE = "groups"
 FIRST_KIND = "g0=last(col.g0)"
-"""What the record of such a store says."""
+"""The part of a store signature that identifies the legacy format."""
 
 
 def migrate(cluster: Cluster, catalogue: Catalogue, planner: Planner, entry: Entry) -> None:
-    """Bring along what a query has counted before, if its states are of the first kind."""
+    """Convert a query's state to the current format if it is in the legacy format."""
     if FIRST_KIND not in recorded(cluster, entry.name).get(STORE, ""):
         return
     persistent = planner.query(entry)
@@ -62,7 +63,10 @@ def migrate(cluster: Cluster, catalogue: Catalogue, planner: Planner, entry: Ent
 
 
 def _selects_window(entry: Entry, names: Sequence[str]) -> bool:
-    """Tables of windows had their start and end as columns that nobody had to select: now the query says so."""
+    """Add the window bounds to the query's SELECT list if needed, and return whether the entry changed.
+
+    Legacy windowed tables have these columns even if their query does not select them.
+    """
     selected = {name.lower() for name in names}
     missing = [
         name for name in WINDOW_COLUMNS if name in (entry.declared.columns or {}) and name not in selected

@@ -1,11 +1,11 @@
-"""Queries that go on: each is an application of `streams`, named after its query.
+"""Compile a persistent query to a `streams` application that is named after the query.
 
-    SELECT ... WHERE ...        rows.filter(where).map(select)                                      .to(topic)
+    SELECT ... WHERE ...        rows.filter(where).map(select).to(topic)
     ... GROUP BY ... HAVING     rows.filter(where).group_by(g).window(...).aggregate(...)
-                                    .to_stream().batches(results)                                   .to(topic)
+                                    .to_stream().batches(results).to(topic)
 
-Windows, aggregates, joins, progress and transactions are those of streams; what is here computes columns of SQL.
-Of a table, each change is written: a row that WHERE or HAVING leaves out is deleted in the result.
+`streams` provides windows, aggregates, joins, offsets and transactions; this module computes the SQL columns.
+For a table, every change is written, and a row that WHERE or HAVING excludes is deleted from the result.
 """
 
 from __future__ import annotations
@@ -37,41 +37,45 @@ if TYPE_CHECKING:
 
 
 class Input(Protocol):
-    """What a query that goes on reads."""
+    """The input of a persistent or push query: a single source or a join."""
 
     @property
     def table(self) -> Table:
-        """Its columns."""
+        """The columns of the input."""
 
     @property
     def is_table(self) -> bool:
-        """Whether the newest row of each key counts, not each record."""
+        """Whether the input is a table, in which only the latest row per key counts."""
 
     @property
     def partitions(self) -> int:
-        """How many the widest of its topics has."""
+        """The largest partition count among the input topics."""
 
     @property
     def topics(self) -> list[str]:
-        """Their names, each once."""
+        """The names of the input topics, without duplicates."""
 
     @property
     def in_keys(self) -> Sequence[str]:
-        """Of several columns that are in the records' keys together: their names."""
+        """The columns that make up the record key, if there are several."""
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> Flow:
-        """The rows, with these columns. keeps: of a table, with what was there before each change."""
+        """Return the rows with the given columns. If `keeps` is true, table changes include the old row."""
 
 
 class PersistentQuery:
-    """A query, checked, that goes on."""
+    """A validated query that runs continuously."""
 
     def __init__(self, text: str, query: syntax.Query, source: Input, parameters: Sequence[Any]) -> None:
-        """Raises SqlError."""
+        """Plan and validate the query.
+
+        Raises:
+            SqlError: The query is invalid or cannot run continuously.
+        """
         self._exploded = exploded(text, query)
         query = self._exploded.query
         plan = Plan(text, query, source.table, parameters)
-        if plan.is_grouped and not plan.groups:  # one group of all rows
+        if plan.is_grouped and not plan.groups:  # Aggregate all rows as a single group.
             query = replace(query, group_by=(syntax.Literal("all"),))
             plan = Plan(text, query, source.table, parameters)
         self.query, self.plan, self._source, self._parameters = query, plan, source, parameters
@@ -97,24 +101,24 @@ class PersistentQuery:
             check_tables(plan)
         self.is_table = plan.is_grouped or source.is_table
         self.found: dict[str, str | dict[str, str]] = {}
-        """As an `Entry` of the catalogue has it."""
+        """The inferred schemas of undeclared sources, in the format of `Entry.found`."""
         self.groups: Groups | None = None
-        """Of the application that was made last."""
+        """The grouping of the most recently built application."""
 
     @property
     def shown(self) -> list[Named]:
-        """What `*` stands for."""
+        """The columns that `*` expands to."""
         names, table = self.plan.rows.named, self._source.table
         return [names[column] if table.named else (None, column) for column in table.shown]
 
     @property
     def partitions(self) -> int:
-        """Of the topics that it reads."""
+        """The largest partition count among the input topics."""
         return self._source.partitions
 
     @property
     def columns(self) -> dict[str, SqlType]:
-        """Of the result."""
+        """The names and types of the result columns."""
         types = [
             self._exploded.type_of(
                 self.plan.text, column.expression, self.plan.results.check(column.expression).sure_type
@@ -124,7 +128,7 @@ class PersistentQuery:
         return dict(zip(self.plan.names, types, strict=True))
 
     def keys(self, cluster: Cluster) -> list[str]:
-        """The columns of the result that its records have in their keys; none if not all of a key is selected."""
+        """Return the result columns that form the record key, or none if the key is not fully selected."""
         plan, by = self.plan, self.query.partition_by
         expressions: list[syntax.Expression] = [
             syntax.Name(f"group {number}") for number in range(len(plan.groups))
@@ -150,20 +154,20 @@ class PersistentQuery:
 
     @property
     def topics(self) -> list[str]:
-        """What it reads."""
+        """The names of the input topics."""
         return self._source.topics
 
     @property
     def needs_order(self) -> bool:
-        """Whether its results depend on how records of several partitions follow each other."""
+        """Whether the results depend on the order in which records of different partitions interleave."""
         return len(self.topics) > 1 or (self.query.window is not None and self.partitions > 1)
 
     def _keys_of_rows(self, cluster: Cluster) -> frozenset[str]:
-        """The columns that say what the keys of the rows say that we read."""
+        """Return the columns whose values equal the key of the input rows."""
         return self._source.flow(Streams(cluster, "keys"), self._names, keeps=False).keys
 
     def keeps_keys(self, cluster: Cluster, target: Declared) -> bool:
-        """Whether the rows of a table go into another one under the keys they have: so do those that delete one."""
+        """Return whether the rows of a table, and so its tombstones, keep their keys in the target table."""
         types = dict(target.keys.columns)
         if not self.is_table or (target.keys.format == "KAFKA" and set(types.values()) != {STRING}):
             return False
@@ -177,7 +181,7 @@ class PersistentQuery:
         )
 
     def _is_by_key(self, cluster: Cluster) -> bool:
-        """Whether records are grouped as they lie: by their keys, which nobody has to look at then."""
+        """Return whether the query groups by the existing record key, which then needs no decoding."""
         plan, groups = self.plan, self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
@@ -193,10 +197,19 @@ class PersistentQuery:
         inserts: bool = False,
         exactly_once: bool = True,
     ) -> Streams:
-        """target: what the rows go to; its columns are ours, in their order. Raises SqlError.
+        """Build the `streams` application that runs the query.
 
-        inserts: it was there before us, so its keys are made of our columns. Else its columns are called as ours are, and
-                 those in its keys are there by themselves.
+        Args:
+            cluster: The cluster to run on.
+            name: The name of the application.
+            target: The stream or table to write to. Its columns match the result columns by position.
+            inserts: Whether the target exists independently of the query, as with INSERT INTO. Its keys are
+                then built from the result columns. Otherwise the target has the query's column names, and the
+                records already carry its key columns in their keys.
+            exactly_once: Whether to process records in transactions.
+
+        Raises:
+            SqlError: The query uses an unsupported join or an invalid window.
         """
         plan, query = self.plan, self.query
         app = Streams(cluster, name, exactly_once=exactly_once)
@@ -208,7 +221,7 @@ class PersistentQuery:
         rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
-        """Else its rows are those of a stream, and None deletes one."""
+        """If false, the rows form a stream in which None is a tombstone."""
         if where is not None and (has_changes or not self.is_table or plan.is_grouped):
             of = of.filter(_is_true(where))
         elif where is not None:
@@ -231,7 +244,7 @@ class PersistentQuery:
         return app
 
     def _key(self, rows: RowExpressions, columns: Sequence[Selected], target: Declared) -> Computed:
-        """Keys as the target has them."""
+        """Return an expression that computes keys in the target's key format."""
         computes = [rows.compute(column.expression) for column in columns]
         text = ", ".join(written(column.expression, self._parameters) for column in columns)
         return Computed(text, lambda some: target.keys.write([compute(some) for compute in computes]))
@@ -239,12 +252,12 @@ class PersistentQuery:
     def _selected(
         self, rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declared
     ) -> Computed:
-        """The results as they are written."""
+        """Return an expression that computes the result columns and serializes them for the target."""
         computes = [rows.compute(one) for one in columns]
         encode = target.encoder()
 
         def explode(some: list[Any]) -> list[Any]:
-            """A list of results for each row."""
+            """Return a list of results for each input row."""
             found, sizes = self._exploded.rows(columns, [compute(some) for compute in computes], len(some))
             return regrouped(encode(found, sum(sizes)), sizes)
 
@@ -259,13 +272,13 @@ class PersistentQuery:
 
 
 def _is_true(condition: Computed) -> Computed:
-    """Values that nobody has declared may be true for Python, and no truth for SQL."""
+    """Accept only SQL TRUE. An undeclared column may hold other values that are truthy in Python."""
     compute = condition._compute
     return Computed(repr(condition), lambda rows: [one is True for one in compute(rows)])
 
 
 def _or_none(condition: Computed) -> Computed:
-    """The rows themselves; None for those that are left out."""
+    """Return an expression that keeps rows matching the condition and replaces the others with None."""
     compute = condition._compute
     return Computed(
         repr(condition),
@@ -274,7 +287,7 @@ def _or_none(condition: Computed) -> Computed:
 
 
 def spelled_out(text: str, query: syntax.Query, shown: Sequence[Named]) -> str:
-    """The text of a query with the columns that `*` stands for today: its result has these from then on."""
+    """Expand each `*` in a query's text to the current columns, so that the result schema stays fixed."""
     for one in reversed(query.select):
         if isinstance(one.expression, syntax.Star):
             wanted = one.expression.source
@@ -283,6 +296,6 @@ def spelled_out(text: str, query: syntax.Query, shown: Sequence[Named]) -> str:
                 for source, name in shown
                 if None in (wanted, source) or str(wanted).upper() == str(source).upper()
             ]
-            end = text.index("*", one.at) + 1  # behind `c.`, where that is
+            end = text.index("*", one.at) + 1  # Skip a qualifier such as `c.`.
             text = text[: one.at] + ", ".join(names) + text[end:]
     return text

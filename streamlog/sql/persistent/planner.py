@@ -1,4 +1,4 @@
-"""From the names in a statement to what is behind them: topics with their columns, and queries as applications."""
+"""Resolve the names in a statement to topics and their columns, and build applications for queries."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
+from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import Found, TopicSource
 from streamlog.sql.lexer import error_at
@@ -26,14 +27,14 @@ if TYPE_CHECKING:
 
 
 class Planner:
-    """Knows the topics of a cluster, and what the catalogue says about them."""
+    """Resolves names and plans queries using a cluster's topics and its catalogue."""
 
     def __init__(self, cluster: Cluster, catalogue: Catalogue) -> None:
         self._cluster, self._catalogue = cluster, catalogue
 
     @property
     def topics(self) -> list[str]:
-        """Those that people have made, and results: not what applications keep for themselves."""
+        """The user topics and query results, excluding internal topics."""
         return [
             name
             for name in self._cluster.topics
@@ -41,16 +42,20 @@ class Planner:
         ]
 
     def source(self, text: str, source: syntax.Source) -> TopicSource:
-        """What a query names, in any letter case. Raises SqlError."""
+        """Resolve a source name, ignoring case.
+
+        Raises:
+            SqlError: No stream, table or topic has that name.
+        """
         return self._found(text, source)[1]
 
     def table(self, text: str, source: syntax.Source) -> tuple[TopicSource, bool]:
-        """The same, and whether it is a table: only the newest row of a key counts."""
+        """Resolve a source name like `source`, and also return whether it is a table."""
         known, found = self._found(text, source)
         return found, known is not None and known.kind == "TABLE"
 
     def topic(self, name: str, known: Declared | None = None, remembered: Found | None = None) -> TopicSource:
-        """A topic by its own name."""
+        """Return the source for a topic, given its exact name."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
         layout = None if known is None else known.layout(nonce)
         return TopicSource(
@@ -71,22 +76,31 @@ class Planner:
         return None, self.topic(name, remembered=None if remembered is None else from_text(remembered))
 
     def _unknown(self, text: str, source: syntax.Source) -> SqlError:
-        from difflib import get_close_matches
-
         declared = [one.name for one in self._catalogue.entries().values() if one.create]
         names = list(dict.fromkeys([*declared, *self.topics]))
-        near = get_close_matches(source.name.upper(), [one.upper() for one in names], 1, 0.6)
-        hint = f"; did you mean {next(one for one in names if one.upper() == near[0])}?" if near else ""
+        near = closest(source.name.upper(), [one.upper() for one in names])
+        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
         there = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "") or "none"
         told = f"there is no stream, table or topic {source.name!r}{hint}; there are {there}"
         return error_at(text, source.at, source.width, told)
 
-    # -- queries that go on --------------------------------------------------------------------------------------------
+    # -- persistent and push queries -------------------------------------------------------------------------
 
     def persistent_query(
         self, text: str, query: syntax.Query, parameters: Sequence[Any], before: Entry | None = None
     ) -> PersistentQuery:
-        """A query, checked. before: of the catalogue, which it is or replaces. Raises SqlError."""
+        """Plan and validate a query that runs continuously.
+
+        Args:
+            text: The SQL text, for error positions.
+            query: The parsed query.
+            parameters: The values of the `?` placeholders.
+            before: The catalogue entry that the query belongs to or replaces. Its inferred schemas are
+                reused.
+
+        Raises:
+            SqlError: The query is invalid.
+        """
         check_flat(text, query)
         sides = [self._side(text, source, before) for source in sources_of(query)]
         try:
@@ -100,7 +114,11 @@ class Planner:
         return made
 
     def query(self, entry: Entry) -> PersistentQuery:
-        """That of an entry which has one. Raises SqlError."""
+        """Plan the query of a catalogue entry, which must have one.
+
+        Raises:
+            SqlError: The query is invalid.
+        """
         return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry)
 
     def _side(self, text: str, one: syntax.Source, before: Entry | None) -> Side:
@@ -123,13 +141,13 @@ class Planner:
         )
 
     def application(self, entry: Entry) -> Streams:
-        """The application that a query of the catalogue is."""
+        """Build the application for the query of a catalogue entry."""
         return self.query(entry).application(
             self._cluster, entry.name, self._target(entry), inserts=entry.into is not None
         )
 
     def reset(self, entry: Entry) -> None:
-        """Delete what a query keeps, also if what it reads or calls is no more."""
+        """Delete a query's state, even if its sources or the functions it calls no longer exist."""
         try:
             app = self.application(entry)
         except (SqlError, UnknownTopicOrPartitionError):
@@ -137,20 +155,20 @@ class Planner:
         app.reset()
 
     def _target(self, entry: Entry) -> Declared:
-        """What the rows of a query go to."""
+        """Return the stream or table that a query writes to."""
         target = entry if entry.into is None else self._catalogue.find(entry.into)
         assert target is not None
         return target.declared
 
     def _topic_of(self, name: str) -> str:
-        """The topic behind a name in a query."""
+        """Return the topic that a source name refers to."""
         entry = self._catalogue.find(name)
         if entry is not None and entry.create is not None:
             return entry.declared.topic
         return spelled(name, self._cluster.topics) or name
 
     def made_of(self, topics: Iterable[str]) -> set[str]:
-        """These topics, and all that queries make them of."""
+        """Return the given topics and all topics that feed them, directly or indirectly, through queries."""
         queries = [entry for entry in self._catalogue.entries().values() if entry.query]
         found: set[str] = set()
         left = list(topics)
@@ -165,7 +183,7 @@ class Planner:
         return found
 
     def feeding(self, names: Sequence[str]) -> list[Entry]:
-        """The queries that streams or tables come from, those first that others read."""
+        """Return the queries that feed the named streams or tables, upstream queries first."""
         found: dict[str, Entry] = {}
         entries = [(key, entry) for key, entry in self._catalogue.entries().items() if entry.query]
 
@@ -189,7 +207,7 @@ def _checked(
 
 
 def query_of(entry: Entry) -> syntax.Query:
-    """The query of an entry that has one."""
+    """Return the parsed query of a catalogue entry, which must have one."""
     return _parsed(entry.query or "")
 
 
@@ -201,7 +219,7 @@ def _parsed(text: str) -> syntax.Query:
 
 
 def check_flat(text: str, query: syntax.Query) -> None:
-    """Raises SqlError for what only a query of what is there can have: others in it, and neighbours."""
+    """Raise SqlError if the query uses a pull-only feature: subqueries, OVER or SELECT without FROM."""
     for part in parts_of(query):
         if isinstance(part, syntax.Over):
             told = "what is OVER a row's neighbours changes with each that comes: GROUP BY, or ask what is there now"
@@ -214,10 +232,10 @@ def check_flat(text: str, query: syntax.Query) -> None:
 
 
 def sources_of(query: syntax.Query) -> list[syntax.Source]:
-    """All that a query reads."""
+    """Return the sources in a query's FROM and JOIN clauses."""
     return [query.source, *(join.source for join in query.joins)]
 
 
 def spelled(wanted: str, names: Sequence[str]) -> str | None:
-    """A name as it is spelled here."""
+    """Find `wanted` in `names`, preferring an exact match to a case-insensitive one, or return None."""
     return wanted if wanted in names else next((one for one in names if one.upper() == wanted.upper()), None)

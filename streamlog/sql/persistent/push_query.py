@@ -1,10 +1,10 @@
-"""Push queries: `SELECT ... EMIT CHANGES`, rows as they come, for as long as somebody asks for the next one.
+"""Push queries (`SELECT ... EMIT CHANGES`), which yield rows for as long as the caller iterates.
 
-    a filter       the topic's records, read and computed as they are                    (`plan.follow`)
-    anything else  topic --copied--> a cluster in memory, with the query's application --> its results
+A query that only filters and projects is evaluated directly on the topic's records (see `plan.follow`). For
+any other query, the records are copied to an in-memory cluster, where the query's application runs.
 
-So a count or a join that somebody only watches leaves nothing behind where its records are, and runs beside the owner of
-a directory, which it may not write.
+An aggregation or join therefore leaves nothing in the source cluster, and can run in a process that has
+read-only access to a directory owned by another process.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.opening import open_cluster
+from streamlog.backends.local.opening import open_cluster
 from streamlog.client.rows import Row, Rows
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError
@@ -29,6 +29,7 @@ from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.planner import Planner, check_flat, sources_of
 from streamlog.streams.running.running import opened
+from streamlog.streams.running.topics import OUTPUT
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -40,11 +41,11 @@ if TYPE_CHECKING:
 
 WAIT_SECONDS: Final = 60.0
 NAME: Final = "result"
-"""Of the application, and of the topic that it writes."""
+"""The name of the in-memory application and of its output topic."""
 
 
 class Changes(Rows):
-    """The rows of `EMIT CHANGES`: they come as long as somebody asks for the next one."""
+    """The unbounded result of a push query. Iterating over it waits for new rows."""
 
     is_finite = False
 
@@ -66,12 +67,12 @@ class Changes(Rows):
         return f"<Changes: {', '.join(self.columns)}>"
 
     def close(self) -> None:
-        """End the loops over these rows, from any thread."""
+        """Stop all iteration over these rows. This method is thread-safe."""
         self._following.end()
 
 
 class Following:
-    """What a push query reads with, so that others can end its wait."""
+    """Tracks the consumers of a push query so that another thread can interrupt them."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -79,7 +80,7 @@ class Following:
         self.is_over = False
 
     def consumer(self, **options: Any) -> Consumer:
-        """Raises ClosedError once it is over."""
+        """Create a consumer. After `end`, it is returned closed, and using it raises ClosedError."""
         made = self._cluster.consumer(**options)
         self._consumers.append(made)
         if self.is_over:
@@ -93,12 +94,16 @@ class Following:
 
 
 def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Changes:
-    """SELECT ... EMIT CHANGES, or EMIT FINAL. Raises SqlError."""
+    """Plan a SELECT with EMIT CHANGES or EMIT FINAL and return its rows.
+
+    Raises:
+        SqlError: The query is invalid.
+    """
     check_flat(text, query)
     names = [source.name for source in sources_of(query)]
     if query.joins or query.group_by or query.window or query.emit == "FINAL" or _is_more(query):
         persistent = context.planner.persistent_query(text, query, parameters)
-        persistent.application(context.cluster, NAME, _target(persistent))  # refuses what cannot be
+        persistent.application(context.cluster, NAME, _target(persistent))  # Validate the query early.
         columns: list[str] = persistent.plan.names
         follows: Callable[[Following], Generator[Row, None, None]] = partial(_computed, context, persistent)
     else:
@@ -117,14 +122,14 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
 
 
 def _counted(rows: Generator[Row, None, None], offset: int, limit: int | None) -> Iterator[Row]:
-    """Those behind the first ones, and not more than somebody wants."""
+    """Apply OFFSET and LIMIT to the rows, and close the generator afterwards."""
     with closing(rows):
         if limit != 0:
             yield from islice(rows, offset, None if limit is None else offset + limit)
 
 
 def _is_more(query: syntax.Query) -> bool:
-    """Whether a row of the result is more or less than a record."""
+    """Return whether DISTINCT, an aggregate or EXPLODE breaks the one-to-one mapping of records to rows."""
     calls = [
         part.name for column in query.select for part in parts_of(column) if isinstance(part, syntax.Call)
     ]
@@ -139,7 +144,7 @@ def _target(persistent: PersistentQuery) -> Declared:
 def _computed(
     context: Context, persistent: PersistentQuery, following: Following
 ) -> Generator[Row, None, None]:
-    """The results of an application that runs on copies of the records."""
+    """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
     with (
         open_cluster(":memory:", sync="off") as memory,
@@ -147,14 +152,17 @@ def _computed(
     ):
         copying = Copying(context.cluster, memory, reader, persistent.topics)
         app = persistent.application(memory, NAME, target, exactly_once=False)
+        parts = copying.parts(needs_all=persistent.needs_order)
+        if len(persistent.topics) > 1:  # A join infers the partitioners of its inputs when it starts.
+            parts = chain([next(parts)], parts)
         with opened(app.program) as engine, memory.consumer() as reading:
             results = Planner(memory, Catalogue(memory)).topic(NAME, target)
             places = [TopicPartition(NAME, number) for number in range(results.partitions)]
             reading.assign(places)
             reading.seek_to_beginning(places)
             told: set[bytes | None] = set()
-            """Of DISTINCT: the keys of rows that are there."""
-            for _ in copying.parts(needs_all=persistent.needs_order):
+            """For DISTINCT, the keys of the rows that have been yielded and not deleted since."""
+            for _ in parts:
                 _run(engine)
                 copying.forget()
                 for key, row in _results(reading, results, persistent.plan.names):
@@ -169,7 +177,7 @@ def _computed(
 def _results(
     reading: Consumer, results: TopicSource, names: list[str]
 ) -> Iterator[tuple[bytes | None, Row | None]]:
-    """All that has come, with its keys. A group or row that is no more is None."""
+    """Yield the available results with their keys. The row is None for a deleted group or row."""
     while parts := reading.poll_columns(0.0):
         for part in parts:
             block = results.block(part, names)
@@ -179,14 +187,15 @@ def _results(
 
 
 def _run(engine: Engine) -> None:
-    """Until nothing is left to do."""
+    """Step the engine until it is idle."""
+    engine.expect_no_more_input()
     idle = 0
-    while idle < 2:  # the first look may only have joined the group
+    while idle < 2:  # The first step may only have joined the consumer group.
         idle = 0 if engine.step(0.0 if engine.tasks else 0.05) else idle + 1
 
 
 class Copying:
-    """Brings records to a cluster in memory, as they come."""
+    """Copies records to an in-memory cluster as they arrive."""
 
     def __init__(self, source: Cluster, target: Cluster, reader: Consumer, topics: Sequence[str]) -> None:
         self._target, self._reader = target, reader
@@ -194,11 +203,14 @@ class Copying:
             TopicPartition(topic, number) for topic in topics for number in range(len(source.topic(topic)))
         ]
         for topic in topics:
-            target.create_topic(topic, partitions=len(source.topic(topic)), config={"retention.ms": -1})
+            target.create_topic(topic, partitions=len(source.topic(topic)), config=OUTPUT)
         self._producer = target.producer()
 
     def parts(self, needs_all: bool) -> Iterator[None]:
-        """Comes back whenever there are more. needs_all: at first with all that is there now."""
+        """Copy records, yielding after each poll.
+
+        If `needs_all` is true, the first yield comes only after all existing records have been copied.
+        """
         reader, places = self._reader, self._places
         reader.assign(places)
         reader.seek_to_beginning(places)
@@ -219,7 +231,7 @@ class Copying:
                 yield
 
     def forget(self) -> None:
-        """What was copied is computed."""
+        """Delete the copied records. Call this once they have been processed."""
         for topic, number in self._places:
             partition = self._target.topic(topic)[number]
             if partition.high_watermark > partition.log_start_offset:

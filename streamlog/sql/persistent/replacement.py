@@ -1,7 +1,8 @@
-"""CREATE OR REPLACE ... AS: another query under an old name, which goes on where the old one was.
+"""Validate CREATE OR REPLACE ... AS, which replaces a query while keeping its offsets and state.
 
-Allowed is what leaves the state right: another choice of columns, WHERE or HAVING of what is computed behind the state.
-Refused is what would mix two meanings: other groups, windows, joins or aggregates, or a condition before them.
+Changes that leave the state valid are allowed: the selected columns, and WHERE or HAVING conditions that
+apply after the state. Changes to groups, windows, joins, aggregates or a condition before them are rejected,
+because the state would mix the results of two different queries.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.streams.running.running import topics_read
-from streamlog.streams.tasks.meanings import meanings_of
+from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def check_upgrade(context: Context, text: str, made: syntax.CreateAs, before: Entry, after: Entry) -> None:
-    """Raises SqlError, with what to write instead."""
+    """Raise SqlError, suggesting an alternative, if the query of `after` cannot replace that of `before`."""
 
     def refuse(told: str) -> None:
         instead = f"DROP {made.kind} {made.name}, and CREATE it anew; or give the new one another name"

@@ -1,10 +1,10 @@
-"""SQL's expressions over rows on their way: what `streams` takes wherever it takes `col.price * col.ms`.
+"""Compile SQL expressions to `streams` expressions, usable wherever `col.price * col.ms` is.
 
-    clicks.page, ms / 1000     -->   Shape: page is f0, ms is f1     -->   lambda rows: [... r.f1 ... for r in rows]
+    clicks.page, ms / 1000  -->  Shape: page is f0, ms is f1  -->  lambda rows: [... r.f1 ... for r in rows]
 
-A row is an object with a field for each column that the query uses; None is a record without a value, which gives None.
-Columns that somebody has declared hold values of their types, so an expression over these is compiled once; others are
-looked at in each part.
+A row is an object with one field for each column that the query uses. A record without a value is None and
+evaluates to None. Declared columns hold values of known types, so an expression over them is compiled once.
+The types of other columns are inspected in each batch.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ _PYTHON: Final = {
     "BOOLEAN": bool, "INTEGER": int, "BIGINT": int, "DOUBLE": float, "DECIMAL": Decimal, "STRING": str,
     "BYTES": bytes, "DATE": date, "TIME": time, "TIMESTAMP": datetime,
 }  # fmt: skip
-"""As rows hold values of these types, and get them back from a store or from another partition."""
+"""The Python type of each SQL type, used to decode rows from a state store or repartition topic."""
 _PLAIN: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT")
-"""Types whose values are keys as they are."""
+"""Types whose values can be used as keys without conversion."""
 
 
 class Computed(Expression):
-    """An expression of SQL, for the words of streams."""
+    """A SQL expression in the form that `streams` operators accept."""
 
     __slots__ = ("_compute",)
 
     def __init__(self, text: str, compute: Compute) -> None:
-        super().__init__("{r}{r}", (), (), text)  # no field alone: it needs the whole value
+        super().__init__("{r}{r}", (), (), text)  # Not a single field: the whole value is needed.
         self._compute = compute
 
     def _compiled(self, by_item: bool) -> Compute:
@@ -52,7 +52,7 @@ class Computed(Expression):
 
 
 class Shape:
-    """The columns of rows, and the type of these."""
+    """The columns of a row and the struct type that holds them."""
 
     def __init__(
         self,
@@ -61,9 +61,13 @@ class Shape:
         unsure: frozenset[str],
         optional: frozenset[str] = frozenset(),
     ) -> None:
-        """called: as they are written in a store.   unsure: columns that nobody has declared: they may hold anything.
+        """Define the row type.
 
-        optional: these may be missing in a value, and come last.
+        Args:
+            columns: The column types, by name.
+            called: The serialized name of each column, as written to a state store.
+            unsure: The undeclared columns, which may hold values of any type.
+            optional: The columns that may be missing from a record value. They must come last.
         """
         self.columns, self.unsure = dict(columns), unsure
         self.fields = {name: f"f{number}" for number, name in enumerate(columns)}
@@ -88,25 +92,28 @@ def _type(type: SqlType) -> Any:
 
 
 class RowExpressions:
-    """The expressions of a query over rows of one shape."""
+    """Compiles the expressions of a query for rows of one shape."""
 
     def __init__(self, text: str, expressions: Expressions, shape: Shape, parameters: Sequence[Any]) -> None:
         self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
 
     def of(self, expression: syntax.Expression) -> Computed:
-        """For the words of streams."""
+        """Compile an expression for use with `streams` operators."""
         return Computed(written(expression, self._parameters), self.compute(expression))
 
     def key(self, expressions: Sequence[syntax.Expression], is_of_join: bool = False) -> Computed:
-        """A key for each row, as records have them: of several expressions a list.
+        """Return an expression that computes a record key for each row.
 
-        is_of_join: it has to be equal to another one, as NULL never is.
+        Args:
+            expressions: The parts of the key. Several parts are serialized as a list.
+            is_of_join: Whether this is a join key. If any part is NULL, so is the key, and it matches
+                nothing.
         """
         computes = [self._part_of_key(one) for one in expressions]
         text = ", ".join(written(one, self._parameters) for one in expressions)
         if len(computes) == 1:
             if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
-                return Computed(text, self.compute(expressions[0]))  # as a table has them in its keys
+                return Computed(text, self.compute(expressions[0]))  # Tables store BYTES keys unencoded.
             return Computed(text, computes[0])
 
         def several(rows: list[Any]) -> list[Any]:
@@ -122,14 +129,14 @@ class RowExpressions:
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))
 
     def are_numbers(self, expression: syntax.Expression) -> bool:
-        """Whether somebody has declared that all results are numbers, and of one kind."""
+        """Return whether the declared types guarantee that all results are numbers of the same type."""
         names, type = self._expressions.used([expression]), self._expressions.check(expression).type
         if type.name == "DOUBLE" and any(self._shape.columns[name].name == "DECIMAL" for name in names):
             return False
         return type.is_number and self._shape.unsure.isdisjoint(names)
 
     def compute(self, expression: syntax.Expression) -> Compute:
-        """A result for each row; None for None."""
+        """Return a function that evaluates an expression for a list of rows. A None row yields None."""
         names = self._expressions.used([expression])
         if not names:
             return lambda rows: list(self._expressions.compute(expression, {}, len(rows)))
@@ -144,7 +151,7 @@ class RowExpressions:
         return _past_none(looked_at)
 
     def _loop(self, expression: syntax.Expression) -> Compute:
-        """One loop for all parts: the types are known."""
+        """Compile a single loop for all batches, which is possible because the column types are known."""
         shape = self._shape
         known = [
             (source, Known(called, f"r.{shape.fields[name]}", shape.columns[name]))
@@ -168,7 +175,10 @@ class RowExpressions:
 
 
 def _fitted(column: list[Any], to: SqlType) -> list[Any]:
-    """What nobody has declared, as the type that was found: 5.0 and '5' are 5 there. What does not fit stays."""
+    """Coerce undeclared values to the inferred type, so that 5.0 and '5' both become the integer key 5.
+
+    Values that cannot be converted are kept.
+    """
     if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(map(type, column)):
         return column
     same = [unified(one) for one in storable(column)]
@@ -183,7 +193,7 @@ def _reader(field: str) -> Compute:
 
 
 def _past_none(compute: Compute) -> Compute:
-    """The same for rows among which there may be None. Most parts have none, and are not looked through."""
+    """Wrap `compute` to accept None rows. Most batches have none, so it checks only after a failure."""
 
     def safely(rows: list[Any]) -> list[Any]:
         try:

@@ -1,11 +1,11 @@
-"""Queries at work: each in a thread of its own, which sleeps until a topic has news.
+"""Run persistent queries, each in its own thread that sleeps until new records arrive.
 
-    CREATE ... AS, run()  -->  Worker: the application's steps, until it is stopped or its cluster is closed
-    SELECT                -->  waits until the workers behind a table have computed all that is there, or computes it
-                               here, where none runs
+CREATE ... AS and `run()` start a `Worker`, which steps the query's application until it is stopped or its
+cluster is closed. A SELECT waits until the workers that feed its table have processed all existing records.
+If a query has no worker, the SELECT processes the records in the calling thread.
 
-A query that fails has written nothing of that step. It is told in the log, and to whoever asks for its results: asking
-begins it again.
+A query that fails writes nothing from the failed step, and the error is logged. Requesting its results
+restarts it, and raises the error to the caller if it fails again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.record import TopicPartition
 from streamlog.runtime import ERROR, Logger, new_lock
-from streamlog.streams.running.running import Signals, ThreadedRun, run, topics_read, wake
+from streamlog.streams.running.running import Signals, ThreadedRun, release_results, run, topics_read, wake
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -28,23 +28,23 @@ if TYPE_CHECKING:
 
 SLEEP_MS: Final = 10_000
 LOOK_MS: Final = 200
-"""Who waits for a worker looks after so long whether it has ended."""
+"""The interval at which a waiting thread checks whether a worker has exited."""
 
 
 class Worker:
-    """One query in its thread."""
+    """Runs one query in its own thread."""
 
     def __init__(self, app: Streams, cluster: Cluster, name: str, ended: Callable[[], None]) -> None:
-        """ended: called when it has."""
+        """Start the thread. It calls `ended` when it exits."""
         self.name = name
         self.failure: BaseException | None = None
         self.is_over = False
         self.app, self._cluster, self._ended = app, cluster, ended
         self._runtime = runtime_of(cluster)
         self._computed: dict[TopicPartition, int] = {}
-        """Up to where everything is, of each topic that it reads."""
+        """The offset up to which each input partition has been fully processed."""
         self._asking: dict[Waiter, dict[TopicPartition, int] | None] = {}
-        """Those who wait until all is computed that was there when we first looked for them."""
+        """The callers waiting in `catch_up`, each with the end offsets from when the worker first saw it."""
         self._running = ThreadedRun(app.program, False, self._rest)
         self._task = self._runtime.spawn(f"streamlog-sql-{name}", self._live)
 
@@ -61,19 +61,22 @@ class Worker:
             self._ended()
 
     def _rest(self, engine: Engine) -> None:
-        """There was nothing to do."""
+        """Record progress and wake the callers whose records have been processed. Called when idle."""
+        asking = list(self._asking.items())  # first, so that `ends` covers what these callers have written
         ends = engine.ends()
-        if engine.is_behind(ends):
+        if asking and engine.can_hold_results:
+            release_results(engine)
+        if (asking or not engine.can_hold_results) and engine.is_caught_up(ends):
             self._computed = ends
-        for waiter, wanted in list(self._asking.items()):
-            if engine.is_behind(wanted or ends):
+        for waiter, wanted in asking:
+            if engine.is_caught_up(wanted or ends):
                 del self._asking[waiter]
                 waiter.set()
             else:
                 self._asking[waiter] = wanted or ends
 
     def catch_up(self) -> bool:
-        """Wait until all that is there now is computed. False: it has ended."""
+        """Block until all existing records are processed. Return False if the worker has exited."""
         if self._is_new():
             return not self.is_over
         waiter = self._runtime.waiter()
@@ -88,23 +91,23 @@ class Worker:
         return _is_all(self._cluster, self._computed)
 
     def stop(self) -> None:
-        """End, behind the step that is under way."""
+        """Signal the worker to stop after the current step."""
         self._running.stop()
 
     def join(self) -> None:
         while not self._task.join(LOOK_MS):
-            self._running.stop()  # it may not have begun
+            self._running.stop()  # The run may not have started when it was first stopped.
 
 
 class Finished(NamedTuple):
-    """An application that has run to the end, and whose stores can still be read."""
+    """An application that has reached the end of its input and whose stores are still readable."""
 
     app: Streams
     computed: dict[TopicPartition, int]
 
 
 def _ends(cluster: Cluster, app: Streams) -> dict[TopicPartition, int]:
-    """Where the topics that an application reads end now."""
+    """Return the current end offsets of an application's input partitions."""
     return {
         TopicPartition(topic, number): cluster.topic(topic)[number].high_watermark
         for topic in topics_read(app.program)
@@ -113,14 +116,14 @@ def _ends(cluster: Cluster, app: Streams) -> dict[TopicPartition, int]:
 
 
 def _is_all(cluster: Cluster, computed: Mapping[TopicPartition, int]) -> bool:
-    """Whether nothing has come behind what is computed."""
+    """Return whether no records have arrived past the processed offsets."""
     return bool(computed) and all(
         cluster.topic(place.topic)[place.partition].high_watermark <= end for place, end in computed.items()
     )
 
 
 class Run:
-    """One call of `run`, which somebody may end."""
+    """A handle for stopping one call of `Workers.run`."""
 
     def __init__(self, waiter: Waiter) -> None:
         self.stopping = False
@@ -132,7 +135,7 @@ class Run:
 
 
 class Workers:
-    """The queries of a cluster that run in this process."""
+    """Manages the queries of a cluster that run in this process."""
 
     def __init__(
         self,
@@ -140,19 +143,25 @@ class Workers:
         application: Callable[[Entry], Streams],
         find: Callable[[str], Entry | None],
     ) -> None:
-        """application: what a query runs as.   find: the query of a name, as the catalogue has it now."""
+        """Create the manager without starting any query.
+
+        Args:
+            cluster: The cluster that the queries run on.
+            application: A function that builds the application for a catalogue entry.
+            find: A function that returns the current catalogue entry for a name.
+        """
         self._cluster, self._application, self._find = cluster, application, find
         self._workers: dict[str, Worker] = {}
         self._finished: dict[str, Finished] = {}
         self._lock = new_lock()
-        """Whoever has it begins, ends or computes: an application runs once at a time."""
+        """Held while starting, stopping or running a query inline, so that no application runs twice."""
         self._is_closed = False
         self._waiter = runtime_of(cluster).waiter()
-        """Of `run`, which waits until a query ends or somebody says so."""
+        """Wakes `run` when a query exits or a stop is requested."""
         self._run: Run | None = None
 
     def run(self, entries: Iterable[Entry]) -> None:
-        """Run these until somebody says stop, or one of them fails. Raises what it has raised."""
+        """Run the queries until stopped or until one fails, in which case its exception is re-raised."""
         runs = self._run = Run(self._waiter)
         workers = self.start(entries)
         try:
@@ -168,12 +177,12 @@ class Workers:
                 raise worker.failure
 
     def end_run(self) -> None:
-        """From any thread."""
+        """Make `run` return. This method is thread-safe."""
         if self._run is not None:
             self._run.stop()
 
     def start(self, entries: Iterable[Entry]) -> list[Worker]:
-        """Have these run, if they do not yet."""
+        """Start the given queries unless they are already running, and return all workers."""
         with self._lock:
             for entry in entries:
                 worker = self._workers.get(entry.name)
@@ -185,7 +194,7 @@ class Workers:
             return list(self._workers.values())
 
     def stop(self, names: Iterable[str] | None = None) -> None:
-        """End some, or all."""
+        """Stop the named queries, or all of them by default, and wait for their threads."""
         with self._lock:
             for name in list(self._finished if names is None else names):
                 self._finished.pop(name, None)
@@ -199,12 +208,12 @@ class Workers:
                 worker.join()
 
     def close(self) -> None:
-        """End all, for good."""
+        """Stop all queries and prevent new workers from starting."""
         self._is_closed = True
         self.stop()
 
     def state_of(self, entry: Entry) -> str:
-        """In a word, for people."""
+        """Return a query's state for display: "running", "paused", "failed" or "waiting"."""
         worker = self._workers.get(entry.name)
         if entry.is_paused:
             return "paused"
@@ -213,14 +222,14 @@ class Workers:
         return "running" if not worker.is_over else "failed" if worker.failure else "waiting"
 
     def catch_up(self, entries: Iterable[Entry]) -> None:
-        """Have all computed that is there now, by these and in their order."""
+        """Block until the given queries, in order, have processed all existing records."""
         for entry in entries:
             worker = self._workers.get(entry.name)
             if entry.is_paused or (worker is not None and (worker.catch_up() or self._again(worker, entry))):
                 continue
             with self._lock:
                 if self._workers.get(entry.name) not in (None, worker):
-                    continue  # somebody has begun it again
+                    continue  # Another thread has restarted the query.
                 if not self._is_wanted(entry):
                     continue
                 finished = self._finished.pop(entry.name, None)
@@ -228,19 +237,20 @@ class Workers:
                     app = self._application(entry)
                     finished = Finished(app, _ends(self._cluster, app))
                     struck = run(app.program, stop_at_end=True)
-                    if struck is not None:  # what is computed is not all: who asks is interrupted, too
+                    if struck is not None:  # The results are incomplete, so interrupt the caller too.
                         signal.raise_signal(struck)
                 self._finished[entry.name] = finished
 
     def _is_wanted(self, entry: Entry) -> bool:
-        """Whether a query is still there: it may have been dropped or paused while somebody waited for it."""
+        """Return whether a query should still run. It may have been dropped or paused during a wait."""
         now = self._find(entry.name)
         return now is not None and bool(now.query) and not now.is_paused
 
     def _again(self, ended: Worker, entry: Entry) -> bool:
-        """Have a query that has failed begin again, and catch up. False: it had not failed, or nobody may begin any more.
+        """Restart a failed query and wait for it to catch up. Re-raise its exception if it fails again.
 
-        Raises what it raises this time.
+        Returns:
+            False if the query had not failed or can no longer be started.
         """
         if ended.failure is None:
             return False
@@ -253,7 +263,7 @@ class Workers:
         return False
 
     def app(self, name: str) -> Streams | None:
-        """The application of a query that runs here, or has run last: its stores can be read."""
+        """Return a query's running or last finished application, whose stores are readable, or None."""
         worker, finished = self._workers.get(name), self._finished.get(name)
         if worker is not None and not worker.is_over:
             return worker.app

@@ -1,1 +1,1 @@
-"""Pull queries: of what is there now."""
+"""Pull queries, which return a finite result from the current data."""

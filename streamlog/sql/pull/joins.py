@@ -1,8 +1,9 @@
-"""Joins of what is there now: several sources as one table. (`persistent/joins.py` has those that go on.)
+"""Joins for pull queries. See `persistent/joins.py` for joins in persistent and push queries.
 
-    rows of the first source, block by block --ON--> rows of the second, by what they are equal in --ON--> the third ...
+    blocks of the first source --ON--> second source, indexed by join key --ON--> third source ...
 
-What ON says beside equal columns is looked at for each pair that these give; without any, for each pair there is.
+Equality conditions are evaluated as a hash join, and the rest of the ON clause is evaluated for each matching
+pair. Without an equality condition, it is evaluated for every pair of rows.
 """
 
 from __future__ import annotations
@@ -21,34 +22,34 @@ from streamlog.sql.columns.ordering import GroupKeys
 from streamlog.sql.columns.plan import Expressions, Named, Table
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several, kinds_of
-from streamlog.sql.functions.moments import to_timestamp
+from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import conditions_of
 
 PAIRS_MAX: Final = 100_000
-"""A block has about so many rows."""
+"""The approximate maximum number of rows in a block of joined rows."""
 
 
 class Side(msgspec.Struct):
-    """One of the sources."""
+    """One source of a join."""
 
     name: str
-    """As the query calls it."""
+    """The name or alias that the query uses."""
     table: Table
 
 
 class _Condition(msgspec.Struct):
-    """What ON says, taken apart."""
+    """An ON clause, split into equality conditions and the remaining condition."""
 
     ours: list[syntax.Expression]
     theirs: list[syntax.Expression]
-    """Equal to ours, one by one."""
+    """The right-hand expressions. Each must equal the expression at the same index in `ours`."""
     rest: syntax.Expression | None
 
 
 class JoinedRows:
-    """Several sources as one table."""
+    """A table that consists of the joined rows of several sources."""
 
     def __init__(
         self,
@@ -58,9 +59,18 @@ class JoinedRows:
         parameters: Sequence[Any],
         where: syntax.Expression | None = None,
     ) -> None:
-        """joins: one less than sides.   where: of the query; what it says to be equal is a condition of inner joins.
+        """Validate the joins.
 
-        Raises SqlError.
+        Args:
+            text: The SQL text, for error positions.
+            joins: The JOIN clauses, one fewer than `sides`.
+            sides: The sources, in query order.
+            parameters: The values of the `?` placeholders.
+            where: The query's WHERE clause. If all joins are inner joins, its equalities are also used as
+                join conditions.
+
+        Raises:
+            SqlError: Two sources have the same name, or an ON condition is invalid.
         """
         is_inner = where is not None and all(join.kind == "INNER" for join in joins)
         self._where = conditions_of(where) if is_inner and where is not None else []
@@ -91,7 +101,7 @@ class JoinedRows:
 
     @property
     def shown(self) -> Sequence[str]:
-        """Of a column that both sides of USING have, the one that is never empty."""
+        """The columns that `*` expands to. A USING column comes from the side that is never missing."""
         hidden = set()
         for number, join in enumerate(self._joins, 1):
             place = number - 1 if join.kind == "RIGHT" else number
@@ -115,7 +125,7 @@ class JoinedRows:
             for name, type in side.table.columns.items()
         }
 
-    # -- conditions ----------------------------------------------------------------------------------------------------
+    # -- conditions ------------------------------------------------------------------------------------------
 
     def _taken_apart(self, number: int, join: syntax.Join) -> _Condition:
         found = _Condition([], [], None)
@@ -130,7 +140,7 @@ class JoinedRows:
         for part in self._where:
             try:
                 pair = self._pair(number, part)
-            except SqlError:  # it names a source that comes later
+            except SqlError:  # The condition refers to a source that is joined later.
                 continue
             if pair is not None:
                 found.ours.append(pair[0])
@@ -143,7 +153,7 @@ class JoinedRows:
     def _pair(
         self, number: int, part: syntax.Expression
     ) -> tuple[syntax.Expression, syntax.Expression] | None:
-        """Both sides of an equation, ours first, if each is of one side of the join."""
+        """Return the (left, right) operands of an equality between the two sides of a join, or None."""
         if not isinstance(part, syntax.Binary) or part.operator != "=":
             return None
         of = [self._numbers(number, one) for one in (part.left, part.right)]
@@ -154,11 +164,11 @@ class JoinedRows:
         return (part.right, part.left) if max(of[1]) < number and of[0] == {number} else None
 
     def _numbers(self, number: int, expression: syntax.Expression) -> set[int]:
-        """The sources that an expression is about."""
+        """Return the numbers of the sources that an expression refers to."""
         return {int(name.partition(".")[0]) for name in self._of[number].used([expression])}
 
     def _within(self, number: int, join: syntax.Join) -> syntax.Expression:
-        """WITHIN as a condition: before_ms earlier than the row of the first source, to after_ms later."""
+        """Convert WITHIN to a BETWEEN condition relative to the timestamp of the first source's row."""
         time = syntax.Name("rowtime", self._sides[0].name, at=join.at, width=join.width)
         low = syntax.Binary("-", time, syntax.Literal(join.before_ms))
         high = syntax.Binary("+", time, syntax.Literal(join.after_ms))
@@ -166,7 +176,7 @@ class JoinedRows:
             msgspec.structs.replace(time, source=self._sides[number].name), low, high, False
         )
 
-    # -- rows ----------------------------------------------------------------------------------------------------------
+    # -- rows ------------------------------------------------------------------------------------------------
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         needed = list(names)
@@ -187,7 +197,7 @@ class JoinedRows:
     def _joined(
         self, ours: Iterator[tuple[int, Block]], number: int, needed: Sequence[str]
     ) -> Iterator[tuple[int, Block]]:
-        """The rows so far with those of one more source."""
+        """Join the rows so far with the rows of the next source."""
         kind, on = self._joins[number - 1].kind, self._on[number - 1]
         theirs: dict[str, list[Any]] = {name: [] for name in needed if name.startswith(f"{number}.")}
         before = [name for name in needed if int(name.partition(".")[0]) < number]
@@ -227,7 +237,7 @@ class JoinedRows:
         block: Mapping[str, Sequence[Any]],
         count: int,
     ) -> list[list[Any]]:
-        """What rows are joined by, in a form in which equal things are equal: a day is its first moment."""
+        """Compute the join key columns, converting dates to midnight so that they can equal timestamps."""
         columns = []
         for one, other in zip(own, others, strict=True):
             column = self._of[number].compute(one, block, count)
@@ -239,7 +249,7 @@ class JoinedRows:
 
 
 class _RowsByKey:
-    """The places of rows by what they are joined by."""
+    """An index of row positions by join key."""
 
     def __init__(self, columns: Sequence[Sequence[Any]], count: int) -> None:
         self._columns, self._count = columns, count
@@ -249,7 +259,7 @@ class _RowsByKey:
     def meeting(
         self, columns: Sequence[Sequence[Any]], count: int
     ) -> tuple[list[Any], Mapping[Any, list[int]]]:
-        """The keys of other rows, and which of ours have each."""
+        """Return the keys of the other side's rows, and an index from such keys to this side's rows."""
         kinds = [ours | kinds_of(theirs) for ours, theirs in zip(self._kinds, columns, strict=True)]
         is_written_out = tuple(map(are_several, kinds))
         index = self._indexes.get(is_written_out)
@@ -271,7 +281,11 @@ def _moment(value: Any) -> datetime | None:
 def _pairs(
     keys: Sequence[tuple[Any, ...]], index: Mapping[Any, list[int]]
 ) -> Iterator[tuple[int, int, list[int], list[Any]]]:
-    """Rows with the places of those that they meet; and the first and the end of the rows that were looked at."""
+    """Yield the matching pairs in chunks of about `PAIRS_MAX`.
+
+    Each chunk has the start and end of the range of left rows it covers, followed by the left and right row
+    positions of its pairs.
+    """
     first = 0
     rows: list[int] = []
     places: list[Any] = []
@@ -287,7 +301,7 @@ def _pairs(
 
 
 def _with_all(first: int, end: int, rows: list[int], places: list[Any]) -> tuple[list[int], list[Any]]:
-    """The same, and each row that has met nothing."""
+    """Add each unmatched left row in the range to the pairs, with None as its right position."""
     met = set(rows)
     alone = [(row, None) for row in range(first, end) if row not in met]
     if not alone:
@@ -303,7 +317,7 @@ def _together(
     theirs: Mapping[str, list[Any]],
     places: Sequence[Any],
 ) -> Block:
-    """The columns of pairs."""
+    """Build the block of joined columns for the given pairs of row positions."""
     found: Block = {name: [block[name][row] for row in rows] for name in names}
     for name, column in theirs.items():
         found[name] = [None if place is None else column[place] for place in places]

@@ -1,11 +1,12 @@
-"""Tables that a query of this process keeps, read where it keeps them: in its store, not in the topic it writes.
+"""Read materialized tables from the state store of a local query instead of from its output topic.
 
-    SELECT * FROM per_page WHERE page = '/cart'                          one look at one key
-    SELECT * FROM per_page WHERE page BETWEEN '/a' AND '/b'              those keys
-    SELECT * FROM per_minute WHERE page = '/cart' AND windowstart > ?    its windows from then on
+    SELECT * FROM per_page WHERE page = '/cart'                          key lookup
+    SELECT * FROM per_page WHERE page BETWEEN '/a' AND '/b'              key range scan
+    SELECT * FROM per_minute WHERE page = '/cart' AND windowstart > ?    window range scan for one key
 
-Rows are made of states as the query makes them for its topic, so both say the same. A store forgets old windows and the
-topic does not: without a windowstart that is kept for sure, the topic is read.
+States are converted to rows by the same code that writes the output topic, so both give the same result. The
+store evicts old windows and the topic does not, so the topic is read unless a condition on `windowstart`
+limits the query to windows that are still retained.
 """
 
 from __future__ import annotations
@@ -36,19 +37,19 @@ if TYPE_CHECKING:
 
 STORE: Final = "groups"
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT")
-"""Types of which equal values are equal keys."""
+"""Types for which equal values serialize to equal keys."""
 _MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 
 
 class _Batch(msgspec.Struct):
-    """What the last step of a query looks at."""
+    """The parts of a batch that `Groups.results` reads."""
 
     stored_keys: list[bytes]
     records: list[Any]
 
 
 class _Compared(msgspec.Struct):
-    """column sign value, of a WHERE."""
+    """A comparison of a column with a constant in a WHERE clause."""
 
     column: str
     sign: str
@@ -56,14 +57,20 @@ class _Compared(msgspec.Struct):
 
 
 class Materialised:
-    """The table of a query that groups."""
+    """The result table of a persistent query with GROUP BY."""
 
     named = None
 
     def __init__(
         self, topic: TopicSource, persistent: PersistentQuery, app: Callable[[], Streams | None]
     ) -> None:
-        """topic: what the query writes.   persistent: the query.   app: what runs it here, or has just run."""
+        """Set up access to the table.
+
+        Args:
+            topic: The query's output topic.
+            persistent: The query.
+            app: A function that returns the query's running or last finished application in this process.
+        """
         self._topic, self._app = topic, app
         assert persistent.groups is not None
         self._results = persistent.groups.results
@@ -74,7 +81,7 @@ class Materialised:
             for name, column in zip(persistent.plan.names, persistent.plan.selected, strict=True)
             if isinstance(column.expression, syntax.Name) and column.expression.name in groups
         }
-        """The columns that say what the keys say, and their places there."""
+        """The result columns that are part of the key, with their positions in it."""
         self._types = [persistent.plan.rows.check(one).type for one in persistent.plan.groups]
         self._view: tuple[Streams, StoreView] | None = None
         self._compared: list[_Compared] = []
@@ -92,7 +99,7 @@ class Materialised:
         return False
 
     def narrowed(self, where: syntax.Expression | None, parameters: Sequence[Any]) -> Materialised:
-        """The same, which looks only at what can meet this."""
+        """Return a copy that reads only the keys and windows that can match the WHERE clause."""
         found = [] if where is None else [one for part in conditions_of(where) for one in _compared(part)]
         names = {name.upper(): name for name in (*self._groups, "windowstart")}
         narrow = copy(self)
@@ -110,13 +117,13 @@ class Materialised:
         if app is not None and not follows and self._topic.is_in_values(names):
             if self._view is None or self._view[0] is not app:
                 self._view = app, app.store(STORE)
-            with suppress(IllegalStateError):  # it has just been begun: its topic says as much
+            with suppress(IllegalStateError):  # The query has only just started, so read its topic instead.
                 found = self._stored(self._view[1])
         if found is None:
             yield from self._topic.blocks(names, follows)
             return
         keys, values = found
-        if None in values:  # HAVING leaves them out
+        if None in values:  # HAVING excludes these rows.
             keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
             values = [value for value in values if value is not None]
         if keys:
@@ -124,7 +131,7 @@ class Materialised:
             yield len(keys), self._topic.block(part, names)
 
     def _stored(self, view: StoreView) -> tuple[list[bytes], list[bytes | None]] | None:
-        """Keys and values as the topic has them; None if the store may have forgotten some."""
+        """Return keys and values in the topic's format, or None if some windows may have been evicted."""
         since_ms, until_ms = 0, None
         if self._is_windowed:
             since_ms, until_ms = self._span()
@@ -139,7 +146,7 @@ class Materialised:
         )
 
     def _range(self) -> tuple[bytes, bytes | None]:
-        """The first key that can meet the conditions, and the first behind them that cannot."""
+        """Return the range of keys that can match the conditions. The end is exclusive."""
         values: dict[int, Any] = {}
         start, end = b"", None
         for one in self._compared:
@@ -149,7 +156,8 @@ class Materialised:
             value, type = self._value(one), self._types[number].name
             if one.sign == "=" and (type in _KEYS or (type == "ANY" and isinstance(value, str))):
                 values[number] = value if type == "ANY" else cast(value, self._types[number])
-            elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):  # as their bytes are
+            # Strings sort in the same order as their UTF-8 bytes.
+            elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):
                 limit = value.encode() + b"\0" * (one.sign in (">", "<="))
                 if one.sign in (">", ">="):
                     start = max(start, limit)
@@ -162,7 +170,7 @@ class Materialised:
         return key, key + b"\0"
 
     def _span(self) -> tuple[int, int | None]:
-        """When windows begin that can meet the conditions."""
+        """Return the range of window start times that can match the conditions. The end is exclusive."""
         since_ms, until_ms = 0, None
         for one in self._compared:
             value = self._value(one)
@@ -177,14 +185,17 @@ class Materialised:
 
 
 class Stores:
-    """The tables that queries of this process keep."""
+    """The materialized tables of the queries in this process."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._tables: dict[str, tuple[int, Materialised | None]] = {}
 
     def table(self, name: str) -> Materialised | None:
-        """None: it is read from its topic, as all are beside the owner and on other clusters."""
+        """Return the named materialized table, or None if it must be read from its topic.
+
+        All tables are read from their topics if the cluster is remote or another process owns it.
+        """
         context = self._context
         if type(context.cluster) is not Cluster:
             return None
@@ -208,7 +219,7 @@ class Stores:
 
 
 def _compared(part: syntax.Expression) -> list[_Compared]:
-    """What a condition says of a column."""
+    """Extract the comparisons between a column and a constant from a condition."""
     constants = (syntax.Literal, syntax.Parameter)
     if isinstance(part, syntax.Binary) and part.operator in _MIRRORED:
         if isinstance(part.left, syntax.Name) and isinstance(part.right, constants):

@@ -1,7 +1,7 @@
-"""Questions that programs ask again and again, ready for other values: `SELECT * FROM per_page WHERE page = ?`.
+"""A cache of compiled pull queries, such as `SELECT * FROM per_page WHERE page = ?`.
 
-Remembered is all that was found out and compiled for a question to a table that a query keeps here, until the catalogue
-or a function changes.
+A query on a materialized table in this process is planned and compiled once, then reused with different
+parameters until the catalogue or a function that it calls changes.
 """
 
 from __future__ import annotations
@@ -27,27 +27,31 @@ KEPT_MAX: Final = 256
 
 
 class _Ready(msgspec.Struct):
-    """A question, and when it is still the right one."""
+    """A compiled query and the information needed to check that it is still valid."""
 
     question: PullQuery
     table: Materialised
     catalogue_end: int
     entries: list[Entry]
-    """The queries behind the table."""
+    """The persistent queries that feed the table."""
     functions: dict[str, Function | None]
 
 
 class Prepared:
-    """The questions that were asked lately."""
+    """A cache of recently executed pull queries."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._kept: dict[Any, _Ready] = {}
 
     def ask(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Answer:
-        """What a query has now. Raises SqlError."""
+        """Execute a pull query, reusing its compiled form if possible.
+
+        Raises:
+            SqlError: The query is invalid or cannot be evaluated.
+        """
         kind = (text, query.at, query.limit, query.offset, *map(type, parameters))
-        ready = self._kept.pop(kind, None)  # ours alone, until it is answered
+        ready = self._kept.pop(kind, None)  # Remove it while in use so that no other thread shares it.
         if ready is None or not self._is_right(ready):
             ready = self._made_ready(text, query, Values(parameters))
         if ready is None:
@@ -66,7 +70,7 @@ class Prepared:
         return is_same and all(FUNCTIONS.get(name) is one for name, one in ready.functions.items())
 
     def _made_ready(self, text: str, query: syntax.Query, parameters: Values) -> _Ready | None:
-        """None: this is another kind of question."""
+        """Compile a query for reuse, or return None if it cannot be cached."""
         context, name = self._context, query.source.name
         if query.joins or query.source.query is not None or not name or depends(query):
             return None

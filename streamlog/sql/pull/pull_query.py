@@ -1,9 +1,9 @@
-"""Pull queries: the rows that a query has now.
+"""Execute a pull query over the current rows of a table.
 
-    blocks of columns --WHERE--> the columns that are used --SELECT--> columns --ORDER BY, LIMIT--> Answer
-                                 groups, in windows, folded by the aggregates of streams --HAVING, SELECT--> columns
+    blocks --WHERE--> used columns --SELECT--> columns --ORDER BY, LIMIT--> Answer
+                      groups and windows, aggregated --HAVING, SELECT--> columns
 
-Windows are those of streams. Everything is there already, so no record is late.
+Windows and aggregates come from `streams`. All input is available from the start, so no record is late.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _NEVER_LATE_MS: Final = 1 << 62
 
 
 class Answer(msgspec.Struct):
-    """The columns of a result."""
+    """The result of a query, stored by column."""
 
     names: list[str]
     types: list[SqlType]
@@ -56,7 +56,18 @@ class Answer(msgspec.Struct):
 def answer(
     text: str, query: syntax.Query, table: Table, parameters: Sequence[Any], time: syntax.Expression
 ) -> Answer:
-    """What a query has now. time: of a row, for windows. Raises SqlError."""
+    """Execute a pull query. If it fails with a sampled schema, retry with the schema of all records.
+
+    Args:
+        text: The SQL text, for error positions.
+        query: The parsed query.
+        table: The table to read.
+        parameters: The values of the `?` placeholders.
+        time: The expression for a row's timestamp, used to assign windows.
+
+    Raises:
+        SqlError: The query is invalid or cannot be evaluated.
+    """
     try:
         return PullQuery(text, query, table, parameters, time).answer()
     except SqlError:
@@ -66,7 +77,7 @@ def answer(
 
 
 class PullQuery:
-    """A query over a table, checked, that can be answered again and again."""
+    """A validated query over a table that can be executed repeatedly."""
 
     def __init__(
         self,
@@ -76,7 +87,11 @@ class PullQuery:
         parameters: Sequence[Any],
         time: syntax.Expression,
     ) -> None:
-        """Raises SqlError."""
+        """Plan and validate the query.
+
+        Raises:
+            SqlError: The query is invalid.
+        """
         if query.partition_by:
             at, width = query.partition_by[0].at, query.partition_by[0].width
             told = "PARTITION BY is for queries that go on: CREATE STREAM ... AS SELECT"
@@ -101,7 +116,7 @@ class PullQuery:
         self._expressions = [*(column.expression for column in shown), *plan.order]
         self._used = plan.rows.used([*plan.inputs, *([time] if query.window is not None else [])])
         self._overs: list[syntax.Over] = []
-        """What is computed OVER all rows, before the rest is."""
+        """The window function calls (OVER), which are computed before the other expressions."""
         self._results = plan.results
         if any(isinstance(part, syntax.Over) for one in self._expressions for part in parts_of(one)):
             if self._exploded.cubes:
@@ -112,19 +127,19 @@ class PullQuery:
             self._results = plan.results.with_more(types)
 
     def _column_of(self, node: syntax.Node) -> syntax.Node | None:
-        """The column that stands for what is OVER rows."""
+        """Replace a window function call with a reference to the column that will hold its results."""
         if not isinstance(node, syntax.Over):
             return None
         self._overs.append(node)
         return syntax.Name(f"over {len(self._overs) - 1}", at=node.at, width=node.width)
 
     def bind(self, parameters: Sequence[Any]) -> None:
-        """Other values for each `?`, of the same kinds."""
+        """Bind new values to the `?` placeholders. They must have the same types as the original values."""
         for one in {id(one): one for one in (self._plan.rows, self._plan.results, self._results)}.values():
             one.bind(parameters)
 
     def answer(self) -> Answer:
-        """What there is now."""
+        """Execute the query against the current data."""
         query = self._query
         columns = self._grouped() if self._plan.is_grouped else self._plain()
         places: Sequence[int] = range(len(columns[0]))
@@ -166,12 +181,12 @@ class PullQuery:
         return self._computed(block, count)
 
     def _groups(self, groups: GroupKeys) -> tuple[Block, int]:
-        """Groups and aggregates as columns, and how many groups there are."""
+        """Return the grouping values and aggregates as columns, and the number of groups."""
         plan = self._plan
         parts = [
             COUNT_ROWS.make(None),
             *(fold.aggregate for fold in plan.folds),
-        ]  # the first one knows all groups
+        ]  # The leading row count ensures that every group appears.
         aggregates = Aggregates(None, {str(number): one for number, one in enumerate(parts)})
         partials = aggregates.begin()
         windows = None if plan.query.window is None else _windows_of(plan.query.window)
@@ -202,7 +217,7 @@ class PullQuery:
         return _results(plan, columns, states, groups), len(found)
 
     def _computed(self, block: Block, count: int) -> list[Sequence[Any]]:
-        """The results of all rows."""
+        """Evaluate the window functions and then the result expressions over all rows."""
         for number, one in enumerate(self._overs):
             try:
                 column = over(one, lambda part: self._results.compute(part, block, count), count)
@@ -224,11 +239,11 @@ def _as_one(blocks: Iterator[tuple[int, Block]], names: Sequence[str]) -> tuple[
     return dict(found), total
 
 
-# -- groups ------------------------------------------------------------------------------------------------------------
+# -- groups --------------------------------------------------------------------------------------------------
 
 
 def _results(plan: Plan, columns: Sequence[Sequence[Any]], states: list[Any], groups: GroupKeys) -> Block:
-    """Groups and aggregates as columns."""
+    """Convert group keys and aggregate states to a block of columns."""
     windows = () if plan.query.window is None else WINDOW_COLUMNS
     names = [*windows, *(f"group {number}" for number in range(len(plan.groups)))]
     found: Block = dict(zip(names, columns or [() for _ in names], strict=True))
@@ -243,7 +258,7 @@ def _result(fold: Folded, state: Any) -> Any:
     return fold.about.of_nothing if state is None else fold.aggregate.result(state)
 
 
-# -- windows -----------------------------------------------------------------------------------------------------------
+# -- windows -------------------------------------------------------------------------------------------------
 
 
 def _windows_of(window: syntax.Window) -> TimeWindows | session:
@@ -257,8 +272,8 @@ def _windows_of(window: syntax.Window) -> TimeWindows | session:
 def _in_windows(
     windows: TimeWindows | session, times: Sequence[Any], keys: list[Any], columns: list[Sequence[Any]]
 ) -> Iterator[tuple[list[Any], list[Sequence[Any]]]]:
-    """Groups with the start and end of their window; of sessions with the time of each row, twice."""
-    if None in times:  # of a row that a join has made of nothing
+    """Prefix each group key with its window start and end, or for sessions with the row's time twice."""
+    if None in times:  # An outer join can produce rows without a timestamp.
         there = [time is not None for time in times]
         times, keys = list(compress(times, there)), list(compress(keys, there))
         columns = [list(compress(column, there)) for column in columns]
@@ -273,7 +288,7 @@ def _in_windows(
 def _sessions(
     windows: session, aggregates: Aggregates, keys: list[Any], partials: list[Any]
 ) -> tuple[list[Any], list[Any]]:
-    """Moment by moment to sessions."""
+    """Merge per-timestamp partial aggregates into session windows."""
     by_group: dict[Any, list[Any]] = {}
     for (time, _, *group), partial in sorted(
         zip(keys, partials, strict=True), key=lambda one: int(one[0][0])

@@ -1,4 +1,4 @@
-"""UNION, EXCEPT and INTERSECT: the rows of two answers as one. The columns are called as those of the first."""
+"""UNION, EXCEPT and INTERSECT. The result takes its column names from the first operand."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from streamlog.sql.pull.pull_query import Answer
 
 
 def united(kind: str, one: Answer, other: Answer) -> Answer:
-    """kind: UNION ALL has all rows, the others have each once. Both have as many columns."""
+    """Combine two results that have the same number of columns. Only UNION ALL keeps duplicate rows."""
     columns: Sequence[Sequence[Any]] = [
         [*ours, *theirs] for ours, theirs in zip(one.columns, other.columns, strict=True)
     ]

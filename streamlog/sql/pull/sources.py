@@ -1,7 +1,7 @@
-"""What a pull query is about: topics and tables, several of them joined, queries in brackets, one row of nothing.
+"""Resolve the sources of a pull query: topics, tables, joins, subqueries, or a single row without FROM.
 
 SELECT ... FROM clicks c JOIN (SELECT ...) u ON ... WHERE ms > (SELECT AVG(ms) FROM clicks)
-                topic         Held                         one value, found first
+                topic         Held                             scalar, evaluated first
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 _OF_NOW: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP")
-"""Functions that give one thing in all rows of an answer."""
+"""Functions that return the same value for every row of a result."""
 
 
 class Held:
-    """Columns that are there."""
+    """An in-memory table that holds the result of a subquery."""
 
     named = None
 
@@ -50,7 +50,11 @@ class Held:
 
 
 def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Answer:
-    """What a query has now. Raises SqlError."""
+    """Resolve the sources of a pull query and execute it.
+
+    Raises:
+        SqlError: The query is invalid or cannot be evaluated.
+    """
     query = _with_values(context, text, query, parameters)
     sources = [query.source, *(join.source for join in query.joins)]
     tables = [_table(context, text, source, parameters) for source in sources]
@@ -76,7 +80,7 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[A
 def _table(
     context: Context, text: str, source: syntax.Source, parameters: Sequence[Any]
 ) -> tuple[Table, bool]:
-    """What a query is about, and whether that has a row for each key."""
+    """Return the rows of a source, and whether it is a table with one row per key."""
     if source.query is not None:
         found = ask(context, text, source.query, parameters)
         for kind, other in source.united:
@@ -94,7 +98,7 @@ def _table(
 
 
 def depends(query: syntax.Query) -> bool:
-    """Whether there are values to be found before the query is answered."""
+    """Return whether a query has subqueries or current-time calls that must be evaluated first."""
     return any(
         isinstance(part, syntax.Subquery)
         or (isinstance(part, syntax.Call) and SYNONYMS.get(part.name, part.name) in _OF_NOW)
@@ -103,7 +107,7 @@ def depends(query: syntax.Query) -> bool:
 
 
 def _with_values(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> syntax.Query:
-    """The query with values for what does not depend on its rows: queries in brackets, and what time it is."""
+    """Return the query with its subqueries and current-time calls replaced by their values."""
     if not depends(query):
         return query
     known: dict[str, Any] = {}

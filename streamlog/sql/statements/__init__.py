@@ -1,1 +1,1 @@
-"""All statements that are no queries."""
+"""The implementations of all SQL statements other than SELECT."""

@@ -1,8 +1,8 @@
-"""ASSERT: what has to be so. Scripts of statements test themselves with it.
+"""The ASSERT statement, with which SQL scripts test their own results.
 
 ASSERT TABLE per_page; ASSERT NOT EXISTS TOPIC clicks
-ASSERT VALUES per_page (page, n) VALUES ('/cart', 2)       the next record of what per_page is kept in
-ASSERT NULL VALUES per_page (page) KEY ('/cart')           and that this one deletes a row
+ASSERT VALUES per_page (page, n) VALUES ('/cart', 2)    checks the next record in the topic of per_page
+ASSERT NULL VALUES per_page (page) KEY ('/cart')        checks that the next record is a tombstone
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 Place = tuple[int, int, int]
-"""Timestamp, partition and offset of a record: the order in which they are asserted."""
+"""The timestamp, partition and offset of a record. Records are asserted in this order."""
 
 
 class Asserted:
-    """How far ASSERT VALUES has looked, in each topic by its id: one that is made anew begins anew."""
+    """The records that ASSERT VALUES has checked, by topic ID so that a recreated topic starts over."""
 
     def __init__(self) -> None:
         self._seen: dict[str, set[tuple[int, int]]] = {}
 
     def next(self, topic_id: str, places: Sequence[Place]) -> int | None:
-        """The first of these records that nobody has looked at."""
+        """Mark the earliest unchecked record as checked and return its index, or None if there is none."""
         seen = self._seen.setdefault(topic_id, set())
         left = [(place, number) for number, place in enumerate(places) if place[1:] not in seen]
         if not left:
@@ -46,7 +46,11 @@ class Asserted:
 
 
 def assert_it(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """Raises SqlError if it is not so."""
+    """Execute an ASSERT statement.
+
+    Raises:
+        SqlError: The assertion fails.
+    """
     made = part.statement
     assert isinstance(made, syntax.Assert)
     if made.kind in ("VALUES", "NULL"):

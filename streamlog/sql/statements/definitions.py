@@ -1,4 +1,4 @@
-"""Statements that say what there is: CREATE and DROP."""
+"""The data definition statements CREATE and DROP."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """CREATE STREAM or TABLE over a topic."""
+    """Execute CREATE STREAM or CREATE TABLE over a topic."""
     made = part.statement
     assert isinstance(made, syntax.Create)
     before = context.catalogue.find(made.name)
@@ -47,7 +48,7 @@ def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -
 
 
 def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """CREATE STREAM or TABLE ... AS SELECT: it is computed from now on."""
+    """Execute CREATE STREAM or CREATE TABLE ... AS SELECT and start its persistent query."""
     made = part.statement
     assert isinstance(made, syntax.CreateAs)
     before = context.catalogue.find(made.name)
@@ -57,7 +58,7 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
         raise _is_there(text, made, made.name)
     name = made.name if before is None else before.name
     values = list(parameters[part.parameters])
-    (query,) = parse(made.text)  # on its own, as it will be read again
+    (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
     assert isinstance(query, syntax.Query)
     persistent = context.planner.persistent_query(made.text, query, values, before)
     kind = "TABLE" if persistent.is_table else "STREAM"
@@ -67,9 +68,9 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     options = options_of(text, made, made.options)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
-    for option in OF_KEYS:  # the query says it
+    for option in OF_KEYS:  # The query determines these options.
         options.pop(option, None)
-    if before is None:  # else it reads what the old one has read
+    if before is None:  # A replacement must read the same topics as the old query.
         refuse_loop(context, text, made, topic, persistent)
     if query.window is not None:
         options["window_type"] = query.window.kind
@@ -81,21 +82,22 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     written = create_text(kind, name, columns, persistent.keys(context.cluster), topic, **options)
     known = declared_in(written)
     check_options(text, made, known)
-    persistent.application(context.cluster, name, known)  # refuses what cannot be
+    persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = spelled_out(made.text, query, persistent.shown)
     entry = Entry(written, query_text, values, persistent.found, name=name)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
         context.workers.stop([name])
-    _make_topic(context, text, made, known, persistent.partitions)
+    _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"{'created' if before is None else 'replaced'} {kind.lower()} {made.name}; its query runs")
 
 
 def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> dict[str, SqlType]:
-    """The columns of a query that replaces another. Those that are found as they are declared stay declared, and so does
-    what other queries have made of them.
+    """Return the columns of a replacement query, keeping each declared type that its inferred type matches.
+
+    Those columns stay declared, and so do the columns that other queries derive from them.
     """
     known = {name.upper(): type for name, type in declared.items()}
     return {
@@ -105,7 +107,7 @@ def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> 
 
 
 def drop(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """DROP STREAM or TABLE, and its query."""
+    """Execute DROP STREAM or DROP TABLE, terminating the query that fills it."""
     made = part.statement
     assert isinstance(made, syntax.Drop)
     entry = context.catalogue.find(made.name)
@@ -135,12 +137,16 @@ def drop(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> 
 
 
 def done(message: str) -> Rows:
-    """The answer of a statement that has no rows."""
+    """Return the result of a statement that produces a status message and no rows."""
     return Rows([], [], message)
 
 
 def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> Declared:
-    """Raises SqlError."""
+    """Return the declaration of the named stream or table.
+
+    Raises:
+        SqlError: The stream or table does not exist.
+    """
     entry = context.catalogue.find(name)
     if entry is None or entry.create is None:
         raise error_at(text, node.at, node.width, f"there is no stream or table {name!r}: CREATE it")
@@ -148,7 +154,11 @@ def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> 
 
 
 def find_written(context: Context, text: str, node: syntax.Node, name: str) -> Declared:
-    """The same, for INSERT. Raises SqlError."""
+    """Return the declaration of the target of an INSERT.
+
+    Raises:
+        SqlError: The stream or table does not exist or is declared as SOURCE.
+    """
     found = find_declared(context, text, node, name)
     if found.is_source:
         told = (
@@ -166,22 +176,33 @@ def _is_there(text: str, node: syntax.Node, name: str) -> SqlError:
 def refuse_loop(
     context: Context, text: str, node: syntax.Node, topic: str, persistent: PersistentQuery
 ) -> None:
-    """Raises SqlError if a query would read what it writes, for ever."""
+    """Raise SqlError if a query would read its own output, directly or through other queries."""
     if topic in context.planner.made_of(persistent.topics):
         told = f"this query would read what it writes: the topic {topic} is among its sources"
         raise error_at(text, node.at, node.width, told)
 
 
 def _over_topic(text: str, made: syntax.Create, topic: str) -> str:
-    """The statement with the topic that is there, whose name has other letters in capitals."""
+    """Add `kafka_topic` to a statement, to refer to an existing topic whose name differs only in case."""
     option = f"kafka_topic='{topic}'"
     if made.options:
         return f"{text[:-1]}, {option})"
     return f"{re.sub(r'WITH *[(] *[)]$', '', text, flags=re.IGNORECASE)} WITH ({option})"
 
 
-def _make_topic(context: Context, text: str, node: syntax.Node, known: Declared, partitions: int) -> None:
-    """The topic of a new stream or table, unless it is there. Raises SqlError where that is another one than wanted."""
+def _make_topic(
+    context: Context,
+    text: str,
+    node: syntax.Node,
+    known: Declared,
+    partitions: int,
+    inputs: Sequence[str] = (),
+) -> None:
+    """Create the topic of a new stream or table. Raise SqlError if it exists and differs from the statement.
+
+    Args:
+        inputs: The topics that the query reads, if a query fills the topic. It is replicated like them.
+    """
     if known.topic in context.cluster.topics:
         topic = context.cluster.topic(known.topic)
         for name, wanted, found in (
@@ -191,6 +212,11 @@ def _make_topic(context: Context, text: str, node: syntax.Node, known: Declared,
             if wanted not in (None, found):
                 told = f"{name}={wanted}: the topic {known.topic} is there, with {found}; leave it out, or name another"
                 raise error_at(text, node.at, node.width, told)
+    elif inputs:
+        options = {**EVENT_TIME, "cleanup.policy": "compact" if known.kind == "TABLE" else "delete"}
+        DerivedTopics(context.cluster, inputs).create(
+            known.topic, known.partitions or partitions, options, known.replicas
+        )
     else:
-        config = {"cleanup.policy": "compact"} if known.kind == "TABLE" else None
+        config = COMPACTED if known.kind == "TABLE" else None
         context.cluster.create_topic(known.topic, known.partitions or partitions, known.replicas, config)

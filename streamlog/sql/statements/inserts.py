@@ -1,4 +1,4 @@
-"""INSERT: records by hand, and queries that fill a stream or table that is there."""
+"""INSERT statements, which write literal rows or start a query that fills an existing stream or table."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
-from streamlog.sql.functions.moments import to_ms
+from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import TIMESTAMP, cast
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
@@ -63,13 +63,13 @@ def insert_values(context: Context, text: str, part: Part, parameters: Sequence[
 
 
 def _time_ms(value: Any) -> int | None:
-    """When a record was written; None for what is no moment."""
+    """Convert a ROWTIME value to milliseconds, or return None if it is not a valid timestamp."""
     moment = value if isinstance(value, int) else cast(value, TIMESTAMP)
     return None if moment is None else to_ms(moment)
 
 
 def insert_query(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """INSERT INTO ... SELECT: another query that fills a stream or table."""
+    """Execute INSERT INTO ... SELECT, starting a persistent query that fills an existing stream or table."""
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)
     target = find_written(context, text, made, made.name)

@@ -1,4 +1,4 @@
-"""Statements about queries that go on: EXPLAIN, PAUSE, RESUME and TERMINATE."""
+"""Statements that manage persistent queries: EXPLAIN, PAUSE, RESUME and TERMINATE."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _DONE = {"PAUSE": "paused", "RESUME": "resumed", "TERMINATE": "terminated"}
 
 
 def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """PAUSE, RESUME, TERMINATE one query, or ALL."""
+    """Execute PAUSE, RESUME or TERMINATE for one query or for ALL."""
     made = part.statement
     assert isinstance(made, syntax.Control)
     queries = {key: entry for key, entry in context.catalogue.entries().items() if entry.query}
@@ -45,7 +45,7 @@ def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) 
 
 
 def explain(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    """The steps of a query, what they keep in which topic, and where records move."""
+    """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning."""
     made = part.statement
     assert isinstance(made, syntax.Explain)
     if made.query is None:

@@ -1,4 +1,4 @@
-"""Statements that only look: SHOW, DESCRIBE and PRINT."""
+"""The read-only statements SHOW, DESCRIBE and PRINT."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What a program says and what flows through it: the topology, rows, expressions, formats, windows."""
+"""Rows, expressions, formats, windows and the topology: the data model that steps share."""

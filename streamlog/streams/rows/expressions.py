@@ -1,12 +1,12 @@
-"""Expressions: what `col.price * col.ms` means, and one compiled loop for a whole column of values.
+"""Expressions such as `col.price * col.ms`, and their compilation to a loop over a column of values.
 
     col.price * col.ms   -->   lambda rows: [r["price"] * r["ms"] for r in rows]
 
-Wherever a step of a program takes a function it takes an expression, too. A function is called once a record; an
-expression is compiled once for each way the values hold their fields (dicts by item, everything else by attribute),
-and loops in the interpreter's own comprehension. Both are a `Column`: values in, one result a value out.
+Every step that takes a function of the value also takes an expression. A function is called once per record.
+An expression is compiled to a list comprehension, once for dicts and once for objects with attributes.
+`Column` gives both the same interface.
 
-An expression follows Python's rules: a field that is missing, or None, raises what it would raise in a function.
+Expressions follow Python's rules: a missing field or a None operand raises what it would in a function.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.awaiting import is_async, may_return_awaitable, resolving
 from streamlog.streams.rows.signatures import check_signature
 
 Function: TypeAlias = Callable[[Any], Any]
@@ -28,7 +29,7 @@ _BINARY: Final = {
 
 
 class Expression:
-    """What is computed from a record's value. Made from `col`; immutable."""
+    """An immutable computation on a record's value, built from `col`."""
 
     __slots__ = ("_template", "_fields", "_constants", "_text")
 
@@ -36,7 +37,7 @@ class Expression:
         self, template: str, fields: tuple[str, ...], constants: tuple[object, ...], text: str
     ) -> None:
         self._template = template
-        """Python source: `{r}` is the value, `{f0}` reads a field of what stands before it, `{c0}` is a constant."""
+        """Python source, in which `{r}` is the value, `{f0}` a field access and `{c0}` a constant."""
         self._fields = fields
         self._constants = constants
         self._text = text
@@ -50,7 +51,7 @@ class Expression:
         return self[name]
 
     def __getitem__(self, name: str) -> Expression:
-        """A field of a value that holds fields: `col.user.country`, `col["a name with spaces"]`."""
+        """Select a field, as in `col.user.country` or `col["a name with spaces"]`."""
         text = f"{self._text}.{name}" if str(name).isidentifier() else f"{self._text}[{name!r}]"
         return Expression(
             f"{self._template}{{f{len(self._fields)}}}", (*self._fields, name), self._constants, text
@@ -58,8 +59,8 @@ class Expression:
 
     def __call__(self, *_: object, **__: object) -> Any:
         raise TypeError(
-            f"{self._text} is a field, not a method: expressions have operators, is_in(values) and is_null(). Anything "
-            "else is a function of the value: lambda value: ..."
+            f"{self._text} is a field, not a method. Expressions support operators, is_in(values) and "
+            "is_null(). For anything else, use a function: lambda value: ..."
         )
 
     def __iter__(self) -> Iterator[Any]:
@@ -67,13 +68,13 @@ class Expression:
 
     def __bool__(self) -> bool:
         raise TypeError(
-            f"{self._text} has no truth of its own: write & for `and`, | for `or`, ~ for `not`, and brackets around "
-            "each side"
+            f"{self._text} has no truth value. Use & for `and`, | for `or` and ~ for `not`, with "
+            "parentheses around each operand"
         )
 
     __hash__ = object.__hash__
 
-    if TYPE_CHECKING:  # they are made below, of `_BINARY`
+    if TYPE_CHECKING:  # the operators are generated from `_BINARY` below
 
         def _operation(self, other: object) -> Expression: ...
 
@@ -84,13 +85,13 @@ class Expression:
         __eq__ = __ne__ = _operation  # type: ignore[assignment]
 
     def is_in(self, values: Any) -> Expression:
-        """Whether the result is one of `values`."""
+        """Return an expression that is true if this one's result is among `values`."""
         chosen = frozenset(values)
-        shown = ", ".join(sorted(map(repr, chosen)))  # in one order, in every process
+        shown = ", ".join(sorted(map(repr, chosen)))  # sorted, so it is the same in every process
         return self._joined(chosen, "{0} in {1}", f"{self._text}.is_in([{shown}])")
 
     def is_null(self) -> Expression:
-        """Whether the result is None."""
+        """Return an expression that is true if this one's result is None."""
         return self._with(f"({self._template} is None)", f"{self._text}.is_null()")
 
     def __invert__(self) -> Expression:
@@ -103,7 +104,7 @@ class Expression:
         return Expression(template, self._fields, self._constants, text)
 
     def _joined(self, other: object, pattern: str, text: str, swap: bool = False) -> Expression:
-        """This expression and another, or a constant, in one."""
+        """Combine this expression with another expression or a constant."""
         if isinstance(other, Expression):
             template = _renumbered(other._template, len(self._fields), len(self._constants))
             fields, constants = other._fields, other._constants
@@ -115,12 +116,12 @@ class Expression:
         )
 
     def _compiled(self, by_item: bool) -> Callable[[list[Any]], list[Any]]:
-        """The loop over a column. by_item: the values are dicts, else objects with attributes."""
+        """Compile the loop over a column, reading fields as items if `by_item` and else as attributes."""
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
         readers = {}
         for number, field in enumerate(self._fields):
             if by_item or not str(field).isidentifier():
-                names[f"n{number}"] = field  # never as text in the source: a field may be called anything
+                names[f"n{number}"] = field  # not inlined, because the name can be any string
                 readers[f"f{number}"] = f"[n{number}]"
             else:
                 readers[f"f{number}"] = f".{field}"
@@ -140,12 +141,12 @@ def _operator(symbol: str, swap: bool) -> Callable[[Expression, object], Express
 
 for _name, _symbol in _BINARY.items():
     setattr(Expression, f"__{_name}__", _operator(_symbol, False))
-    if _symbol not in ("==", "!=", "<", "<=", ">", ">="):  # Python mirrors comparisons by itself
+    if _symbol not in ("==", "!=", "<", "<=", ">", ">="):  # Python reflects comparisons automatically
         setattr(Expression, f"__r{_name}__", _operator(_symbol, True))
 
 
 def _renumbered(template: str, fields: int, constants: int) -> str:
-    """The placeholders of a template behind those of another."""
+    """Shift a template's placeholders past those of a template with this many fields and constants."""
 
     def shift(found: re.Match[str]) -> str:
         return f"{{{found[1]}{int(found[2]) + (fields if found[1] == 'f' else constants)}}}"
@@ -154,16 +155,16 @@ def _renumbered(template: str, fields: int, constants: int) -> str:
 
 
 col: Final = Expression("{r}", (), (), "col")
-"""The record's value: `col.price` is its field, `col` alone the value itself."""
+"""The record's value in an expression. `col.price` is one of its fields, and `col` is the whole value."""
 
 Selector: TypeAlias = Function | Expression
 """A function of the value, or an expression."""
 
 
 class Column:
-    """One result for each value of a column, at the speed of the interpreter's loops."""
+    """A function or expression that is applied to a whole column of values."""
 
-    __slots__ = ("given", "name", "_function", "_expression", "_loops")
+    __slots__ = ("given", "name", "may_defer", "_function", "_unchecked", "_expression", "_loops")
 
     def __init__(self, given: object, what: str) -> None:
         if isinstance(given, Column):
@@ -173,9 +174,10 @@ class Column:
             if isinstance(given, str) and given.isidentifier():
                 hint = f"; did you mean `col.{given}`?"
             elif isinstance(given, (list, tuple)):
-                hint = "; of several fields write lambda value: [value.one, value.other]"
+                hint = "; for several fields, use lambda value: [value.one, value.other]"
             raise ConfigError(
-                f"{what} takes a function of the value, or an expression such as col.price, not {given!r:.80}{hint}",
+                f"{what} takes a function of the value, or an expression such as col.price, "
+                f"not {given!r:.80}{hint}",
                 option=what,
                 value=repr(given)[:80],
                 allowed="a function or an expression",
@@ -184,7 +186,14 @@ class Column:
         self.given: Any = given
         self.name = repr(given) if isinstance(given, Expression) else _name_of(given)
         self._expression = given if isinstance(given, Expression) else None
+        self.may_defer = False
+        """Whether `fill` may append awaitables. One check per column is cheaper than one per call."""
         self._function: Function = self._one if self._expression is not None else given
+        self._unchecked = self._function
+        if self._expression is None and is_async(given):
+            self._function = self._unchecked = resolving(given)
+        elif self._expression is None and may_return_awaitable(given):
+            self._function, self.may_defer = resolving(given), True
         self._loops: dict[bool, Callable[[list[Any]], list[Any]]] = {}
 
     def __repr__(self) -> str:
@@ -192,12 +201,12 @@ class Column:
 
     @property
     def is_pure(self) -> bool:
-        """Whether it may be computed again: expressions have no side effects."""
+        """Whether it is safe to evaluate twice. Expressions have no side effects."""
         return self._expression is not None
 
     @property
     def fields(self) -> frozenset[str] | None:
-        """The fields of the value that it looks at; None if it needs the value itself."""
+        """The fields that it reads, or None if it needs the whole value."""
         if self._expression is None:
             return None
         template = self._expression._template
@@ -208,11 +217,11 @@ class Column:
 
     @property
     def is_whole(self) -> bool:
-        """Whether it is the value itself."""
+        """Whether it returns the value itself."""
         return self._expression is not None and self._expression._template == "{r}"
 
     def of(self, values: list[Any]) -> list[Any]:
-        """The results. Raises what the expression or function raises."""
+        """Return the result for each value. Exceptions from the function or expression propagate."""
         if self._expression is None:
             return list(map(self._function, values))
         if self.is_whole:
@@ -220,8 +229,11 @@ class Column:
         return self._loop(values)(values) if values else []
 
     def fill(self, results: list[Any], values: Iterator[Any]) -> None:
-        """Append a result for each value. If one raises, `len(results)` tells which, and `values` stands behind it."""
-        results.extend(map(self._function, values))
+        """Append the result for each value.
+
+        After an exception, `len(results)` is the index of the failed value, and `values` resumes after it.
+        """
+        results.extend(map(self._unchecked, values))
 
     def _one(self, value: Any) -> Any:
         return self._loop([value])([value])[0]

@@ -1,46 +1,65 @@
-"""Formats: the bytes of a whole column to values and back.
+"""Formats, which convert whole columns of values to and from bytes.
 
-    given as            one side
-    None, "bytes"       bytes stay bytes
+    given as            meaning
+    None, "bytes"       bytes, without conversion
     "str"               UTF-8
-    "json"              any JSON value;  a msgspec.Struct, dataclass, TypedDict, list[...]: checked against the type
+    "json"              any JSON value
+    a type              JSON that is validated against a dataclass, Struct, pydantic model, `list[int]`, ...
     "int64", "msgpack", a `serde.Serde`: as in a consumer's `value_deserializer`
 
-Without a format, what a program writes is written as people expect: bytes as they are, text in UTF-8, anything else as
-JSON.
+Outputs without a format are written by type: bytes unchanged, strings as UTF-8 and anything else as JSON.
 
-A column of JSON is decoded as one array. Two broken values next to each other could make a good one there
-(`{"a":1},{"a":2` and `"b":3}`), and all behind them would shift; so between any two values stands a text that nobody
-outside the process knows, and it must be every second element. If it is not, or anything does not decode, the values
-are decoded one by one.
+JSON and MessagePack alter some values: a Decimal comes back as a string, and a tuple as a list. State and
+internal topics therefore use `format.exact`, which writes the format's own bytes where those preserve the
+value, and a tagged form (see `tagging.py`) otherwise. Tagged bytes must never reach an output topic.
+
+A column of JSON is decoded as one array. Two adjacent malformed values (`{"a":1},{"a":2` and `"b":3}`) could
+form valid JSON there and shift all later ones. To detect this, the values are separated by a nonce that is
+unknown outside the process and must be every second element. If it is not, or if decoding fails, the values are
+decoded one by one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cached_property
+from itertools import chain
 from keyword import iskeyword
-from typing import Any, Final
+from math import isfinite
+from typing import Any, Final, Literal
 
 import msgspec
 
 from streamlog.client import serde
-from streamlog.errors import ConfigError, SerializationError
+from streamlog.client.foreign_types import encode_hook, is_pydantic, pydantic_adapter
+from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.tagging import SUPPORTED, Tagger
 
 Bytes = list[bytes | None]
+UNNAMED: Final = object()
+"""Pass this to `format_of` for the JSON format of a table whose application did not specify one."""
+
 _NAMED: Final[dict[str, serde.Serde[Any]]] = {"bytes": serde.BYTES, "str": serde.STR, "int64": serde.INT64}
-_encode_json = msgspec.json.Encoder().encode
-_encode_lines = msgspec.json.Encoder().encode_lines
-_encode_key = msgspec.json.Encoder(order="deterministic").encode
+_JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
+_encode_json = msgspec.json.Encoder(enc_hook=encode_hook).encode
+_encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
+_encode_key = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode
+_encode_builtin_lines = msgspec.json.Encoder().encode_lines
 
 
 class Format:
-    """How values are stored. `decode` and `encode` take columns, `decode_one` and `encode_one` a value that is not
-    None.
+    """A serialization format. `decode` and `encode` take columns, in which None stays None.
+
+    `decode_one` and `encode_one` take a single value that is not None.
     """
 
     is_typed = False
-    """Whether values come back as objects of a type that JSON alone does not know."""
+    """Whether values are decoded to a declared type."""
+    is_named = True
+    """Whether the application specified this format."""
+    is_small = False
+    """Whether every value is known to be a few numbers."""
 
     def __init__(self, name: str, codec: serde.Serde[Any]) -> None:
         self.name = name
@@ -50,12 +69,20 @@ class Format:
     def __repr__(self) -> str:
         return f"<Format {self.name}>"
 
+    @cached_property
+    def exact(self) -> Format:
+        """The variant for state, which preserves a value's types or raises `SerializationError`.
+
+        It has the same name, and reads everything that this format has written.
+        """
+        return self
+
     def only(self, fields: frozenset[str]) -> Format:
-        """The same for who looks at these fields alone; other fields of the values may be missing then."""
+        """Return a format that decodes at least these fields of each value."""
         return self
 
     def decode(self, column: Bytes) -> list[Any]:
-        """All values. Raises what decoding one of them raises."""
+        """Decode a column. Raise the exception of the first value that fails."""
         decode = self.decode_one
         return [None if value is None else decode(value) for value in column]
 
@@ -64,7 +91,10 @@ class Format:
         return [None if value is None else encode(value) for value in column]
 
     def fill(self, results: list[Any], column: Iterator[bytes | None]) -> None:
-        """Append each value. If one does not decode, `len(results)` tells which, and `column` stands behind it."""
+        """Append each decoded value to `results`.
+
+        After an exception, `len(results)` is the index of the value that failed, and `column` resumes after it.
+        """
         decode = self.decode_one
         results.extend(None if value is None else decode(value) for value in column)
 
@@ -81,7 +111,7 @@ class _Text(Format):
     def decode(self, column: Bytes) -> list[Any]:
         try:
             text = b"\n".join(column).decode()  # type: ignore[arg-type]
-        except TypeError:  # some are None
+        except TypeError:  # some values are None
             return super().decode(column)
         lines = text.split("\n")
         return lines if len(lines) == len(column) else super().decode(column)
@@ -94,56 +124,212 @@ class _Text(Format):
 
 
 class _Json(Format):
-    """One array a column, guarded as the module's docstring tells."""
+    """JSON, decoded as one array per column. The module's docstring explains the nonce."""
 
-    def __init__(self, codec: serde.Serde[Any], of_type: Any, nonce: str) -> None:
+    def __init__(self, of_type: Any, nonce: str) -> None:
+        codec = serde.json(of_type)
         super().__init__(codec.name, codec)
         self.is_typed = of_type is not None
-        self._nonce = nonce
-        self._between = b',"' + nonce.encode() + b'",'
-        try:
-            kind = list[Any] if of_type is None else list[of_type | str | None]
-            self._decode_array: Callable[[bytes], list[Any]] | None = msgspec.json.Decoder(kind).decode
-        except TypeError:  # a type that cannot stand beside a text
-            self._decode_array = None
+        self._type, self._nonce = of_type, nonce
+        self._separator = b',"' + nonce.encode() + b'",'
+        self._adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
+        self._decode_array: Callable[[bytes], list[Any]] | None = None
+        if self._adapter is None:
+            literal: Any = Literal
+            try:
+                kind = list[Any] if of_type is None else list[of_type | literal[nonce] | None]
+                self._decode_array = msgspec.json.Decoder(kind).decode
+            except TypeError:  # the type cannot be in a union with a string
+                pass
+
+    @cached_property
+    def exact(self) -> Format:
+        return _ExactTyped(self, self._type) if self.is_typed else _ExactJson(self)
 
     def only(self, fields: frozenset[str]) -> Format:
         if self.is_typed or not all(name.isidentifier() and not iskeyword(name) for name in fields):
             return self
-        some = msgspec.defstruct("Fields", [(name, Any) for name in sorted(fields)], gc=False)
-        return _Json(serde.json(some), some, self._nonce)
+        return _Json(
+            msgspec.defstruct("Fields", [(name, Any) for name in sorted(fields)], gc=False), self._nonce
+        )
 
     def decode(self, column: Bytes) -> list[Any]:
         if self._decode_array is None or len(column) < 2:
             return super().decode(column)
         try:
-            joined = self._between.join(column)  # type: ignore[arg-type]
+            joined = self._separator.join(column)  # type: ignore[arg-type]
         except TypeError:
-            joined = self._between.join([b"null" if value is None else value for value in column])
+            joined = self._separator.join([b"null" if value is None else value for value in column])
         try:
             found = self._decode_array(b"[" + joined + b"]")
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            return super().decode(column)  # which raises at the one at fault
+            return super().decode(column)  # raises for the value at fault
         if len(found) != 2 * len(column) - 1 or found[1::2].count(self._nonce) != len(column) - 1:
             return super().decode(column)
         return found[::2]
 
     def encode(self, column: list[Any]) -> Bytes:
+        if self._adapter is not None:
+            validate = self._adapter.validate_python  # converts a dict, and returns an instance as it is
+            return super().encode([None if value is None else validate(value) for value in column])
         if has_none(column):
             return super().encode(column)
         return json_column(column)
 
 
+class _MessagePack(Format):
+    @cached_property
+    def exact(self) -> Format:
+        return _ExactMessagePack(self)
+
+
 class _Written(Format):
-    """What has no format: by what each value is."""
+    """The format of outputs that have none, which depends on the type of each value."""
 
     def encode(self, column: list[Any]) -> Bytes:
         return _as_written(column, None)
 
 
+class Tagged(list[bytes | None]):
+    """A column from an exact format in which some values are tagged, so that it is not valid output."""
+
+    __slots__ = ()
+
+
+class _Exact(Format):
+    """The base class of exact formats. A tagged value starts with `marker`, which is invalid in `base`."""
+
+    marker = b"!"
+
+    def __init__(self, base: Format, declared: object = None) -> None:
+        super().__init__(base.name, serde.Serde(self._encode_one, self._decode_one))
+        self.is_typed = base.is_typed
+        self._base, self._tagger = base, Tagger(declared)
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        """Return a column in the base format. Return None, or raise, if that would alter any value."""
+        raise NotImplementedError
+
+    def _try_lossless(self, column: list[Any]) -> Bytes | None:
+        try:
+            return self._lossless(column)
+        except Exception:
+            return None
+
+    def encode(self, column: list[Any]) -> Bytes:
+        encoded = self._try_lossless(column)
+        return Tagged(super().encode(column)) if encoded is None else encoded
+
+    def _encode_one(self, value: Any) -> bytes | None:
+        encoded = self._try_lossless([value])
+        if encoded is not None:
+            return encoded[0]
+        try:
+            return self.marker + _encode_json(self._tagger.tagged(value))
+        except (TypeError, ValueError, AttributeError, RecursionError) as error:
+            reason = "it contains itself or is nested too deeply" if type(error) is RecursionError else error
+            raise SerializationError(
+                f"cannot store this value: {reason}. State can hold {SUPPORTED}", given=type(value).__name__
+            ) from None
+
+    def decode(self, column: Bytes) -> list[Any]:
+        try:
+            return self._base.decode(column)
+        except Exception:  # some values are tagged
+            return super().decode(column)
+
+    def _decode_one(self, data: bytes) -> Any:
+        if data[:1] != self.marker:
+            return self._base.decode_one(data)
+        try:
+            return self._tagger.untagged(msgspec.json.decode(data[1:]))
+        except Exception as error:
+            raise DeserializationError(f"cannot restore a value: {error}", given=repr(data[:80])) from error
+
+
+class _ExactJson(_Exact):
+    _containers: frozenset[type] = frozenset({list, dict})
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        data = _encode_builtin_lines(column)  # before `_is_plain`, because it raises for a cyclic value
+        has_null = b"null" in data  # None, NaN or infinity
+        if not _is_plain(column, _JSON_SCALARS, self._containers, {str}, has_null):
+            return None
+        lines = _lines(data)
+        return [None if line == b"null" else line for line in lines] if has_null else lines
+
+
+class _ExactNumbers(_ExactJson):
+    """The format of counts, sums and averages. Their tuples are internal, and may be restored as lists."""
+
+    is_small = True
+    _containers = frozenset({list, dict, tuple})
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        # A number that JSON alters becomes a string or null, so a search of the bytes replaces the type check.
+        data = _encode_builtin_lines(column)
+        return super()._lossless(column) if b'"' in data or b"n" in data else _lines(data)
+
+
+class _ExactTyped(_Exact):
+    """JSON of a declared type. Only a round trip shows whether a value matches the declaration."""
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        encoded = self._base.encode(column)
+        return encoded if self._base.decode(encoded) == column else None
+
+
+class _ExactMessagePack(_Exact):
+    marker = b"\xc1"  # the one byte that MessagePack never uses
+    _scalars: Final = _JSON_SCALARS | {bytes}
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        encoded = self._base.encode(column)
+        return (
+            encoded if _is_plain(column, self._scalars, frozenset({list, dict}), {str, int}, False) else None
+        )
+
+
+def _is_plain(
+    values: list[Any],
+    scalars: frozenset[type],
+    containers: frozenset[type],
+    keys: set[type],
+    check_floats: bool,
+) -> bool:
+    """Return whether values consist only of the given types, and optionally whether all floats are finite.
+
+    Each level of nesting is checked in one pass, which keeps the loops in C. The values must not be cyclic.
+    """
+    while values:
+        kinds = set(map(type, values))
+        nested = kinds - scalars
+        if not nested <= containers:
+            return False
+        if check_floats and float in kinds and not all(isfinite(one) for one in values if type(one) is float):
+            return False
+        children: list[Any] = []
+        for kind in nested:
+            some: list[Any] = values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+            if kind is dict and not keys.issuperset(map(type, chain.from_iterable(some))):
+                return False
+            children += chain.from_iterable(map(dict.values, some) if kind is dict else some)
+        values = children
+    return True
+
+
+def numbers_format(json: Format) -> Format:
+    """Return the exact variant of untyped JSON for states that consist of a few numbers."""
+    return _ExactNumbers(json)
+
+
 def json_column(column: list[Any]) -> Bytes:
-    """Each value as JSON."""
-    lines: Bytes = _encode_lines(column).split(b"\n")  # type: ignore[assignment]
+    """Encode each value as JSON."""
+    return _lines(_encode_lines(column))
+
+
+def _lines(data: bytes) -> Bytes:
+    lines: Bytes = data.split(b"\n")  # type: ignore[assignment]
     lines.pop()
     return lines
 
@@ -155,35 +341,35 @@ def _as_written(column: list[Any], only: str | None) -> Bytes:
     if only is not None:
         wrong = next(value for value in column if value is not None and type(value) is not bytes)
         raise SerializationError(
-            f"a {type(wrong).__name__} where bytes are written: {wrong!r:.80}; give the step a format, such as "
+            f"expected bytes, got {type(wrong).__name__} {wrong!r:.80}; give the step a format, such as "
             "value='json'",
             given=repr(wrong)[:80],
         )
     if kinds == {str}:
         return list(map(str.encode, column))
-    if not kinds & {str, bytes, type(None)}:
+    if not any(issubclass(kind, (str, bytes, type(None))) for kind in kinds):
         return json_column(column)
     return [None if value is None else written(value) for value in column]
 
 
 def written(value: Any) -> bytes:
-    """Bytes as they are, text in UTF-8, anything else as JSON."""
-    if type(value) is bytes:
-        return value
+    """Encode a value that has no format: bytes unchanged, a string as UTF-8 and anything else as JSON."""
+    if isinstance(value, bytes):
+        return bytes(value)
     return value.encode() if isinstance(value, str) else _encode_json(value)
 
 
 def written_key(value: Any) -> bytes:
-    """The same of a key: equal dicts give equal bytes."""
+    """Encode a key like `written`, but so that equal dicts give equal bytes."""
     if type(value) is str:
         return value.encode()
     if type(value) is bytes:
         return value
-    return value.encode() if isinstance(value, str) else _encode_key(value)
+    return written(value) if isinstance(value, (str, bytes)) else _encode_key(value)
 
 
 def written_keys(keys: list[Any]) -> list[bytes | None]:
-    """Keys as they are stored when nobody has said how: texts in UTF-8, anything else as JSON."""
+    """Encode a column of keys with `written_key`."""
     try:
         return list(map(str.encode, keys))
     except TypeError:
@@ -191,15 +377,17 @@ def written_keys(keys: list[Any]) -> list[bytes | None]:
 
 
 def format_of(given: object, option: str, nonce: str) -> Format:
-    """The format that a program names. nonce: see the module's docstring. Raises ConfigError."""
+    """Return the format that an option specifies, or raise ConfigError. See the module's docstring for `nonce`."""
     if given is None or given == "bytes":
         return _Bytes("bytes", serde.BYTES)
     if given == "str":
         return _Text("str", serde.STR)
-    if given == "json":
-        return _Json(serde.json(), None, nonce)
+    if given == "json" or given is UNNAMED:
+        format = _Json(None, nonce)
+        format.is_named = given is not UNNAMED
+        return format
     if given == "msgpack":
-        return Format("msgpack", serde.msgpack())
+        return _MessagePack("msgpack", serde.msgpack())
     if isinstance(given, str):
         if given in _NAMED:
             return Format(given, _NAMED[given])
@@ -208,11 +396,11 @@ def format_of(given: object, option: str, nonce: str) -> Format:
     elif (isinstance(given, type) and given not in (str, int, bytes, dict, list, object)) or hasattr(
         given, "__origin__"
     ):
-        of_type: Any = given
-        return _Json(serde.json(of_type), of_type, nonce)
-    serde.resolve_deserializer(given, option)  # which says what a serde is, if this is none
+        return _Json(given, nonce)
+    serde.resolve_deserializer(given, option)  # raises unless it is a valid deserializer
     raise ConfigError(
-        f"{option}={given!r:.80} reads only; a program also writes: pass serde.Serde(encode, decode)",
+        f"{option}={given!r:.80} can only deserialize, but an application also writes; pass "
+        "serde.Serde(encode, decode)",
         option=option,
         value=repr(given)[:80],
         allowed="a name such as 'json', a type, or a Serde",
@@ -220,5 +408,5 @@ def format_of(given: object, option: str, nonce: str) -> Format:
 
 
 def written_format() -> Format:
-    """For what a program computes, when it names no format."""
+    """Return the format of outputs for which the application specifies none."""
     return _Written("as written", serde.Serde(written, bytes.decode, "as written"))

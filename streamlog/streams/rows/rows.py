@@ -1,19 +1,20 @@
-"""Rows: what flows between the steps of a program, as columns.
+"""`Rows`, the columnar batch of records that steps pass to each other.
 
-    keys        as bytes, the way they are stored
-    values      as the program sees them; None where nobody looks at them: `encoded` has them then
-    encoded     the stored bytes of the values, as long as nobody has changed them
-    timestamps  of each record, in ms
-    order       where each row stands among all that its task does in this step; rises, and names the record it came from
-    olds        of a table: the value that this one replaces, else None
+    keys        the serialized keys
+    values      the decoded values, or None if no step needs them, in which case `encoded` is set
+    encoded     the serialized values, or None once a step has changed them
+    timestamps  the event time of each record, in ms
+    order       each row's position in its task's batch; never decreases, and identifies the input record
+    olds        for a table, the value that each change replaces; otherwise None
+    headers     the headers of each record, or None if no record has any
 
-A column may be given as a function: it is made when somebody looks at it. So may `newest_ms`, the highest timestamp.
-Who writes the changes of a store on looks at none of them: `changes` has the records of its changelog.
+The first five columns and `newest_ms` may be given as functions, which are called on first access. A sink
+that writes a store's changes unmodified accesses none of them, and uses the changelog records in `changes`.
 
 Invariants:
- 1. All columns that are there are equally long.
- 2. Rows are in the order in which record by record processing would meet them.
- 3. Nobody changes a column that somebody else may hold: steps make new lists.
+ 1. All columns that are present have the same length.
+ 2. Rows are in the order in which record-at-a-time processing would produce them.
+ 3. Columns may be shared, so steps create new lists instead of modifying them.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from itertools import compress
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from streamlog.speedups import speedups
+from streamlog._native import speedups
 
 if TYPE_CHECKING:
+    from streamlog.record import Headers
     from streamlog.streams.tasks.store import Change
 
 T = TypeVar("T")
@@ -37,9 +39,12 @@ _has_none = getattr(speedups, "has_none", None)
 
 
 class Rows:
-    """Some records of a stream, or changes of a table."""
+    """A batch of stream records or table changes, stored by column."""
 
-    __slots__ = ("_keys", "_values", "_encoded", "_timestamps", "_order", "olds", "_newest_ms", "changes")
+    __slots__ = (
+        *("_keys", "_values", "_encoded", "_timestamps", "_order"),
+        *("olds", "_newest_ms", "changes", "headers"),
+    )
 
     def __init__(
         self,
@@ -51,8 +56,9 @@ class Rows:
         olds: list[Any] | None = None,
         newest_ms: Later[int] | None = None,
         changes: Sequence[Change] | None = None,
+        headers: Sequence[Headers] | None = None,
     ) -> None:
-        """changes: the same records as a store has just written them; None = they are no such."""
+        """Wrap the columns. `changes` holds the same records as a store has just written them, if it has."""
         self._keys = keys
         self._values = values
         self._encoded = encoded
@@ -61,6 +67,7 @@ class Rows:
         self.olds = olds
         self._newest_ms = newest_ms
         self.changes = changes
+        self.headers = headers
 
     @property
     def keys(self) -> list[bytes | None]:
@@ -99,7 +106,7 @@ class Rows:
 
     @property
     def newest_ms(self) -> int:
-        """The highest timestamp. There has to be one."""
+        """The highest timestamp. There must be at least one row."""
         found = self._newest_ms
         if found is None or callable(found):
             found = self._newest_ms = max(self.timestamps) if found is None else found()
@@ -115,38 +122,53 @@ class Rows:
 
     @property
     def shown(self) -> list[Any]:
-        """The values, in whatever form they are there: to see which are None, or to hand them on."""
+        """The decoded values if available, or else the serialized ones. Both are None for a tombstone."""
         values = self.values
         return values if values is not None else self.encoded or []
 
     def where(self, chosen: Sequence[object]) -> Rows:
-        """Only the rows whose element of `chosen` is true."""
+        """Return the rows whose element of `chosen` is true."""
         return self._each(lambda column: list(compress(column, chosen)))
 
     def at(self, indexes: Sequence[int]) -> Rows:
-        """The rows at these places, in this order; a place may come again."""
+        """Return the rows at these indexes, in this order. Indexes may repeat."""
         if len(indexes) > 1:
             return self._each(lambda column: list(itemgetter(*indexes)(column)))
         return self._each(lambda column: [column[index] for index in indexes])
 
     def between(self, first: int, last: int) -> Rows:
-        """The rows whose places are from `first` up to `last`, without that."""
+        """Return the rows whose `order` is at least `first` and less than `last`."""
         order = self.order
         low, high = bisect_left(order, first), bisect_left(order, last)
         return self._each(lambda column: column[low:high])
 
     def with_values(self, values: list[Any], encoded: list[bytes | None] | None = None) -> Rows:
-        """The same records with other values."""
-        return Rows(self._keys, values, encoded, self._timestamps, self._order, newest_ms=self._newest_ms)
+        """Return the same records with different values."""
+        return Rows(
+            self._keys,
+            values,
+            encoded,
+            self._timestamps,
+            self._order,
+            newest_ms=self._newest_ms,
+            headers=self.headers,
+        )
 
     def with_timestamps(self, timestamps: list[int]) -> Rows:
-        """The same records at other times."""
-        return Rows(self._keys, self._values, self._encoded, timestamps, self._order)
+        """Return the same records with different timestamps."""
+        return Rows(self._keys, self._values, self._encoded, timestamps, self._order, headers=self.headers)
 
     def with_keys(self, keys: list[bytes | None]) -> Rows:
-        """The same records under other keys."""
+        """Return the same records with different keys."""
         return Rows(
-            keys, self.values, self.encoded, self._timestamps, self._order, self.olds, self._newest_ms
+            keys,
+            self.values,
+            self.encoded,
+            self._timestamps,
+            self._order,
+            self.olds,
+            self._newest_ms,
+            headers=self.headers,
         )
 
     def _each(self, change: Callable[[Any], list[Any]]) -> Rows:
@@ -157,41 +179,46 @@ class Rows:
             lambda: change(self.timestamps),
             lambda: change(self.order),
             None if self.olds is None else change(self.olds),
+            headers=None if self.headers is None else change(self.headers),
         )
 
 
 def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
-    """The highest so far at each place. newest_ms: before them."""
+    """Return the highest timestamp so far at each position, starting from `newest_ms`."""
     return [newest_ms := timestamp if timestamp > newest_ms else newest_ms for timestamp in timestamps]
 
 
 def has_none(column: Sequence[Any]) -> bool:
-    """Whether an element is None."""
+    """Return whether any element is None."""
     found = None if _has_none is None else _has_none(column)
-    # Most columns hold neither None nor anything else that is false, which Python sees in half the time.
+    # Most columns have no false element at all, and `all` confirms that in half the time of `in`.
     return not all(column) and None in column if found is None else bool(found)
 
 
 def joined(parts: Sequence[Rows]) -> Rows:
-    """Rows that follow each other as one."""
+    """Concatenate rows."""
     if len(parts) == 1:
         return parts[0]
     has_values = all(part.values is not None for part in parts)
     has_encoded = all(part.encoded is not None for part in parts)
+    headers = None
+    if any(part.headers is not None for part in parts):
+        headers = [one for part in parts for one in part.headers or [()] * len(part)]
     return Rows(
         lambda: [key for part in parts for key in part.keys],
         [value for part in parts for value in part.values or ()] if has_values else None,
         [value for part in parts for value in part.encoded or ()] if has_encoded else None,
         lambda: [timestamp for part in parts for timestamp in part.timestamps],
         lambda: [place for part in parts for place in part.order],
+        headers=headers,
     )
 
 
 def merged(parts: Sequence[Rows]) -> Rows:
-    """Rows of several streams as one, in the order of their task. At a tie, the earlier part comes first."""
+    """Interleave the rows of several streams by `order`. On a tie, the earlier part comes first."""
     if len(parts) == 1:
         return parts[0]
     all_rows = joined(parts)
     places = all_rows.order
-    by_order = sorted(range(len(places)), key=places.__getitem__)  # stable, and fast on runs that rise
+    by_order = sorted(range(len(places)), key=places.__getitem__)  # stable, and fast on sorted runs
     return all_rows.at(by_order) if by_order != list(range(len(places))) else all_rows

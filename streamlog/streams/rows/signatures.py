@@ -1,4 +1,4 @@
-"""Whether a function takes what it will be given: told when the program is said, not at its first record."""
+"""Check a function's parameters when the topology is built, instead of failing at the first record."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from streamlog.errors import ConfigError
 
 
 def check_signature(function: object, word: str, given: Sequence[str], hint: str = "") -> None:
-    """given: names for what it will be called with. Raises ConfigError; what cannot be looked into passes."""
+    """Raise `ConfigError` if a plain Python function cannot be called with the arguments named in `given`.
+
+    Other callables are not checked. `word` is the name of the step, and `hint` is appended to the message.
+    """
     if type(function) is not FunctionType:
         return
     code, defaults = function.__code__, len(function.__defaults__ or ())

@@ -1,18 +1,18 @@
-"""Topology: what a program says, as a graph of nodes; and its plan, made when the partitions of its topics are known.
+"""The topology of an application: a graph of steps, and its plan for the partitions of its topics.
 
     clicks --> filter --> combine --> | move | --> aggregate --> sink
     \\_________ subtopology 0 _______/   topic   \\__ subtopology 1 __/
 
-A node says what it is, what stands before it, and how to open it for a task. Records move between partitions at a `Move`
-only: through a topic of the application, which parts subtopologies. With one partition there is nowhere to move to, and
-the move is a plain step. A task is one partition number of one subtopology.
+A `Node` describes a step and can open it for a task. Records change partitions only at a `Move`, which writes
+them to a repartition topic and so separates two subtopologies. With one partition on both sides, a move does
+nothing. A task runs one subtopology for one partition number.
 
-Demands run against the records: a node *asks* for columns, and *passes* on what those behind it ask for, so that nobody
-decodes values or keeps old ones for nothing.
+Requirements flow upstream. Each node `asks` for the columns that it needs, and `passes` on requirements of
+later nodes, so that values are decoded and old values are kept only if a step uses them.
 
 Invariants:
- 1. Nodes are in the order in which the program made them, so parents come before their children.
- 2. Names of stores and topics come from the program or from what they hold, never from a counter.
+ 1. Nodes are in the order in which the program declared them, so parents come before their children.
+ 2. The names of stores and topics come from the program or from their contents, never from a counter.
 """
 
 from __future__ import annotations
@@ -27,56 +27,55 @@ import msgspec
 from streamlog.errors import ConfigError
 
 if TYPE_CHECKING:
+    from streamlog.streams.rows.event_time import TimeRule
     from streamlog.streams.rows.expressions import Column
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.tasks.task import Task
 
 VALUES: Final = "values"
-"""The values, decoded."""
-HEADERS: Final = "headers"
-"""Those of the records that rows come from."""
+"""Requirement: the decoded values."""
 OLDS: Final = "olds"
-"""Of a table's changes: what was there before."""
+"""Requirement: the previous value for each update of a table."""
 FIELD: Final = "."
-"""With a name behind it: only that field of the values."""
-THEN: Final = " → "
-"""Between the steps of a meaning; no expression has it."""
-_ADDRESS: Final = re.compile(" at 0x[0-9a-f]+")
-"""In the text of an object that has no name: another one in each process."""
+"""Requirement, followed by a name: only that field of the values."""
 EACH: Final = "each change"
-"""Of a table: every change in its order, not only the last one of each key in a step."""
+"""Requirement: every update of a table in order, instead of the last one for each key in a batch."""
+ALL: Final = frozenset({VALUES, OLDS, EACH})
+THEN: Final = " → "
+"""The separator between the steps in `Node.meaning`. No expression contains it."""
+_ADDRESS: Final = re.compile(" at 0x[0-9a-f]+")
+"""The address in an object's default `repr`, which differs between processes."""
 PROCESS: Final = "process"
 EVERY: Final = "every"
-"""Kinds of nodes that may share a store: a step of the program's own, and the timers that look at what it remembers."""
-ALL: Final = frozenset({VALUES, OLDS, EACH})
+"""The kinds of nodes that can share a store: a `process` step and its timers."""
 
 Operate: TypeAlias = Callable[..., Any]
-"""Takes what each parent has given in this step (None: nothing), returns what the node gives."""
+"""An open step. It takes each parent's output for the batch, or None, and returns its own output."""
 
 
 def handed_on(rows: Any) -> Any:
-    """What a node does that has nothing to do."""
+    """Return the rows unchanged."""
     return rows
 
 
 class StoreSpec(msgspec.Struct, frozen=True, eq=False):
-    """A store, as the program names it."""
+    """The declaration of a state store."""
 
     name: str
     format: Format
     key_format: Format
     windows: Windows | None = None
     make: Callable[[], Any] | None = None
-    """What makes a store of another kind than `store.Store`."""
+    """Creates the store, if it is not a plain `store.Store`."""
     source_topic: str | None = None
-    """A table is restored from its own topic; anything else from a changelog."""
+    """For a table, the topic that it is restored from. Other stores have a changelog."""
     join_ms: int | None = None
-    """Of what waits in a join: for how long."""
+    """For a stream join, how long records are kept."""
 
     @property
     def keep_ms(self) -> int | None:
-        """How far behind stream time a change still matters; None: for ever."""
+        """The retention of a change, in stream time. None means indefinitely."""
         return self.join_ms if self.windows is None else self.windows.keep_ms
 
 
@@ -100,43 +99,59 @@ class Node:
         meets: bool = False,
         is_by_row: bool = False,
         takes_values: bool = True,
+        delay_ms: int = 0,
     ) -> None:
         self.kind, self.parents, self.open = kind, tuple(parents), open
         self.detail = _ADDRESS.sub("", str(detail))
         self.asks, self.passes = frozenset(asks), frozenset(passes)
         self.store = store
         self.topic = topic
-        """Of a source: what it reads."""
+        """For a source, the topic that it reads."""
         self.format = format
-        """And how values are stored there."""
+        """For a source, the format of the values."""
         self.is_table = is_table
         self.ticks = ticks
-        """Whether it has something to do in a step that brings it no rows."""
+        """Whether it runs even in batches that give it no rows."""
         self.meets = meets
-        """Whether equal keys of its parents have to meet: these must have equally many partitions."""
+        """Whether its parents must be co-partitioned."""
         self.is_by_row = is_by_row
-        """Whether it takes the rows of its first parent in any number of parts. What others give is there as a whole
-        then.
-        """
+        """Whether it can take its first parent's rows in chunks, once the other parents have finished."""
         self.takes_values = takes_values
-        """Whether it looks at the values of its rows or, unless it is a source, hands them on."""
+        """Whether it reads the values of its rows or, unless it is a source, passes them on."""
+        self.delay_ms = delay_ms
+        """The longest stream time for which it holds a result back."""
+        self.has_stream_time = store is not None and store.keep_ms is not None
+        """Whether stream time decides which records it accepts."""
+        self.idle_ms: int | None = None
+        """For final results, how long the input must be idle before all windows close."""
         self.wanted: frozenset[str] = frozenset()
-        """What those behind it ask for; known once the topology is planned."""
+        """The requirements of later nodes. This is set when the topology is planned."""
 
     def __repr__(self) -> str:
         return f"{self.kind}({self.detail})" if self.detail else self.kind
 
     @property
+    def time_parents(self) -> tuple[Node, ...]:
+        """The parents whose timestamps its results have. A table that a stream looks up is not among them."""
+        return self.parents[:1] if self.meets and self.is_by_row else self.parents
+
+    @property
     def meaning(self) -> str:
-        """What it computes, from its sources on. Functions count by their names, and a look at records for nothing."""
+        """A description of all steps up to this one. Functions appear by name, and `peek` is left out."""
         before = " + ".join(parent.meaning for parent in self.parents)
         if self.kind == "peek":
             return before
         return f"{before}{THEN}{self!r}" if before else repr(self)
 
 
+class Source(Node):
+    """A step that reads an input topic."""
+
+    time_rule: TimeRule | None = None
+
+
 class Move(Node):
-    """Takes rows to the partition their key belongs to."""
+    """A step that sends each row to the partition of its key, through a repartition topic."""
 
     def __init__(
         self,
@@ -146,22 +161,31 @@ class Move(Node):
         send: Callable[[Task, str], Operate],
         receive: Callable[[Task], Operate],
         partitions: int | None = None,
+        is_commutative: bool = False,
     ) -> None:
         super().__init__("move", [parent], lambda task: lambda rows: rows, detail=name, passes=ALL)
         self.name = name
         self.send, self.receive = send, receive
         self.asked_partitions = partitions
-        """What the program says; None = as many as it takes."""
+        """The partition count that the program specifies, if any."""
         self.known_partitions: int | None = None
-        """The same, or how many its topic has already."""
+        """The same, or else the partition count of its existing topic."""
         self.partitions = 1
-        """As planned."""
+        """The planned partition count."""
         self.is_inline = False
-        """There is one partition on either side, so nothing moves."""
+        """Whether there is one partition on both sides, so that no topic is needed."""
+        self.is_commutative = is_commutative
+        """Whether the next step's state does not depend on the order in which the rows arrive."""
+        self.is_automatic = False
+        """Whether it was inserted at the start because an input is not co-partitioned."""
+
+    @property
+    def meaning(self) -> str:
+        return self.parents[0].meaning if self.is_automatic else super().meaning
 
 
 def reads_values(nodes: Sequence[Node]) -> bool:
-    """Whether a program needs more of the values that it reads than which are there."""
+    """Return whether a program needs the input values, or only needs to know which are null."""
     sources = {node for node in nodes if node.topic is not None}
     return any(
         node.takes_values
@@ -172,27 +196,15 @@ def reads_values(nodes: Sequence[Node]) -> bool:
 
 
 class Subtopology(msgspec.Struct, eq=False):
-    """Nodes that one task runs."""
+    """The nodes that one task runs."""
 
     number: int
     partitions: int
     nodes: list[Node]
     sources: dict[str, list[Node]]
-    """By topic."""
+    """The nodes that read each topic."""
     sends: dict[Move, str]
-    """Moves that begin here, and the topic each writes to."""
-    is_merged: bool
-    """Whether rows of several topics, or of partitions that meet behind a move, have to be put in one order."""
-
-    @property
-    def waits(self) -> bool:
-        """Whether it matters that there is more to read: for the order here, or where the rows go."""
-        return self.is_merged or bool(self.sends)
-
-    @property
-    def keeps_time(self) -> bool:
-        """Whether stream time has to outlive a restart: which rows come next, or what is over, depends on it."""
-        return self.is_merged or any(node.kind in (PROCESS, EVERY) for node in self.nodes)
+    """The moves that start here, and the topic that each one writes to."""
 
 
 class Topology:
@@ -203,12 +215,12 @@ class Topology:
         self.stores: dict[str, tuple[StoreSpec, Node]] = {}
 
     def add(self, node: Node) -> Node:
-        """Take in a node. Raises ConfigError if its store has the name of another."""
+        """Add a node. Raise ConfigError if the name of its store is in use."""
         self.nodes.append(node)
         if node.store is not None:
             _, owner = self.stores.get(node.store.name, (None, None))
             if owner is not None and owner.kind == EVERY and node.kind == PROCESS:
-                self._hang(owner, node)
+                self._attach_timer(owner, node)
             elif owner is not None:
                 raise ConfigError(
                     f"two stores are called {node.store.name!r}: {owner!r} and {node!r}; "
@@ -220,28 +232,28 @@ class Topology:
             self.stores[node.store.name] = (node.store, node)
         return node
 
-    def _hang(self, timer: Node, parent: Node) -> None:
-        """A timer was said before the step that fills its store: it belongs to that, and behind it."""
-        behind = {timer}
+    def _attach_timer(self, timer: Node, parent: Node) -> None:
+        """Move a timer after the `process` step whose store it uses, because it was declared first."""
+        downstream = {timer}
         for node in self.nodes:
-            if behind.intersection(node.parents):
-                behind.add(node)
-        if parent in behind:
+            if downstream.intersection(node.parents):
+                downstream.add(node)
+        if parent in downstream:
             raise ConfigError(
-                f"{parent!r} fills the store of {timer!r} with what that sends on; give it a store of its own",
+                f"{parent!r} reads the output of {timer!r} and cannot share its store; use another store name",
                 option="store",
                 value=repr(parent),
                 allowed="another store",
             )
         timer.store, timer.parents = None, (parent,)
-        self.nodes.sort(key=behind.__contains__)
+        self.nodes.sort(key=downstream.__contains__)
 
     @property
     def move_names(self) -> list[str]:
         return [node.name for node in self.nodes if isinstance(node, Move)]
 
     def plan(self, application: str, partitions_of: Mapping[str, int]) -> list[Subtopology]:
-        """The subtopologies, those that others get rows from first. partitions_of: how many each topic has by now."""
+        """Split the topology into subtopologies, given the current partition count of each topic."""
         for node in self.nodes:
             if isinstance(node, Move):
                 there = partitions_of.get(repartition_topic(application, node.name))
@@ -262,16 +274,7 @@ class Topology:
                 if isinstance(node, Move) and not node.is_inline and node.parents[0] in nodes:
                     sends[node] = repartition_topic(application, node.name)
             partitions = max(counts[node] for node in nodes)
-            plans.append(
-                Subtopology(
-                    number,
-                    partitions,
-                    nodes,
-                    sources,
-                    sends,
-                    len(sources) > 1 or (partitions > 1 and bool(sends)),
-                )
-            )
+            plans.append(Subtopology(number, partitions, nodes, sources, sends))
         return plans
 
     def _demand(self) -> None:
@@ -288,7 +291,7 @@ class Topology:
             )
 
     def _count(self, partitions_of: Mapping[str, int]) -> dict[Node, int]:
-        """How many partitions each node's rows are spread over."""
+        """Return the partition count of each node's output."""
         agreed: dict[Node, int] = {}
         for node in self.nodes:
             if node.meets:
@@ -307,7 +310,7 @@ class Topology:
         return counts
 
     def _agree(self, node: Node, partitions_of: Mapping[str, int], agreed: dict[Node, int]) -> None:
-        """Equal keys must meet: all that leads here has as many partitions, where it is ours to say."""
+        """Give the moves before a join the partition count of its other inputs, or raise ConfigError."""
         origins = [origin for parent in node.parents for origin in _origins(parent)]
         counts = {
             (origin.topic or origin.detail): partitions_of[origin.topic]
@@ -317,18 +320,18 @@ class Topology:
         }
         fixed = {count for count in counts.values() if count is not None}
         if len(fixed) > 1:
-            told = " and ".join(
+            found = " and ".join(
                 f"{name!r} has {count}" for name, count in counts.items() if count is not None
             )
             raise ConfigError(
-                f"{node!r} needs topics with equally many partitions, but {told}: equal keys would not meet. Write "
-                f".repartition({max(fixed)}) behind the smaller one; of a table "
+                f"{node!r} needs topics with equally many partitions, but {found}, so equal keys would be in "
+                f"different tasks. Call .repartition({max(fixed)}) on the smaller one; for a table, use "
                 f"app.stream(topic, ...).repartition({max(fixed)}).to_table()",
                 option="partitions",
-                value=told,
+                value=found,
                 allowed="equally many partitions",
             )
-        if not fixed:  # all of them move: as widely as the widest of what they come from
+        if not fixed:  # all inputs are repartitioned, so use the highest count among their sources
             fixed = {self._widest(node, partitions_of)}
         for origin in origins:
             if isinstance(origin, Move):
@@ -340,7 +343,7 @@ class Topology:
         return max((self._widest(parent, partitions_of) for parent in node.parents), default=1)
 
     def _group(self, application: str) -> list[list[Node]]:
-        """Nodes that belong together: connected by anything but a move, or by reading the same topic."""
+        """Group the nodes that are connected without a repartition topic, or that read the same topic."""
         group = {node: node for node in self.nodes}
 
         def root(node: Node) -> Node:
@@ -362,14 +365,14 @@ class Topology:
 
 
 def _origins(node: Node) -> list[Node]:
-    """The sources and moves that a node's rows come from."""
+    """Return the sources and moves that a node's rows come from."""
     if node.topic is not None or isinstance(node, Move):
         return [node]
     return [origin for parent in node.parents for origin in _origins(parent)]
 
 
 def looks_at(*columns: Column | None) -> frozenset[str]:
-    """What a node asks for that computes these columns: some fields, or the values as they are."""
+    """Return the requirements for computing some columns: particular fields, or the whole values."""
     fields = [column.fields for column in columns if column is not None]
     if None in fields:
         return frozenset({VALUES})
@@ -377,7 +380,7 @@ def looks_at(*columns: Column | None) -> frozenset[str]:
 
 
 def plain_name(text: str) -> str:
-    """A text as part of a topic's name. Long ones end in a checksum."""
+    """Make a string valid as part of a topic name. Long strings are shortened and end in a checksum."""
     name = "".join(letter if letter.isalnum() or letter in "._-" else "_" for letter in text)
     name = re.sub("__+", "_", name).strip("_")
     return name if len(name) <= 100 else f"{name[:90]}-{crc32(name.encode()):08x}"
@@ -388,7 +391,7 @@ def repartition_topic(application: str, name: str) -> str:
 
 
 def stores_topic(application: str) -> str:
-    """Where an application notes what its stores hold."""
+    """Return the topic that holds the signatures of an application's stores."""
     return f"{application}-stores"
 
 

@@ -1,14 +1,14 @@
-"""Windows of time: which records belong to which, and which come too late. No I/O, no clock: time is what records say.
+"""Assign records to time windows and detect late records. This module does no I/O and reads no clock.
 
-    tumbling("1m")                  |----|----|----|          every record in one
-    hopping("1m", advance="10s")    |----|                    every record in size/advance of them
+    tumbling("1m")                  |----|----|----|          each record is in one window
+    hopping("1m", advance="10s")    |----|                    each record is in size/advance windows
                                       |----|
-    both begin at multiples of their step since the epoch and hold [start, end)
 
-Stream time is the highest timestamp seen. A window takes a record while `end + grace > stream time`, the record itself
-included (Kafka: KStreamWindowAggregate), so a record may be too late for one window and not for the next.
+Windows start at multiples of their advance since the epoch and cover [start, end). A window accepts a record
+while `end + grace > stream time`, as in Kafka's KStreamWindowAggregate, so a record can be late for one
+window and on time for the next.
 
-Invariant: rows split in steps of any size end up in the same windows.
+Invariant: the assignment does not depend on how the rows are divided into batches.
 """
 
 from __future__ import annotations
@@ -18,28 +18,30 @@ from collections.abc import Sequence
 from operator import sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from streamlog.durations import duration_ms, shown_ms
+from streamlog._native import speedups
+from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
-from streamlog.speedups import speedups
 from streamlog.streams.rows.rows import running_max
 
 
 class Windows:
-    """What `window(...)` takes."""
+    """Base class of the window definitions that `Grouped.window` accepts."""
 
     size_ms: int
     grace_ms: int
     keep_ms: int
-    """How long behind its start a window can be asked for."""
+    """The time after its start for which a window can be read from the store."""
 
     def closes_ms(self, end_ms: int) -> int:
-        """The stream time from which on a window takes nothing more."""
+        """Return the stream time at which a window with this end stops accepting records."""
         return end_ms + self.grace_ms
 
 
 class WindowValue(NamedTuple):
-    """What a window holds for a key. Times are ms since the epoch; `end_ms` is the first that is not in it, of a
-    session or sliding window the last that is.
+    """The result of one window for one key.
+
+    Times are milliseconds since the epoch. `end_ms` is exclusive for tumbling and hopping windows, and
+    inclusive for session and sliding windows.
     """
 
     start_ms: int
@@ -53,23 +55,23 @@ class TimeWindows(Windows):
     def __init__(self, size_ms: int, advance_ms: int, grace_ms: int, keep_ms: int) -> None:
         if not 0 < advance_ms <= size_ms:
             raise ConfigError(
-                f"advance={shown_ms(advance_ms)}: allowed: up to size={shown_ms(size_ms)}, or records fall between "
-                "windows",
+                f"advance={format_duration(advance_ms)}: must not exceed size={format_duration(size_ms)}, "
+                "because records would fall between windows",
                 option="advance",
-                value=shown_ms(advance_ms),
-                allowed=f"1ms to {shown_ms(size_ms)}",
+                value=format_duration(advance_ms),
+                allowed=f"1ms to {format_duration(size_ms)}",
             )
         self.size_ms, self.advance_ms, self.grace_ms = size_ms, advance_ms, grace_ms
         self.keep_ms = max(keep_ms, size_ms + grace_ms)
 
     def __repr__(self) -> str:
         kind = "tumbling" if self.advance_ms == self.size_ms else "hopping"
-        advance = "" if self.advance_ms == self.size_ms else f", advance={shown_ms(self.advance_ms)}"
-        grace = f", grace={shown_ms(self.grace_ms)}" if self.grace_ms else ""
-        return f"{kind}({shown_ms(self.size_ms)}{advance}{grace})"
+        advance = "" if self.advance_ms == self.size_ms else f", advance={format_duration(self.advance_ms)}"
+        grace = f", grace={format_duration(self.grace_ms)}" if self.grace_ms else ""
+        return f"{kind}({format_duration(self.size_ms)}{advance}{grace})"
 
     def starts(self, timestamp: int) -> range:
-        """The starts of the windows that hold a timestamp, the earliest first."""
+        """Return the starts of the windows that contain a timestamp, in ascending order."""
         last = timestamp - timestamp % self.advance_ms
         first = last - (self.size_ms - 1 - timestamp % self.advance_ms) // self.advance_ms * self.advance_ms
         return range(max(first, first % self.advance_ms), last + 1, self.advance_ms)
@@ -79,7 +81,7 @@ ALL: Final = slice(None)
 
 
 Share: TypeAlias = "tuple[int, int, list[Any]]"
-"""What a window gets: its start, the highest timestamp, and its part of each column."""
+"""A window's start, the highest timestamp among its rows, and its part of each column."""
 
 _share_out = getattr(speedups, "share_out", None)
 
@@ -87,9 +89,10 @@ _share_out = getattr(speedups, "share_out", None)
 def share_out(
     timestamps: list[int], columns: Sequence[Sequence[Any]], now_ms: int, windows: TimeWindows
 ) -> tuple[list[Share], int, list[int]]:
-    """Share columns out to the windows of their rows. now_ms: stream time before them.
+    """Divide columns among the windows of their rows. `now_ms` is the stream time before the rows.
 
-    Returns the shares by their start, stream time behind the rows, and the places of those that no window takes.
+    Returns:
+        The shares sorted by window start, the stream time after the rows, and the indexes of the late rows.
     """
     if _share_out is not None:
         found: tuple[list[Share], int, list[int]] | None = _share_out(
@@ -112,18 +115,18 @@ def share_out(
 
 
 class Split(NamedTuple):
-    """The rows of a step by window."""
+    """The rows of a batch, grouped by window."""
 
     shares: list[tuple[int, slice | list[int]]]
-    """The start of each window, and its rows: `ALL`, a span of them, or their places."""
+    """The start of each window and its rows, as `ALL`, a slice or a list of indexes."""
     now_ms: int
-    """Stream time behind them."""
+    """The stream time after the rows."""
     late: list[int]
-    """The rows that no window takes any more."""
+    """The indexes of the rows whose windows have all closed."""
 
 
 def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int) -> Split:
-    """Which rows belong to which window. highest: of the timestamps."""
+    """Assign rows to windows. `highest` is the maximum of `timestamps`."""
     lowest = min(timestamps)
     newest = max(now_ms, highest)
     size, advance = windows.size_ms, windows.advance_ms
@@ -138,14 +141,14 @@ def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int
             if low < high:
                 shares.append((start, slice(low, high)))
                 start += advance
-            else:  # a gap, perhaps of years
+            else:  # skip the gap, which may be years long
                 start = windows.starts(timestamps[low])[0]
         return Split(shares, newest, [])
     return _split_by_row(timestamps, (lowest, highest), now_ms, windows)
 
 
 def _split_by_row(timestamps: list[int], span: tuple[int, int], now_ms: int, windows: TimeWindows) -> Split:
-    """Where rows are out of order: some may be late for some of their windows."""
+    """Assign out-of-order rows, each of which may be late for some of its windows."""
     size, advance, late = windows.size_ms, windows.advance_ms, []
     closed = size + windows.grace_ms
     times = running_max(timestamps, now_ms)
@@ -179,7 +182,7 @@ def _split_by_row(timestamps: list[int], span: tuple[int, int], now_ms: int, win
 
 
 def grace_of(grace: object, grace_ms: int | None) -> int:
-    """The grace that a program asks for: none, unless it says so."""
+    """Return the grace period in milliseconds, which defaults to 0."""
     return 0 if grace is None and grace_ms is None else duration_ms(grace, "grace", grace_ms)
 
 
@@ -191,10 +194,20 @@ def tumbling(
     size_ms: int | None = None,
     grace_ms: int | None = None,
 ) -> TimeWindows:
-    """Windows that follow each other: every record is in one.
+    """Define consecutive, non-overlapping windows of a fixed size. All durations are in stream time.
 
-    grace: how long behind its end a window still takes records that come late.
-    keep:  how long behind its start a window can be asked for.   All in stream time.
+    Args:
+        size: The length of each window, as a `timedelta` or a string such as `"1m"`.
+        grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
+        keep: How long after its start a window can be read from the store.
+        size_ms: The size in milliseconds, as an alternative to `size`.
+        grace_ms: The grace period in milliseconds, as an alternative to `grace`.
+
+    Returns:
+        A window definition for `Grouped.window`.
+
+    Raises:
+        ConfigError: A duration is invalid.
     """
     wide = duration_ms(size, "size", size_ms, least_ms=1)
     return TimeWindows(wide, wide, grace_of(grace, grace_ms), duration_ms(keep, "keep"))
@@ -210,7 +223,23 @@ def hopping(
     advance_ms: int | None = None,
     grace_ms: int | None = None,
 ) -> TimeWindows:
-    """Windows of one size that begin every `advance`: a record is in several. See `tumbling`."""
+    """Define overlapping windows of a fixed size that start at regular intervals.
+
+    Args:
+        size: The length of each window, as a `timedelta` or a string such as `"1m"`.
+        advance: The time between the starts of consecutive windows. It must not exceed `size`.
+        grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
+        keep: How long after its start a window can be read from the store.
+        size_ms: The size in milliseconds, as an alternative to `size`.
+        advance_ms: The interval in milliseconds, as an alternative to `advance`.
+        grace_ms: The grace period in milliseconds, as an alternative to `grace`.
+
+    Returns:
+        A window definition for `Grouped.window`.
+
+    Raises:
+        ConfigError: A duration is invalid, or `advance` exceeds `size`.
+    """
     return TimeWindows(
         duration_ms(size, "size", size_ms, least_ms=1),
         duration_ms(advance, "advance", advance_ms, least_ms=1),

@@ -1,1 +1,1 @@
-"""Running an application and looking at it from outside."""
+"""The engine that runs an application, and the views, reports and resets built on it."""

@@ -1,12 +1,13 @@
-"""Beginning anew: a whole application, or one store that a changed program computes otherwise.
+"""Resets a whole application, or recomputes one store after the program has changed.
 
-    app.reset()          its progress, its state and what moved are deleted; the next run reads its inputs from the start
-    app.reset("store")   the steps before the store run again, under another name and without outputs, up to where the
-                         application has read; what they come to is the store
+    app.reset()          deletes offsets, state and repartition topics; the next run reads from the beginning
+    app.reset("store")   runs the steps that lead to the store again, under another application name and
+                         without output, up to the application's committed offsets
 
-A store that is half computed is on record as such (`meanings.py`): an interrupted reset is not taken for a whole one.
+While a store is being recomputed, its signature marks it as unfinished, so that an interrupted reset is not
+mistaken for a complete one.
 
-Not implemented: timers (`app.every`) that change a store of a `process` do not act again.
+Not implemented: timers (`app.every`) that change the store of a `process` step do not fire again.
 """
 
 from __future__ import annotations
@@ -28,10 +29,11 @@ from streamlog.streams.rows.topology import (
     repartition_topic,
     stores_topic,
 )
+from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.running import run
 from streamlog.streams.tasks.checkpoint import Checkpoints
-from streamlog.streams.tasks.meanings import UNFINISHED, meanings_of, note_meanings, recorded
+from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, note_meanings, recorded
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -39,11 +41,12 @@ if TYPE_CHECKING:
 
 
 def reset(program: Program, store: str | None) -> None:
-    """`app.reset()` and `app.reset("store")`."""
+    """Implement `app.reset()` and `app.reset("store")`."""
     cluster = program.cluster
     group = cluster.consumer_group(program.name)
     if program.engine is not None or group.members():
-        raise IllegalStateError(f"application {program.name!r} runs: end it before it is reset")
+        raise IllegalStateError(f"application {program.name!r} is running; stop it before you reset it")
+    restore_input_moves(program, cluster)
     if store is None:
         stores = {*recorded(cluster, program.name), *meanings_of(program)}
         note_meanings(cluster, program.name, dict.fromkeys(stores, UNFINISHED))
@@ -55,20 +58,22 @@ def reset(program: Program, store: str | None) -> None:
     if store not in meanings_of(program):
         known = ", ".join(sorted(meanings_of(program))) or "none"
         raise ConfigError(
-            f"reset({store!r}): allowed: a store that the application computes; it has {known}",
+            f"cannot reset {store!r}: the application computes no such store; its stores are: {known}",
             option="store",
             value=store,
             allowed=known,
         )
-    _compute_anew(program, cluster, store, group.offsets())
+    _recompute(program, cluster, store, group.offsets())
 
 
-def _compute_anew(
+def _recompute(
     program: Program, cluster: Cluster, store: str, committed: Mapping[TopicPartition, int]
 ) -> None:
+    copartitioning = Copartitioning(program, cluster)
+    copartitioning.share_with(f"{program.name}-reset")
     node = program.topology.stores[store][1]
     part = Part(program, cluster, node)
-    passed = _on_their_way(program, cluster, part, node, committed)
+    passed = _pending_repartitioned(program, cluster, part, node, committed)
     note_meanings(cluster, program.name, {store: UNFINISHED})
     changelog = changelog_topic(program.name, store)
     if changelog in cluster.topics:
@@ -78,11 +83,11 @@ def _compute_anew(
     again.changelog = lambda name: changelog if name == store else program.__class__.changelog(again, name)
     if program.dead_letters is not None:
         again.on_error, again.dead_letters = "skip", None
-    _delete(again, cluster, part.stores)  # what an interrupted one has left
-    again.engine = engine = Replay(again, cluster, committed)
+    _delete(again, cluster, part.stores)  # left over from an interrupted reset
+    again.engine = engine = Replay(again, cluster, committed, copartitioning)
     run(again, stop_at_end=True)
     if engine.stopping:
-        raise KeyboardInterrupt(f"store {store!r} is not whole: reset it again")
+        raise KeyboardInterrupt(f"store {store!r} is incomplete; reset it again")
     if passed:
         cluster.consumer_group(program.name).reset_offsets(passed)
     note_meanings(cluster, program.name, {store: meanings_of(program)[store]})
@@ -90,7 +95,7 @@ def _compute_anew(
 
 
 class Part(Topology):
-    """The steps that lead to a store, partitioned as in the whole program."""
+    """The steps that lead to a store, with the same partitioning as in the whole program."""
 
     def __init__(self, program: Program, cluster: Cluster, last: Node) -> None:
         super().__init__()
@@ -118,45 +123,26 @@ class Part(Topology):
             }
             sends = {move: topic for move, topic in plan.sends.items() if move in self.nodes}
             if nodes:
-                is_merged = len(sources) > 1 or (plan.partitions > 1 and bool(sends))
                 plans.append(
                     msgspec.structs.replace(
-                        plan,
-                        number=len(plans),
-                        nodes=nodes,
-                        sources=sources,
-                        sends=sends,
-                        is_merged=is_merged,
+                        plan, number=len(plans), nodes=nodes, sources=sources, sends=sends
                     )
                 )
         return plans
 
 
 class Replay(Engine):
-    """Reads up to where the application has read, and writes nothing that others see."""
+    """An engine that reads up to the application's committed offsets and writes only to internal topics."""
 
-    def __init__(self, program: Program, cluster: Cluster, until: Mapping[TopicPartition, int]) -> None:
-        self._until = until
-        super().__init__(program, cluster)
+    def __init__(
+        self,
+        program: Program,
+        cluster: Cluster,
+        until: Mapping[TopicPartition, int],
+        copartitioning: Copartitioning,
+    ) -> None:
+        super().__init__(program, cluster, until, copartitioning)
         self._checkpoints.switch_off()
-
-    def ends(self) -> dict[TopicPartition, int]:
-        return {tp: min(end, self._until.get(tp, 0)) for tp, end in super().ends().items()}
-
-    def _unread(self, places: Iterable[TopicPartition]) -> set[TopicPartition]:
-        return {
-            tp
-            for tp in super()._unread(places)
-            if tp.topic.startswith(f"{self.program.name}-")
-            or self._consumer.position(tp) < self._until.get(tp, 0)
-        }
-
-    def _add(self, place: TopicPartition, columns: Any) -> None:
-        if not place.topic.startswith(f"{self.program.name}-"):
-            end = self._until.get(place, 0)
-            columns = columns.between(0, sum(offset < end for offset in columns.offsets))
-        if len(columns):
-            super()._add(place, columns)
 
     def _send(self, producer: Any) -> None:
         for task in self.tasks.values():
@@ -166,7 +152,7 @@ class Replay(Engine):
 
 
 def reached(nodes: Iterable[Node], following: Any) -> set[Node]:
-    """These nodes, and all that follow from them."""
+    """Return some nodes, and all nodes that `following` leads to from them."""
     found: set[Node] = set()
     left = list(nodes)
     while left:
@@ -177,12 +163,13 @@ def reached(nodes: Iterable[Node], following: Any) -> set[Node]:
     return found
 
 
-def _on_their_way(
+def _pending_repartitioned(
     program: Program, cluster: Cluster, part: Part, last: Node, committed: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, int]:
-    """Records between partitions that the store will hold already, and where they end. They are passed over then.
+    """Return the end offsets of unprocessed records in the repartition topics before a store.
 
-    Raises   IllegalStateError if others wait for the same records.
+    The recomputed store includes those records, so the application must skip them. Raise IllegalStateError if
+    other steps still need them.
     """
 
     def children(node: Node) -> list[Node]:
@@ -201,15 +188,15 @@ def _on_their_way(
         others = reached([move], children) - set(part.nodes) - reached([last], children)
         if waiting and others:
             raise IllegalStateError(
-                f"records that are on their way through {topic!r} concern {next(iter(others))!r} as well: leave the step "
-                f"{last!r} out of the program, run it once with stop_at_end=True, and reset the store then"
+                f"{next(iter(others))!r} also needs the unprocessed records in {topic!r}; remove the step "
+                f"{last!r} from the program, run it once with stop_at_end=True, and then reset the store"
             )
         passed |= waiting
     return passed
 
 
 def _delete(program: Program, cluster: Cluster, stores: Iterable[str]) -> None:
-    """Everything that an application keeps: first what it would go on from."""
+    """Delete an application's offsets, and then its internal topics."""
     group = cluster.consumer_group(program.name)
     moves = {repartition_topic(program.name, name) for name in program.topology.move_names}
     moves |= {

@@ -1,4 +1,4 @@
-"""Running an application: step after step, until somebody says stop or, with `stop_at_end`, until all is computed."""
+"""The main loop of an application, which processes batches until it is stopped or reaches the end."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from streamlog.client.cluster.internals import backend_of
-from streamlog.client.producing.failures import refusal_of
+from streamlog.client.producing.failures import rejection_of
 from streamlog.errors import CommitFailedError, IllegalStateError, StreamlogError, TransactionAbortableError
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 
@@ -24,37 +24,37 @@ if TYPE_CHECKING:
     Rest = Callable[[Engine], None]
 
     class Stoppable(Protocol):
-        """What runs until somebody says so."""
+        """Anything that runs until it is stopped."""
 
         stopping: bool
 
         def stop(self) -> None: ...
 
 
-_AGAIN: Final = (CommitFailedError, TransactionAbortableError)
+_RETRIED_ERRORS: Final = (CommitFailedError, TransactionAbortableError)
 PAUSE_MS: Final = 50
 SLEEP_SECONDS: Final = 60.0
-"""An engine that others wake waits so long for records."""
+"""The poll timeout of an engine that is woken explicitly."""
 
 
 _running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
-"""The applications that run here, by their clusters and names."""
+"""The applications that are running in this process, by cluster and name."""
 
 
 def topics_read(program: Program) -> set[str]:
-    """The topics that an application reads."""
+    """Return the application's input topics."""
     return {node.topic for node in program.topology.nodes if node.topic is not None}
 
 
 def wake(program: Program) -> None:
-    """Have an application look for records now, if it runs and sleeps."""
+    """Interrupt a running application's wait for records."""
     if (engine := program.engine) is not None:
         engine.wake()
 
 
 @contextmanager
 def opened(program: Program) -> Iterator[Engine]:
-    """The engine of an application, for who takes its steps himself."""
+    """Open the application's engine for a caller that drives it batch by batch."""
     try:
         yield program.open_engine()
     finally:
@@ -62,45 +62,55 @@ def opened(program: Program) -> Iterator[Engine]:
 
 
 def claim(program: Program, cluster: Cluster) -> None:
-    """Have the name of an application for oneself: two would take each other's partitions and transactions.
+    """Reserve the application's name in this process, or raise IllegalStateError.
 
-    Raises   IllegalStateError.
+    Two applications with the same name would take over each other's partitions and transactions.
     """
     if _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program) is not program:
         raise IllegalStateError(
-            f"another application called {program.name!r} runs in this process already; give each a name of its own. To "
-            "share its work, run the program in more processes: streamlog streams run PROGRAM --workers 4"
+            f"another application called {program.name!r} runs in this process; give each a unique name. To "
+            "share one application's work, use more processes: streamlog streams run PROGRAM --workers 4"
         )
 
 
 def give_back(program: Program, cluster: Cluster) -> None:
-    """Others may have the name."""
+    """Release the name that `claim` reserved."""
     names = _running.get(backend_of(cluster), {})
     if names.get(program.name) is program:
         del names[program.name]
 
 
-def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | None:
-    """Run in this thread. Returns the signal that has ended it, if one has.
+def already_running(program: Program) -> IllegalStateError:
+    """Build the error for an attempt to start an application twice."""
+    return IllegalStateError(f"application {program.name!r} is already running; call app.stop() first")
 
-    rest: called whenever there is nothing to do. Who has one also wakes the engine: it sleeps long between records.
+
+def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | None:
+    """Run the application in this thread, and return the number of the signal that stopped it, if any.
+
+    `rest` is called whenever the application is idle. A caller that passes it must also wake the engine,
+    which then waits up to `SLEEP_SECONDS` for records.
     """
     if not stop_at_end:
         _check_no_loop(program)
     engine = program.open_engine()
     if engine.is_running:
-        raise IllegalStateError(f"application {program.name!r} runs already; `app.stop()` ends it")
+        raise already_running(program)
     engine.is_running = True
     signals = Signals(engine)
     try:
         with signals:
-            ends = engine.ends() if stop_at_end else None
+            ends = None
+            if stop_at_end:
+                ends = engine.ends()
+                engine.expect_no_more_input()
             timeout = 0.0 if stop_at_end else POLL_SECONDS if rest is None else SLEEP_SECONDS
             while not engine.stopping:
                 if _step(engine, timeout):
                     continue
-                if ends and engine.is_behind(ends):
-                    if engine.are_others_behind(ends):
+                if ends and engine.is_caught_up(ends):
+                    # The others' last commits can advance a watermark here, which takes another batch.
+                    if engine.are_others_caught_up(ends) and not _step(engine, timeout):
                         break
                     engine.pause(PAUSE_MS)
                 if rest is not None:
@@ -108,60 +118,72 @@ def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | 
             engine.commit_positions()
     finally:
         program.close_engine()
-    return signals.struck
+    return signals.received
+
+
+def release_results(engine: Engine) -> None:
+    """Emit the results that only wait for idle partitions, as a run with `stop_at_end` would."""
+    engine.expect_no_more_input()
+    try:
+        while not engine.stopping and _step(engine, 0.0):
+            pass
+    finally:
+        engine.expect_no_more_input(False)
 
 
 class ThreadedRun:
-    """An application for a thread of somebody else's. It may be told to stop at any moment, also before it has begun."""
+    """A run in a thread that the caller provides. It can be stopped at any time, even before it starts."""
 
     def __init__(self, program: Program, stop_at_end: bool, rest: Rest | None = None) -> None:
         self._program, self._stop_at_end, self._rest = program, stop_at_end, rest
-        self._is_over = False
+        self._is_stopped = False
 
     def run(self) -> None:
-        self._program.open_engine()
-        if self._is_over:
+        engine = self._program.open_engine()
+        if self._is_stopped and not engine.is_running:
             self._program.close_engine()
         else:
             run(self._program, self._stop_at_end, self._rest)
 
     def stop(self) -> None:
-        self._is_over = True
+        self._is_stopped = True
         self._program.stop()
 
 
 def _check_no_loop(program: Program) -> None:
-    """Nothing else in an event loop would ever get its turn again. (A notebook has one, and may run to the end.)"""
+    """Reject an endless run inside an event loop. A finite one is allowed, because notebooks have a loop."""
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:
         raise IllegalStateError(
-            f"run() of application {program.name!r} would stop the event loop for good: `await cluster.run(app)` with "
-            "a cluster of streamlog.aio, `with app:` beside other work, or run(stop_at_end=True)"
+            f"run() of application {program.name!r} would block the event loop forever; use "
+            "`async with app:`, `await cluster.run(app)` with a streamlog.aio cluster, or "
+            "run(stop_at_end=True)"
         )
 
 
 def _step(engine: Engine, timeout: float) -> int:
-    """One step; if its transaction could not be ended for a reason that passes, all of it comes again."""
+    """Process one batch. After a transient error, pause; the next call processes the batch again."""
     try:
         return engine.step(timeout)
     except StreamlogError as error:
-        if (refusal := refusal_of(error)) is not None:
-            raise refusal from None
-        if not error.retriable and not isinstance(error, _AGAIN):
+        if (rejection := rejection_of(error)) is not None:
+            raise rejection from None
+        if not error.retriable and not isinstance(error, _RETRIED_ERRORS):
             raise
         engine.pause(PAUSE_MS)
         return 1
 
 
 class Signals:
-    """SIGTERM and Ctrl-C end a run between two steps. The second Ctrl-C strikes at once, and what was under way is
-    aborted.
+    """A context manager in which SIGTERM and Ctrl-C stop a run after the current batch.
+
+    A second signal raises KeyboardInterrupt immediately, which aborts the batch.
     """
 
     def __init__(self, running: Stoppable) -> None:
         self._running = running
-        self._before: dict[int, Any] = {}
-        self.struck: int | None = None
+        self._previous_handlers: dict[int, Any] = {}
+        self.received: int | None = None
 
     def __enter__(self) -> None:
         for number, default in (
@@ -170,16 +192,16 @@ class Signals:
         ):
             if signal.getsignal(number) is default:
                 try:
-                    self._before[number] = signal.signal(number, self._stop)
-                except ValueError:  # not the main thread: signals are not ours
+                    self._previous_handlers[number] = signal.signal(number, self._stop)
+                except ValueError:  # only the main thread can install handlers
                     return
 
     def __exit__(self, *_: object) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     def _stop(self, number: int, frame: FrameType | None) -> None:
         if self._running.stopping:
             raise KeyboardInterrupt
-        self.struck = number
+        self.received = number
         self._running.stop()

@@ -1,51 +1,98 @@
-"""The topics that an application makes: moves, changelogs, outputs, dead letters."""
+"""Create and check an application's topics: repartition topics, changelogs, outputs and dead letters.
+
+All of them are replicated like the application's inputs (see `client.cluster.derived_topics`), keep the
+timestamps of their records, and have no retention time. A result has the timestamp of the records that it was
+computed from, so a retention time would delete the results of old records immediately.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 
-from streamlog.errors import TopicAlreadyExistsError, TopologyChangedError
-from streamlog.streams.rows.topology import Subtopology
-from streamlog.wording import plural
+from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
+from streamlog.errors import TopologyChangedError
+from streamlog.errors.wording import plural
+from streamlog.runtime import INFO, WARNING, Logger
+from streamlog.streams.rows.topology import Subtopology, stores_topic
+from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
 
+OUTPUT: Final = {**EVENT_TIME, "cleanup.policy": "delete", "retention.ms": "-1"}
+REPARTITION: Final = {**OUTPUT, "retention.bytes": "-1"}
+CHANGELOG: Final = {**EVENT_TIME, **COMPACTED, "retention.ms": "-1"}
+WINDOWED_CHANGELOG: Final = {**REPARTITION, "cleanup.policy": "compact,delete"}
+"""The "delete" policy allows the application to delete the records of expired windows."""
+RECORD_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The size of a producer's buffer."""
 
-def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
-    """Make what is missing. Raises TopologyChangedError where a topic of the application has other partitions."""
+
+def input_topics(program: Program) -> list[str]:
+    """Return the topics that an application reads, other than its internal topics."""
+    sources = [node.topic for node in program.topology.nodes if node.topic is not None]
+    return list(dict.fromkeys([*sources, *(table.topic for table in program.global_tables)]))
+
+
+def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> int:
+    """Create the missing topics, and check the settings of the internal ones.
+
+    Returns:
+        The size of the largest record that the application may have to write, in bytes.
+
+    Raises:
+        TopologyChangedError: An internal topic has a different number of partitions than the plan requires.
+        TopicAuthorizationError: A topic is missing, and the user may not create it.
+    """
+    internal, existing = _internal_topics(program, plans), set(cluster.topics)
+    for topic, (count, _) in internal.items():
+        if topic in existing and len(cluster.topic(topic)) != count:
+            raise TopologyChangedError(
+                f"application {program.name!r} now needs {plural(count, 'partition')}, but {topic!r} has "
+                f"{len(cluster.topic(topic))}, so keys would be separated from their state; call "
+                "app.reset() to recompute all state, or give the application another name"
+            )
+    if meanings_of(program) or stores_topic(program.name) in existing:
+        internal[stores_topic(program.name)] = (1, COMPACTED)
     widest = max(plan.partitions for plan in plans)
-    internal: dict[str, tuple[int, dict[str, Any]]] = {}
+    outputs = {topic: (count or widest, OUTPUT) for topic, count in program.outputs.items()}
+    missing = {topic: wanted for topic, wanted in (internal | outputs).items() if topic not in existing}
+    topics = DerivedTopics(cluster, input_topics(program))
+    if topics.unreadable_inputs:
+        Logger("streamlog.streams").log(
+            WARNING if missing else INFO,
+            "application %r lacks the optional DescribeConfigs permission on %s, so it does not inherit "
+            "min.insync.replicas and max.message.bytes from these inputs, does not check their retention, "
+            "and restores their tables without checkpoints",
+            program.name,
+            ", ".join(map(repr, topics.unreadable_inputs)),
+        )
+    for topic, (count, config) in missing.items():
+        topics.create(topic, count, config)
+    for topic, (_, config) in internal.items():
+        topics.check(topic, config)
+    return min(topics.message_bytes_max, RECORD_BYTES_MAX)
+
+
+def make_computed_outputs(
+    program: Program, cluster: Cluster, plans: list[Subtopology], names: set[str]
+) -> None:
+    """Create the missing topics among those that `to(function)` has chosen."""
+    if missing := sorted(names.difference(cluster.topics)):
+        topics = DerivedTopics(cluster, input_topics(program))
+        for topic in missing:
+            topics.create(topic, max(plan.partitions for plan in plans), OUTPUT)
+
+
+def _internal_topics(program: Program, plans: list[Subtopology]) -> dict[str, tuple[int, dict[str, str]]]:
+    """Return the partition count and the options of each repartition topic and changelog."""
+    topics = {}
     for plan in plans:
         for move, topic in plan.sends.items():
-            internal[topic] = (
-                move.partitions or plan.partitions,
-                {"cleanup.policy": "delete", "retention.ms": -1},
-            )
+            topics[topic] = (move.partitions or plan.partitions, REPARTITION)
         for node in plan.nodes:
-            changelog = None if node.store is None else program.changelog(node.store.name)
-            if node.store is not None and changelog is not None:
-                policy = "compact" if node.store.keep_ms is None else "compact,delete"
-                internal[changelog] = (
-                    plan.partitions,
-                    {"cleanup.policy": policy, "retention.ms": -1},
-                )
-    there = set(cluster.topics)
-    for topic, (count, _) in internal.items():
-        if topic in there and len(cluster.topic(topic)) != count:
-            raise TopologyChangedError(
-                f"application {program.name!r} works in {plural(count, 'partition')} now, and {topic!r} has "
-                f"{len(cluster.topic(topic))}: keys would not meet what is known of them. app.reset() computes all of it "
-                "anew; or let this application be, and read the wider input under another name"
-            )
-    for topic, (count, config) in internal.items():
-        if topic not in there:
-            cluster.create_topic(topic, partitions=count, config=config, exist_ok=True)
-    for topic, partitions in program.outputs.items():
-        if topic not in cluster.topics:
-            # A result is as old as the records it is made of: those of last year would be deleted at once.
-            config = {"retention.ms": -1}
-            with suppress(TopicAlreadyExistsError):  # another process of the application was faster
-                cluster.create_topic(topic, partitions=partitions or widest, config=config)
+            if node.store is not None and (changelog := program.changelog(node.store.name)) is not None:
+                config = CHANGELOG if node.store.keep_ms is None else WINDOWED_CHANGELOG
+                topics[changelog] = (plan.partitions, config)
+    return topics

@@ -1,16 +1,20 @@
-"""Reading stores: committed state, from any thread, by the keys and values that the program speaks of."""
+"""`StoreView`: read the committed contents of a state store from any thread and any process."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from abc import ABCMeta
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.client.suggestions import Listed
+from streamlog.errors import ConfigError, StreamlogError
+from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.event_time import to_ms
 from streamlog.streams.rows.formats import written_key
-from streamlog.streams.rows.habits import SuggestsNames
 from streamlog.streams.rows.windows import WindowValue
+from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.sessions import KeyWindows, span_key
-from streamlog.streams.steps.source import to_ms
 from streamlog.streams.tasks.store import Store, windowed_key
 
 if TYPE_CHECKING:
@@ -18,63 +22,152 @@ if TYPE_CHECKING:
     from streamlog.streams.rows.topology import StoreSpec
     from streamlog.streams.rows.windows import Windows
 
+_MISSING: Final = object()
 
-class StoreView(SuggestsNames):
-    """A store of an application: `view[key]`, `key in view`, `view.items()`; of windows `view.windows(key)`."""
 
-    def __init__(self, program: Program, spec: StoreSpec) -> None:
+class _MappingType(Listed, ABCMeta):
+    """The metaclass of a class that derives from both `SuggestsNames` and `Mapping`."""
+
+
+class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
+    """A read-only mapping of the committed contents of a state store. Get one from `Streams.store`.
+
+    The view is thread-safe, and covers all partitions even if other processes own some of them. It is live:
+    each access returns the current state. To copy a store that is being updated, use `dict(store.items())`,
+    which reads it only once.
+
+    A windowed store has one entry for each window of a key. Look up its keys with `windows`. If several
+    partitions hold the same key, iteration yields it for each, and a lookup uses the lowest partition.
+
+    Every access raises `IllegalStateError` if the application has never run, or has failed in the background.
+
+    Example:
+        ```python
+        words = app.store("words")
+        print(words.get("log", 0), dict(words))
+        ```
+    """
+
+    def __init__(self, program: Program, spec: StoreSpec, is_global: bool = False) -> None:
         self._program = program
         self._spec = spec
         self._results = program.results_of(spec)
+        self._read = StoreReader(program, spec, is_global).read
+        self._has_plain_keys = spec.key_format.name in ("str", "bytes")
 
     def __repr__(self) -> str:
-        return f"<StoreView {self._spec.name!r}, {len(self)} keys>"
+        try:
+            return f"<StoreView {self._spec.name!r}, {len(self)} keys>"
+        except StreamlogError:
+            return f"<StoreView {self._spec.name!r}, not readable>"
 
     def __getitem__(self, key: object) -> Any:
-        """The value of a key. Raises LookupError."""
-        found = self.get(key)
-        if found is None:
-            raise LookupError(f"store {self._spec.name!r} has no key {key!r}")
+        """Return the value of a key, or raise `KeyError`."""
+        found = self.get(key, _MISSING)
+        if found is _MISSING:
+            raise KeyError(f"store {self._spec.name!r} has no key {key!r}")
         return found
 
     def get(self, key: object, default: Any = None) -> Any:
+        """Look up a key.
+
+        Args:
+            key: The key, either as a value or as its stored bytes.
+            default: The result if the key does not exist.
+
+        Returns:
+            The key's value, or `default`.
+
+        Raises:
+            ConfigError: The store is windowed. Use `windows` instead.
+        """
         if self._spec.windows is not None:
             raise ConfigError(
-                f"store {self._spec.name!r} has windows: ask for windows({key!r})",
+                f"store {self._spec.name!r} has windows; use windows({key!r}) or items()",
                 option="key",
                 value=repr(key),
                 allowed="store.windows(key, since=..., until=...)",
             )
-        stored = written_key(key)
-        for store in self._stores():
-            state = store.entries.committed.get(stored)
-            if state is not None:
-                return self._results([state])[0]
-        return default
+        encodings = self._encodings(key)
+
+        def look_up(stores: list[Store]) -> Any:
+            for stored in encodings:
+                for store in stores:
+                    state = store.entries.committed.get(stored)
+                    if state is not None:
+                        return self._results([state])[0]
+            return default
+
+        return self._read(look_up)
 
     def __contains__(self, key: object) -> bool:
-        return self.get(key) is not None
+        return self.get(key, _MISSING) is not _MISSING
 
     def __len__(self) -> int:
-        return sum(map(len, self._stores()))
+        if isinstance(self._spec.windows, KeyWindows):  # these stores count entries, not windows
+            return sum(1 for _ in self._pairs())
+        return self._read(lambda stores: sum(map(len, stores)))
 
     def __iter__(self) -> Iterator[Any]:
-        return (key for key, _ in self.items())
+        return (key for key, _ in self._pairs())
 
-    def items(self, start: object = None, end: object = None) -> Iterator[tuple[Any, Any]]:
-        """Keys and values in the order of the keys' bytes, from `start` up to `end`, without that. Of windows a pair for
-        each of them: the key, and a `WindowValue`.
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        if self is other:
+            return True
+        pairs, others = list(self._pairs()), list(iter(other.items()))
+        if isinstance(other, StoreView):
+            return pairs == others
+        if self._spec.windows is not None and len(pairs) != len(others):
+            return False
+        return dict(reversed(pairs)) == dict(others)  # as in a lookup, the lowest partition wins
+
+    __hash__ = object.__hash__  # the contents change, so a view is hashed by identity
+
+    def items(self, start: object = None, end: object = None) -> StoreItems:
+        """Return the keys and values, sorted by the keys' stored bytes.
+
+        Args:
+            start: The first key, inclusive. Defaults to the beginning.
+            end: The key to stop at, exclusive. Defaults to no limit.
+
+        Returns:
+            A view of `(key, value)` pairs, which also supports `next()`. A windowed store has one pair for
+                each window, whose value is a `WindowValue`.
         """
-        low = None if start is None else written_key(start)
-        high = None if end is None else written_key(end)
-        for key, value in sorted(self._committed(), key=lambda pair: pair[0]):
+        return StoreItems(self, start, end)
+
+    def values(self) -> ValuesView[Any]:
+        """Return a view of the values, in the order of `items`."""
+        return _StoreValues(self)
+
+    def _encodings(self, key: object) -> tuple[bytes, ...]:
+        """Return the bytes under which a key may be stored.
+
+        A key that was read from a topic is in that topic's format, and one that a step computed is not.
+        """
+        if self._has_plain_keys or isinstance(key, bytes):
+            return (written_key(key),)
+        found: dict[bytes | None, None] = {}
+        for encode in (self._spec.key_format.encode_one, written_key):
+            try:
+                found[encode(key)] = None
+            except Exception:
+                continue  # the key has no such encoding, and a custom serde may raise any error for it
+        return tuple(stored for stored in found if stored is not None) or (written_key(key),)
+
+    def _pairs(self, start: object = None, end: object = None) -> Iterator[tuple[Any, Any]]:
+        low = None if start is None else self._encodings(start)[0]
+        high = None if end is None else self._encodings(end)[0]
+        for key, value in self._read(lambda stores: sorted(self._committed(stores), key=itemgetter(0))):
             if (low is None or key >= low) and (high is None or key < high):
                 yield self._spec.key_format.decode_one(key), value
 
-    def _committed(self) -> Iterator[tuple[bytes, Any]]:
-        """All keys and their values; those of windows from the first one on."""
+    def _committed(self, stores: list[Store]) -> Iterator[tuple[bytes, Any]]:
+        """Yield all keys and values. The windows of a key are in time order."""
         windows = self._spec.windows
-        for store in self._stores():
+        for store in stores:
             if windows is None or isinstance(windows, KeyWindows):
                 for key, state in list(store.entries.committed.items()):
                     if windows is None:
@@ -90,32 +183,47 @@ class StoreView(SuggestsNames):
         return WindowValue(*span, self._results([state])[0])
 
     def windows(self, key: object, since: object = None, until: object = None) -> list[WindowValue]:
-        """The windows of a key that begin at or after `since` and before `until`: ms, ISO texts or datetimes; None or
-        `...` for all.
+        """Return the windows of a key, sorted by their start time.
+
+        Args:
+            key: The key, either as a value or as its stored bytes.
+            since: The earliest start time, inclusive, as milliseconds since the epoch, an ISO 8601 string or
+                a `datetime`. None or `...` means no limit.
+            until: The latest start time, exclusive, in the same forms.
+
+        Returns:
+            The `start_ms`, `end_ms` and `value` of each window.
+
+        Raises:
+            ConfigError: The store is not windowed.
         """
         windows = self._spec.windows
         if windows is None:
             raise ConfigError(
-                f"store {self._spec.name!r} has no windows: ask for store[{key!r}]",
+                f"store {self._spec.name!r} has no windows; use store[{key!r}]",
                 option="key",
                 value=repr(key),
                 allowed="store[key]",
             )
-        stored = written_key(key)
+        encodings = self._encodings(key)
         low = None if since in (None, ...) else to_ms(since)
         high = None if until in (None, ...) else to_ms(until)
-        found = []
-        for store in self._stores():
-            for span, state in self._states(store, stored, windows):
-                if (low is None or span[0] >= low) and (high is None or span[0] < high):
-                    found.append(self._window(span, state))
+        found = self._read(
+            lambda stores: [
+                self._window(span, state)
+                for stored in encodings
+                for store in stores
+                for span, state in self._states(store, stored, windows)
+                if (low is None or span[0] >= low) and (high is None or span[0] < high)
+            ]
+        )
         return sorted(found, key=lambda one: one.start_ms)
 
     @property
     def kept_since_ms(self) -> int:
-        """Windows that begin from then on are there; older ones may have been forgotten."""
+        """The start time from which all windows are retained. Earlier windows may have expired."""
         windows = self._spec.windows
-        now_ms = max((store.now_ms for store in self._stores()), default=-1)
+        now_ms = self._read(lambda stores: max((store.now_ms for store in stores), default=-1))
         return 0 if windows is None else now_ms - windows.keep_ms + 1
 
     def written(
@@ -125,29 +233,36 @@ class StoreView(SuggestsNames):
         since_ms: int = 0,
         until_ms: int | None = None,
     ) -> tuple[list[bytes], list[Any]]:
-        """Keys as they are written behind the table, those of windows with their times, and their values.
+        """Return keys in the form in which the table writes them to a topic, and their values.
 
-        start, end: keys from here on, and before there.   since_ms, until_ms: windows that begin so.
+        Args:
+            start: The first key, inclusive.
+            end: The key to stop at, exclusive. Defaults to no limit.
+            since_ms: The earliest start time of a window, inclusive.
+            until_ms: The latest start time of a window, exclusive. Defaults to no limit.
+
+        Returns:
+            A list of keys and a list of values. The key of a window includes its times.
         """
-        windows, keys, states = self._spec.windows, [], []
-        for store in self._stores():
+        windows = self._spec.windows
+
+        def select(store: Store) -> list[tuple[bytes, Any]]:
             chosen = [start]
             if end != start + b"\0":
                 chosen = [key for key in self._keys(store) if key >= start and (end is None or key < end)]
             if windows is None:
-                there = store.entries.committed
-                found = [(key, state) for key in chosen if (state := there.get(key)) is not None]
-            else:
-                is_run = isinstance(windows, KeyWindows)
-                found = [
-                    (span_key(key, span) if is_run else windowed_key(key, span[0]), state)
-                    for key in chosen
-                    for span, state in self._states(store, key, windows)
-                    if span[0] >= since_ms and (until_ms is None or span[0] < until_ms)
-                ]
-            keys += [key for key, _ in found]
-            states += [state for _, state in found]
-        return keys, self._results(states)
+                committed = store.entries.committed
+                return [(key, state) for key in chosen if (state := committed.get(key)) is not None]
+            has_span = isinstance(windows, KeyWindows)
+            return [
+                (span_key(key, span) if has_span else windowed_key(key, span[0]), state)
+                for key in chosen
+                for span, state in self._states(store, key, windows)
+                if span[0] >= since_ms and (until_ms is None or span[0] < until_ms)
+            ]
+
+        found = self._read(lambda stores: [pair for store in stores for pair in select(store)])
+        return [key for key, _ in found], self._results([state for _, state in found])
 
     def _keys(self, store: Store) -> list[bytes]:
         if self._spec.windows is None or isinstance(self._spec.windows, KeyWindows):
@@ -155,7 +270,7 @@ class StoreView(SuggestsNames):
         return list(dict.fromkeys(key for one in list(store.windows.values()) for key in list(one.committed)))
 
     def _states(self, store: Store, key: bytes, windows: Windows) -> Iterable[tuple[tuple[int, int], Any]]:
-        """The windows of a key, and what they hold."""
+        """Return the start and end time and the state of each window of a key."""
         if isinstance(windows, KeyWindows):
             aggregates = self._program.aggregates[self._spec.name]
             return windows.found(store.entries.committed.get(key) or [], aggregates).items()
@@ -165,11 +280,49 @@ class StoreView(SuggestsNames):
             if key in entries.committed
         ]
 
-    def _stores(self) -> list[Store]:
-        stores = self._program.stores_named(self._spec.name)
-        if stores is None:
-            raise IllegalStateError(
-                f"store {self._spec.name!r}: application {self._program.name!r} has not run yet; a store is filled by "
-                "run()"
-            )
-        return stores
+
+class StoreItems(ItemsView[Any, Any]):
+    """The result of `StoreView.items`.
+
+    Each loop reads the store again. After a call to `next()`, loops continue from that position instead.
+    """
+
+    def __init__(self, view: StoreView, start: object, end: object) -> None:
+        super().__init__(view)
+        self._view, self._start, self._end = view, start, end
+        self._cursor: Iterator[tuple[Any, Any]] | None = None
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        return self._cursor or self._view._pairs(self._start, self._end)
+
+    def __next__(self) -> tuple[Any, Any]:
+        self._cursor = iter(self)
+        return next(self._cursor)
+
+    def __len__(self) -> int:
+        if self._is_plain:
+            return len(self._view)
+        return sum(1 for _ in self._view._pairs(self._start, self._end))
+
+    def __contains__(self, item: object) -> bool:
+        if self._is_plain:
+            return isinstance(item, tuple) and len(item) == 2 and super().__contains__(item)
+        return any(pair == item for pair in self._view._pairs(self._start, self._end))
+
+    @property
+    def _is_plain(self) -> bool:
+        return self._start is None and self._end is None and self._view._spec.windows is None
+
+
+class _StoreValues(ValuesView[Any]):
+    """The result of `StoreView.values`. It reads the store once per loop instead of once per key."""
+
+    def __init__(self, view: StoreView) -> None:
+        super().__init__(view)
+        self._view = view
+
+    def __iter__(self) -> Iterator[Any]:
+        return (value for _, value in self._view._pairs())
+
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)

@@ -1,1 +1,1 @@
-"""What the steps of a program do: sources, aggregates, joins, your own functions, sinks."""
+"""The operators of a topology: sources, sinks, aggregations, joins and custom steps."""

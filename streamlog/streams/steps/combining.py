@@ -1,8 +1,9 @@
-"""The first half of an aggregation: what the rows of a step come to, for each key.
+"""The first half of an aggregation, which reduces a batch's rows to one partial per key and window.
 
-    chunks of rows --add, add, add--> one Gathered for each window --take--> Parts, or Singles   (see `aggregating`)
+    chunks of rows --add--> one Gathered per window --take--> Parts, or Singles (see `aggregating.py`)
 
-Rows come in chunks that fit into the processor's cache; what they come to is handed over once a step.
+Rows arrive in chunks that fit into the CPU cache, and the result is passed on once per batch. This half runs
+before any repartitioning, so it can judge lateness by the time of the record's own input partition.
 """
 
 from __future__ import annotations
@@ -14,18 +15,19 @@ from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, Node
-from streamlog.streams.rows.windows import TimeWindows, share_out
+from streamlog.streams.rows.windows import Share, TimeWindows, share_out
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregating import Part, Single, Spec, read_at, report_late
 from streamlog.streams.steps.computing import all_computed
 from streamlog.streams.tasks.store import Store
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 
 class Gathered:
-    """What the rows of a window have come to so far."""
+    """The partials of one window so far."""
 
     __slots__ = ("partials", "newest_ms")
 
@@ -35,54 +37,46 @@ class Gathered:
 
 
 class Combine:
-    """The first half: before a move, if there is one."""
+    """The first half of an aggregation over a stream."""
 
     def __init__(self, spec: Spec, task: Task, node: Node, store: Store | None) -> None:
+        """Open the step. `store` is None if the partials are repartitioned before they reach the store."""
         self._spec, self._task, self._node = spec, task, node
-        self._store = store
-        """None: the rows move, and the store is elsewhere."""
-        self._now_ms = -1
-        """The highest timestamp sent, as far as it is known here."""
-
+        self._is_remote = store is None
+        self._time = StreamTime() if store is None else store
+        if self._is_remote and node.has_stream_time:
+            task.track_time(f"{spec.store.name}:combine", self._time, node)
         self._gathered: dict[int | None, Gathered] = {}
-        self._made: list[Part | Single] = []
+        self._singles: list[Part | Single] = []
 
     def __call__(self, rows: Rows) -> Sequence[Part | Single]:
         self.add(rows)
         return self.take()
 
     def add(self, rows: Rows) -> None:
-        """Take in some rows of the step."""
+        """Add some of the batch's rows."""
         keys, columns, rows = self._columns(rows)
         if not len(rows):
             return
-        windows = self._spec.windows
+        spec, windows = self._spec, self._spec.windows
         if EACH in self._node.wanted or (
-            self._store is None and (self._spec.late is not None or self._spec.aggregates.is_ordered)
+            self._is_remote and (spec.late is not None or spec.aggregates.is_ordered)
         ):
-            self._made += self._singles(keys, columns, rows)
+            self._add_singles(keys, columns, rows)
         elif windows is None:
             self._gather(None, keys, columns, rows.newest_ms)
         elif not isinstance(windows, TimeWindows):
-            self._made += self._singles(keys, columns, rows)
+            self._add_singles(keys, columns, rows)
         else:
-            now_ms = self._now_ms if self._store is None else self._store.next_now_ms
-            shares, now_ms, late = share_out(rows.timestamps, [keys, *columns], now_ms, windows)
-            if self._store is not None:
-                self._store.next_now_ms = now_ms
-                if late:
-                    report_late(self._task, self._spec, [read_at(rows, at) for at in late])
-            else:
-                self._now_ms = now_ms
-                if late:
-                    self._made = [*self.take(), *self._singles(keys, columns, rows)]
-                    return
+            shares, late = _assign_windows(rows, [keys, *columns], self._time, windows)
+            if late:
+                report_late(self._task, spec, [read_at(rows, at) for at in late])
             for start_ms, newest_ms, (some_keys, *some) in shares:
                 self._gather(start_ms, some_keys, some, newest_ms)
 
     def take(self) -> Sequence[Part | Single]:
-        """All that the rows of the step have come to."""
-        made, self._made = self._made, []
+        """Return the result for the whole batch, and start a new one."""
+        made, self._singles = self._singles, []
         gathered, self._gathered = self._gathered, {}
         for start_ms in sorted(gathered, key=lambda start: start or 0):
             made.append(self._part(start_ms, gathered[start_ms]))
@@ -103,7 +97,7 @@ class Combine:
         if self._spec.key is not None:
             by_key = None
             keys = written_keys(keys)
-            if len(set(keys)) < len(keys):  # 5 and "5": one key to whoever reads bytes
+            if len(set(keys)) < len(keys):  # 5 and "5" are the same key once they are encoded
                 again: dict[Any, Any] = {}
                 for key, partial in zip(keys, partials, strict=True):
                     again[key] = (
@@ -113,7 +107,7 @@ class Combine:
         return Part(start_ms, keys, partials, gathered.newest_ms, by_key)
 
     def _columns(self, rows: Rows) -> tuple[list[Any], list[list[Any]], Rows]:
-        """Keys, what is aggregated, and the rows that count: those with a key and a value."""
+        """Return the keys, the columns to aggregate, and their rows. Drop rows without a key or a value."""
         if has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
         wanted = self._spec.aggregates.columns
@@ -137,21 +131,38 @@ class Combine:
             rows = rows.where(there)
         return keys, results, rows
 
-    def _singles(self, keys: list[Any], columns: list[list[Any]], rows: Rows) -> list[Single]:
+    def _add_singles(self, keys: list[Any], columns: list[list[Any]], rows: Rows) -> None:
         spec = self._spec
         stored: list[Any] = keys if spec.key is None else written_keys(keys)
         read: Iterable[Any] = [None] * len(rows)
         if spec.late is not None:
             read = [read_at(rows, at) for at in range(len(rows))]
-        return [
+        singles = [
             Single(key, timestamp, order, self._starts(timestamp), added, None, was)
             for key, added, timestamp, order, was in zip(
                 stored, self._one_by_one(len(keys), columns), rows.timestamps, rows.order, read, strict=True
             )
         ]
+        if self._is_remote and isinstance(spec.windows, TimeWindows):
+            singles = self._in_time(singles, spec.windows.size_ms + spec.windows.grace_ms)
+        self._singles += singles
+
+    def _in_time(self, singles: list[Single], open_ms: int) -> list[Single]:
+        """Remove the windows that started at least `open_ms` ago, and report the rows that have none left."""
+        kept, late = [], []
+        for single in singles:
+            oldest_ms = self._time.observe(single.timestamp) - open_ms
+            starts = [start for start in single.starts if start is not None and start > oldest_ms]
+            if not starts:
+                late.append(single.read or (single.key, None, single.timestamp))
+            else:
+                kept.append(single if len(starts) == len(single.starts) else single._replace(starts=starts))
+        if late:
+            report_late(self._task, self._spec, late)
+        return kept
 
     def _one_by_one(self, count: int, columns: list[list[Any]]) -> Iterable[Any]:
-        """The partial of each row alone."""
+        """Return the partial of each row on its own."""
         rows = zip(*columns, strict=True) if columns else [()] * count
         return map(self._spec.aggregates.alone, rows)
 
@@ -160,8 +171,33 @@ class Combine:
         return tuple(windows.starts(timestamp)) if isinstance(windows, TimeWindows) else (None,)
 
 
+def _assign_windows(
+    rows: Rows, columns: list[list[Any]], time: StreamTime, windows: TimeWindows
+) -> tuple[list[Share], list[int]]:
+    """Split columns by window and advance stream time. Also return the indexes of the late rows."""
+    timestamps, limit_ms = rows.timestamps, max(time.limit_ms, time.next_now_ms)
+    if limit_ms == UNLIMITED or rows.newest_ms <= limit_ms:
+        shares, now_ms, late = share_out(timestamps, columns, time.next_now_ms, windows)
+        time.observe(now_ms)
+        return shares, late
+    # Stream time follows the rows until one passes the watermark, and then stays at the watermark.
+    count = next(index for index, timestamp in enumerate(timestamps) if timestamp > limit_ms)
+    shares, late = [], []
+    if count:
+        first = [column[:count] for column in columns]
+        shares, _, late = share_out(timestamps[:count], first, time.next_now_ms, windows)
+    now_ms, rest = time.observe(rows.newest_ms), timestamps[count:]
+    never_late = TimeWindows(windows.size_ms, windows.advance_ms, rows.newest_ms + 1, 0)
+    more, _, _ = share_out(rest, [column[count:] for column in columns], -1, never_late)
+    oldest_ms = now_ms - windows.size_ms - windows.grace_ms
+    shares += [share for share in more if share[0] > oldest_ms]
+    if more[0][0] <= oldest_ms:
+        late += [index for index, one in enumerate(rest, count) if windows.starts(one)[-1] <= oldest_ms]
+    return shares, late
+
+
 def _countable(keys: list[Any]) -> list[Any]:
-    """Keys for a dict: lists and dicts as they are stored."""
+    """Return hashable keys, by encoding them if they are lists or dicts."""
     try:
         dict.fromkeys(keys[:1])
     except TypeError:
@@ -170,7 +206,7 @@ def _countable(keys: list[Any]) -> list[Any]:
 
 
 class CombineChanges(Combine):
-    """The first half for a table: each change takes away what the old row had brought, and adds the new one."""
+    """The first half of an aggregation over a table. Each update retracts the old row and adds the new one."""
 
     def add(self, rows: Rows) -> None:
         singles: list[Single] = []
@@ -195,7 +231,7 @@ class CombineChanges(Combine):
                     sides = (partial, None) if is_new else (None, partial)
                     singles.append(Single(key, timestamp, order, (None,), *sides))
         singles.sort(key=lambda single: (single.order, single.removed is None))
-        self._made += singles
+        self._singles += singles
 
     def _key(self) -> Column:
         assert self._spec.key is not None

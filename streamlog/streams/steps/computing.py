@@ -1,14 +1,16 @@
-"""Computing columns of rows, with the application's rule for those that fail.
+"""Evaluate functions and expressions on rows, applying the error policy to the rows that fail.
 
-A column is computed in one loop. If a row raises, the length of the results tells which one, the row is judged, and the
-loop goes on behind it: no function is called twice for a record.
+A column is computed in one loop. If a row raises, the number of results so far identifies it, and the loop
+resumes after it, so no function is called twice for a record.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from streamlog.streams.rows.awaiting import needs_await, resolved
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.rows import Rows
 
@@ -19,7 +21,7 @@ Fill = Callable[[list[Any], Iterator[Any]], None]
 
 
 def computed(task: Task, column: Column, rows: Rows, step: object) -> tuple[list[Any], Rows]:
-    """The results of a column, and the rows they belong to: all, but for those that failed and may be skipped."""
+    """Return a column's results and their rows, omitting the rows that failed and were skipped."""
     results, rows = all_computed(task, [column], rows, step)
     return results[0], rows
 
@@ -27,7 +29,7 @@ def computed(task: Task, column: Column, rows: Rows, step: object) -> tuple[list
 def all_computed(
     task: Task, columns: Sequence[Column], rows: Rows, step: object
 ) -> tuple[list[list[Any]], Rows]:
-    """`computed` of several columns; a row that fails in one of them is in none."""
+    """Compute several columns like `computed`. A row that fails in one is omitted from all."""
     failed: set[int] = set()
     results = []
     for column in columns:
@@ -36,20 +38,50 @@ def all_computed(
                 results.append(column.of(rows.shown))
                 continue
             except Exception:
-                pass  # found out below
-        results.append(filled(task, column.fill, rows.shown, rows, step, failed))
+                pass  # the loop below finds the row that failed
+        results.append(filled(task, column.fill, rows.shown, rows, step, failed, column.may_defer))
     return kept(results, rows, failed)
 
 
 def filled(
-    task: Task, fill: Fill, given: Iterable[Any], rows: Rows, step: object, failed: set[int]
+    task: Task,
+    fill: Fill,
+    given: Iterable[Any],
+    rows: Rows,
+    step: object,
+    failed: set[int],
+    may_defer: bool = False,
 ) -> list[Any]:
-    """A result for each element of `given`; None where it failed, and its place in `failed`."""
+    """Return a result for each element of `given`, which has one element per row.
+
+    A row that fails and is skipped gets None, and its index is added to `failed`. Awaitable results are
+    awaited. Unless `may_defer` is true, only the first result is inspected to detect them.
+    """
+    results = _fill_all(task, fill, iter(given), rows, step, failed)
+    if not any(map(needs_await, set(map(type, results if may_defer else results[:1])))):
+        return results
+    rest = iter(results)
+    try:
+        return _fill_all(task, _fill_resolved, rest, rows, step, failed)
+    finally:
+        for unused in rest:
+            if type(unused) is CoroutineType:
+                unused.close()  # avoids a "never awaited" warning for each record after a fatal error
+
+
+def _fill_resolved(results: list[Any], pending: Iterator[Any]) -> None:
+    results.extend(map(resolved, pending))
+
+
+def _fill_all(
+    task: Task, fill: Fill, rest: Iterator[Any], rows: Rows, step: object, failed: set[int]
+) -> list[Any]:
     results: list[Any] = []
-    rest = iter(given)
     while True:
         try:
             fill(results, rest)
+            if len(results) < len(rows):  # `map` takes this exception for the end of its input
+                raise RuntimeError("the function raised StopIteration")
             return results
         except Exception as error:
             index = len(results)
@@ -60,7 +92,7 @@ def filled(
 
 
 def kept(results: list[list[Any]], rows: Rows, failed: set[int]) -> tuple[list[list[Any]], Rows]:
-    """Results and rows without those that failed."""
+    """Remove the failed rows from the results and the rows."""
     if not failed:
         return results, rows
     good = [index for index in range(len(rows)) if index not in failed]

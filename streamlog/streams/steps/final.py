@@ -1,22 +1,23 @@
-"""Final results: what a window holds, once, when it takes nothing more.
+"""Final results: each window's result is emitted once, when the window closes.
 
     |-- window --|-- grace --|
-                             ^ stream time gets here: its rows go on, in one step with the record that brought the time
+                             ^ stream time reaches this point
 
-Which windows have closed follows from stream time before and behind the step, so a restart neither repeats a result
-nor loses one. In a topic without new records a window stays open.
+The windows that close in a batch follow from the stream time before and after it. Both are committed with
+the batch, so a restart neither repeats nor loses a result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from heapq import heappop, heappush
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
-from streamlog.streams.steps.sessions import KeyWindows, span_key
+from streamlog.streams.steps.key_window_operators import ClosingByKey
+from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import Store, windowed_keys
+from streamlog.streams.tasks.task_time import Closer
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
@@ -25,24 +26,27 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 Closed = tuple[Any, Any, int]
-"""Key, value and timestamp of a row whose window has closed."""
+"""The key, value and timestamp of a closed window."""
 
 
-def final(program: Program, parent: Node, windows: Windows) -> Node:
-    """The node behind a windowed aggregate that lets closed windows through."""
+def final(program: Program, parent: Node, windows: Windows, idle_ms: int | None = None) -> Node:
+    """Add the step that follows a windowed aggregation and emits its closed windows."""
     spec = parent.store
     assert spec is not None
     aggregates = program.aggregates[spec.name]
 
     def open(task: Task) -> Operate:
         store = task.store(spec)
-        closed: Callable[[Rows | None], Iterable[Closed]]
+        closed: Closing | ClosingByKey
         if isinstance(windows, KeyWindows):
             closed = ClosingByKey(store, windows, aggregates)
         else:
             closed = Closing(store, windows, aggregates)
+        if idle_ms is not None:
+            task.track_time(spec.name, store, parent).closers.append(Closer(idle_ms, closed.last_close_ms))
 
         def operate(rows: Rows | None) -> Rows | None:
+            store.catch_up()
             found = list(closed(rows))
             if not found:
                 return None
@@ -51,67 +55,40 @@ def final(program: Program, parent: Node, windows: Windows) -> Node:
 
         return operate
 
-    return program.add(Node("final", [parent], open, asks=[VALUES], passes=[EACH], is_table=True, ticks=True))
+    node = Node(
+        "final",
+        [parent],
+        open,
+        asks=[VALUES],
+        passes=[EACH],
+        is_table=True,
+        ticks=True,
+        delay_ms=windows.closes_ms(windows.size_ms),
+    )
+    node.idle_ms = idle_ms
+    return program.add(node)
 
 
 class Closing:
-    """Windows that are the same for all keys."""
+    """Finds the tumbling or hopping windows that close in a batch."""
 
     def __init__(self, store: Store, windows: Windows, aggregates: Aggregates) -> None:
         self._store, self._windows, self._aggregates = store, windows, aggregates
 
-    def __call__(self, rows: Rows | None) -> Iterable[Closed]:
-        store, windows = self._store, self._windows
-        for start_ms in store.starts():
-            if store.now_ms < windows.closes_ms(start_ms + windows.size_ms) <= store.next_now_ms:
-                entries = store.at(start_ms)
-                keys = [key for key, _ in entries.items()]
-                yield from zip(
-                    windowed_keys(keys, start_ms),
-                    self._aggregates.results(entries.values_of(keys)),
-                    [entries.newest_ms] * len(keys),
-                    strict=True,
-                )
-
-
-class ClosingByKey:
-    """Windows that each key has its own of: what those hold that are open, as their changes say."""
-
-    def __init__(self, store: Store, windows: KeyWindows, aggregates: Aggregates) -> None:
-        self._store, self._windows, self._aggregates = store, windows, aggregates
-        self._open: dict[bytes, Any] | None = None
-        self._ends: list[tuple[int, bytes, int]] = []
-        """When each closes, the first one first."""
+    def last_close_ms(self) -> int:
+        """Return the stream time at which the last window closes, or -1 if there is none."""
+        start_ms = self._store.last_start()
+        return -1 if start_ms is None else self._windows.closes_ms(start_ms + self._windows.size_ms)
 
     def __call__(self, rows: Rows | None) -> Iterable[Closed]:
-        if self._open is None:
-            self._open = self._restored()
-            for key in self._open:
-                self._wait(key)
-        for shown, value in [] if rows is None else zip(rows.keys, rows.shown, strict=True):
-            assert shown is not None
-            if value is None:  # it has become part of another one
-                self._open.pop(shown, None)
-                continue
-            if shown not in self._open:
-                self._wait(shown)
-            self._open[shown] = value
-        while self._ends and self._ends[0][0] <= self._store.next_now_ms:
-            _, key, end_ms = heappop(self._ends)
-            if key in self._open:
-                yield key, self._open.pop(key), end_ms
-
-    def _restored(self) -> dict[bytes, Any]:
-        """What was open before this step."""
         store, windows = self._store, self._windows
-        found = {
-            span_key(key, span): state
-            for key, kept in store.entries.committed.items()
-            for span, state in windows.found(kept, self._aggregates).items()
-            if windows.closes_ms(span[1]) > store.now_ms
-        }
-        return dict(zip(found, self._aggregates.results(list(found.values())), strict=True))
-
-    def _wait(self, shown: bytes) -> None:
-        end_ms = int(shown.rpartition(b"-")[2])
-        heappush(self._ends, (self._windows.closes_ms(end_ms), shown, end_ms))
+        open_ms = windows.closes_ms(windows.size_ms)  # how long after its start a window closes
+        for start_ms in store.starts(store.now_ms - open_ms + 1, store.next_now_ms - open_ms):
+            entries = store.at(start_ms)
+            keys = [key for key, _ in entries.items()]
+            yield from zip(
+                windowed_keys(keys, start_ms),
+                self._aggregates.results(entries.values_of(keys)),
+                [entries.newest_ms] * len(keys),
+                strict=True,
+            )

@@ -1,6 +1,7 @@
-"""Global tables: small ones that every process holds whole, so that a join needs no equal keys and no equal partitions.
+"""Global tables, which every process holds in full, so that joins need no co-partitioning.
 
-They follow their topic beside the steps: a record is joined with what the table holds when the step begins.
+They are updated between batches, independently of event time. A record is joined with the table as it was at
+the start of the batch.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class GlobalTable:
-    """The latest value of each key of a topic, whole in each process. Made by `app.global_table(topic)`."""
+    """The latest value of each key of a topic, held in every process. See `Streams.global_table`."""
 
     kind = "global table"
 
@@ -40,7 +41,7 @@ class GlobalTable:
 
 
 class GlobalTables:
-    """What an engine holds of them."""
+    """An engine's global table stores and the consumer that updates them."""
 
     def __init__(self, cluster: Cluster, tables: list[GlobalTable], faults: Faults) -> None:
         self._faults = faults
@@ -60,7 +61,7 @@ class GlobalTables:
                 self.follow(1.0)
 
     def follow(self, timeout: float = 0.0) -> None:
-        """Take in what is new."""
+        """Apply the records that were written since the last call."""
         while self._reader is not None and (found := self._reader.poll_columns(timeout)):
             for columns in found:
                 place = TopicPartition(columns.topic, columns.partition)
@@ -69,7 +70,7 @@ class GlobalTables:
             timeout = 0.0
 
     def _judge(self, place: TopicPartition, offset: int, error: Exception) -> None:
-        """A row that does not decode. It comes again at each start, so it is no dead letter."""
+        """Handle an undecodable row. It is read again at every start, so it is not a dead letter."""
         self._faults.judge(place, offset, error, f"global_table({place.topic!r})", has_letter=False)
 
     def close(self) -> None:
@@ -85,7 +86,7 @@ def join_global(
     value: object,
     key: Selector | None,
 ) -> Stream[Any, Any]:
-    """`stream.join(countries, function, key=col.country)`, `left_join`."""
+    """Build `stream.join(global_table, function, key=...)` or the corresponding `left_join`."""
     joiner = checked_joiner(function, word)
     needs_table = SIDES[word][1]
     chosen = None if key is None else Column(key, "key")

@@ -1,13 +1,17 @@
-"""A join of tables by a foreign key: each row of ours with the row of theirs that it names.
+"""Foreign-key joins, which join each row of the left table with the right row that its value refers to.
 
-    ours: order 7 -> {owner: "ann"}      theirs: ann -> {country: "FI"}      result: order 7 -> (order, ann)
+    left: order 7 -> {owner: "ann"}      right: ann -> {country: "FI"}      result: order 7 -> (order, ann)
 
-    ours --subscribe--> | move to the owner's partition | --match with theirs--> | move back | --resolve--> result
+    left --subscribe--> | repartition by foreign key | --match--> | repartition by key | --resolve--> result
 
-Rows of ours are kept where the row that they name is, so a change there reaches all of them. When a row of ours names
-another one, the old partition and the new one may answer in any order: each answer carries the version of our row that
-it is about, and an older one is dropped (Kafka: KIP-213, which compares hashes). A left join also has the rows that name
-nobody (KIP-962): they travel without a key, and any partition answers.
+Each left row is stored as a subscription in the partition of its right row, so that a change of the right row
+updates all left rows that refer to it. When a foreign key changes, the old and the new partition may respond
+in any order. Each response therefore carries the version of the left row, and outdated responses are dropped.
+
+A left join includes rows whose foreign key is None. They are sent without a key, and any partition responds.
+A result has the later timestamp of its two rows.
+
+Sources: KIP-213, which compares hashes instead of versions; KIP-962.
 """
 
 from __future__ import annotations
@@ -17,66 +21,72 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.streams.rows.expressions import Column
-from streamlog.streams.rows.formats import Bytes, Format, written_key
+from streamlog.streams.rows.formats import UNNAMED, Bytes, Format, written_key
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.steps.as_of import AsOf
 from streamlog.streams.steps.computing import all_computed
-from streamlog.streams.steps.joining_tables import SIDES, AsOf, Joiner, checked_joiner
+from streamlog.streams.steps.joining_tables import SIDES, Joiner, checked_joiner
 from streamlog.streams.steps.keeping import materialized
-from streamlog.streams.steps.processing import rows_of
 from streamlog.streams.tasks.task import Send
 
 if TYPE_CHECKING:
     from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
-Made = list[tuple["bytes | None", Any, int, int]]
-"""Key, value, timestamp and place of each row."""
+Output = list[tuple["bytes | None", Any, int, int]]
+"""The key, value, timestamp and position in the batch of each row."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 def join_foreign(
-    ours: Table[Any, Any],
+    left: Table[Any, Any],
     word: str,
-    theirs: Table[Any, Any],
+    right: Table[Any, Any],
     function: object,
     on: object,
     value: object,
     store: str | None = None,
 ) -> Table[Any, Any]:
-    """`orders.join(users, function, on=col.owner)` and `left_join`.   store: what its stores and topics are called by."""
-    joiner, owner, theirs = checked_joiner(function, word), Column(on, "on"), materialized(theirs)
-    program = ours.program
-    format = ours.value_format or program.format("json", "value")
-    result_format = program.format(value or "json", "value")
-    name = store or plain_name(f"{ours.node.meaning}-{word}-{theirs.node.meaning}-on-{owner}")
+    """Add a foreign-key `join` or `left_join` to the topology.
+
+    `word` is the method's name, and `store` is the prefix for the names of the join's stores and topics.
+    """
+    joiner, foreign_key, right = checked_joiner(function, word), Column(on, "on"), materialized(right)
+    program = left.program
+    format = (left.value_format or program.format(UNNAMED, "value")).exact
+    output_format = program.format(value or UNNAMED, "value")
+    result_format = output_format.exact
+    name = store or plain_name(f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}")
 
     def spec(part: str) -> StoreSpec:
-        return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), ours.key_format)
+        return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)
 
     subscribe = Node(
         "subscribe",
-        [ours.node],
-        lambda task: Subscribe(task, subscribe, owner, not SIDES[word][1]),
-        detail=owner,
+        [left.node],
+        lambda task: Subscribe(task, subscribe, foreign_key, not SIDES[word][1]),
+        detail=foreign_key,
         asks=[VALUES, OLDS, EACH],
         store=spec("versions"),
     )
-    there = _carrying(program.add(subscribe), f"{name}-there", format)
+    requests = _repartition(program.add(subscribe), f"{name}-there", format)
     match = Node(
         word,
-        [program.add(there), theirs.node],
-        lambda task: Match(task, match, AsOf(theirs, task), joiner, SIDES[word][1], format),
+        [program.add(requests), right.node],
+        lambda task: Match(
+            task, match, AsOf(right, task, with_timestamps=True), joiner, SIDES[word][1], format
+        ),
         detail=getattr(joiner, "__name__", joiner),
         asks=[VALUES, OLDS, EACH],
         store=spec("subscriptions"),
         meets=True,
     )
-    back = _carrying(program.add(match), f"{name}-back", result_format)
+    responses = _repartition(program.add(match), f"{name}-back", result_format)
     resolve = Node(
         "resolve",
-        [program.add(back)],
+        [program.add(responses)],
         lambda task: Resolve(task, resolve, result_format),
         asks=[VALUES],
         store=spec("result"),
@@ -87,167 +97,191 @@ def join_foreign(
         return [None if state is None else result_format.decode([state[1]])[0] for state in states]
 
     program.results[f"{name}-result"] = results
-    return program.table(program.add(resolve), ours.key_format, result_format, results=results)
+    return program.table(program.add(resolve), left.key_format, output_format, results=results)
 
 
 class Subscribe:
-    """Tells the row that ours names, and the one that it has named before."""
+    """The operator that subscribes each left row to its foreign key and cancels its previous subscription.
 
-    def __init__(self, task: Task, node: Node, owner: Column, keeps_all: bool) -> None:
-        """keeps_all: rows of ours that name nobody are in the result, too."""
+    It stores the version of each left row, and emits (key, version, left value, whether to respond).
+    """
+
+    def __init__(self, task: Task, node: Node, foreign_key: Column, is_left_join: bool) -> None:
         assert node.store is not None
-        self._task, self._node, self._owner, self._keeps_all = task, node, owner, keeps_all
+        self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
         self._versions = task.store(node.store)
 
     def __call__(self, rows: Rows) -> Rows | None:
-        made: Made = []
-        news = _owners(self._task, self._owner, rows, rows.shown, self._node)
-        olds = _owners(self._task, self._owner, rows, rows.olds or [], self._node)
+        output: Output = []
+        new_keys, old_keys = self._foreign_keys(rows, rows.shown), self._foreign_keys(rows, rows.olds or [])
         versions: dict[Any, int] = {}
-        for index, (key, one, timestamp, place) in enumerate(
-            zip(rows.keys, rows.shown, rows.timestamps, rows.order, strict=True)
+        for key, value, timestamp, position, new, old in zip(
+            rows.keys, rows.shown, rows.timestamps, rows.order, new_keys, old_keys, strict=True
         ):
             version = versions[key] = versions.get(key, self._versions.entries.get(key) or 0) + 1
-            new, old = news[index], olds[index]
-            is_alone = self._keeps_all and new is None and (one is not None or old is None)
+            is_keyless = self._is_left_join and new is None and (value is not None or old is None)
             if old is not None and old != new:
-                made.append((old, (key, version, None, new is None and not is_alone), timestamp, place))
-            if new is not None or is_alone:
-                made.append((new, (key, version, one, True), timestamp, place))
+                output.append(
+                    (old, (key, version, None, new is None and not is_keyless), timestamp, position)
+                )
+            if new is not None or is_keyless:
+                output.append((new, (key, version, value, True), timestamp, position))
         self._versions.put(None, list(versions), list(versions.values()), max(rows.timestamps))
-        return rows_of(made)
+        return _rows(output)
+
+    def _foreign_keys(self, rows: Rows, values: list[Any]) -> list[bytes | None]:
+        """Return the encoded foreign key of each value, or None if it has none or was skipped."""
+        indexes: list[Any] = list(range(len(values)))  # used as keys, to identify the rows that remain
+        present = Rows(indexes, values, None, rows.timestamps, rows.order).where(
+            [value is not None for value in values]
+        )
+        found: list[bytes | None] = [None] * len(values)
+        if len(present):
+            (results,), remaining = all_computed(self._task, [self._foreign_key], present, self._node)
+            valid: list[Any] = remaining.keys
+            for index, result in zip(valid, results, strict=True):
+                found[index] = None if result is None else written_key(result)
+        return found
 
 
 class Match:
-    """Rows of ours and of theirs that belong together.
+    """The operator that joins subscriptions with the right table, and emits (version, result).
 
-    Keeps [version, our value] by their key and ours.
+    It stores [version, left value, timestamp] under [foreign key, key]. Subscriptions that were written by
+    earlier releases have no timestamp.
     """
 
     def __init__(
-        self, task: Task, node: Node, as_of: AsOf, joiner: Joiner, needs_theirs: bool, format: Format
+        self, task: Task, node: Node, right: AsOf, joiner: Joiner, needs_right: bool, format: Format
     ) -> None:
         assert node.store is not None
-        self._task, self._node, self._as_of, self._joiner = task, node, as_of, joiner
-        self._needs_theirs, self._format = needs_theirs, format
-        self._store = task.store(node.store)
-        self._by_owner: dict[bytes, dict[bytes, None]] | None = None
-        self._made: Made = []
-        self._working: dict[bytes, Any] = {}
+        self._task, self._node, self._right, self._joiner = task, node, right, joiner
+        self._needs_right, self._format = needs_right, format
+        self._store_name, self._store = node.store.name, task.store(node.store)
+        self._subscribers: dict[bytes, dict[bytes, None]] = {}
+        """The store's keys, by foreign key."""
+        self._indexed_offset = -1
+        self._output: Output = []
+        self._changed: dict[bytes, Any] = {}
 
-    def __call__(self, rows: Rows | None, changes: Rows | None) -> Rows | None:
-        if self._by_owner is None:  # restored, or new
-            self._by_owner = {}
-            for stored, _ in self._store.entries.items():
-                self._by_owner.setdefault(_decode(stored)[0], {})[stored] = None
-        events: list[tuple[int, int, Any, Any, int]] = []
-        for side, given in enumerate((changes, rows)):
-            if given is not None and len(given):
-                events += zip(
-                    given.order, [side] * len(given), given.keys, given.shown, given.timestamps, strict=True
-                )
-        self._made, self._working = [], {}
-        for place, side, key, value, timestamp in sorted(events, key=lambda event: event[:2]):
-            if side:
-                self._take_ours(key, value, changes, timestamp, place)
+    def __call__(self, requests: Rows | None, changes: Rows | None) -> Rows | None:
+        self._index_restored()
+        events: list[tuple[int, bool, Any, Any, int]] = []
+        for is_request, rows in ((False, changes), (True, requests)):
+            if rows is not None and len(rows):
+                kinds = [is_request] * len(rows)
+                events += zip(rows.order, kinds, rows.keys, rows.shown, rows.timestamps, strict=True)
+        self._output, self._changed = [], {}
+        for position, is_request, foreign_key, value, timestamp in sorted(events, key=lambda one: one[0]):
+            if is_request:
+                self._on_request(foreign_key, value, changes, timestamp, position)
             else:
-                self._take_theirs(key, value, timestamp, place)
-        if self._working:
+                self._on_right_change(foreign_key, value, timestamp, position)
+        if self._changed:
             newest_ms = max(event[4] for event in events)
-            self._store.put(None, list(self._working), list(self._working.values()), newest_ms)
-        return rows_of(self._made)
+            self._store.put(None, list(self._changed), list(self._changed.values()), newest_ms)
+        return _rows(self._output)
 
-    def _take_ours(
-        self, owner: bytes | None, given: Any, changes: Rows | None, timestamp: int, place: int
+    def _index_restored(self) -> None:
+        """Rebuild the index if the store has been restored, which can happen again after a rebalance."""
+        restored_offset = self._task.folds[self._store_name].until_offset
+        if restored_offset != self._indexed_offset:
+            self._indexed_offset, self._subscribers = restored_offset, {}
+            for stored_key, _ in self._store.entries.items():
+                self._subscribers.setdefault(_decode(stored_key)[0], {})[stored_key] = None
+
+    def _on_request(
+        self, foreign_key: bytes | None, request: Any, changes: Rows | None, timestamp: int, position: int
     ) -> None:
-        key, version, one, answers = given
-        if owner is None:
-            self._answer(key, version, one, None, timestamp, place)
+        key, version, left, responds = request
+        if foreign_key is None:
+            self._respond(key, version, left, None, timestamp, position)
             return
-        stored = _encode([owner, key])
-        self._working[stored] = None if one is None else [version, self._format.encode([one])[0]]
-        assert self._by_owner is not None
-        if one is None:
-            self._by_owner.get(owner, {}).pop(stored, None)
+        stored_key = _encode([foreign_key, key])
+        subscribers = self._subscribers.setdefault(foreign_key, {})
+        if left is None:
+            self._changed[stored_key] = None
+            subscribers.pop(stored_key, None)
+            if not subscribers:
+                del self._subscribers[foreign_key]
         else:
-            self._by_owner.setdefault(owner, {})[stored] = None
-        if answers:
-            (other,) = self._as_of.values([owner], [place], changes)
-            self._answer(key, version, one, other, timestamp, place)
+            self._changed[stored_key] = [version, self._format.encode([left])[0], timestamp]
+            subscribers[stored_key] = None
+        if responds:
+            (right,) = self._right.values([foreign_key], [position], changes)
+            if right is not None:
+                timestamp = max(timestamp, *self._right.timestamps([foreign_key], [position], changes))
+            self._respond(key, version, left, right, timestamp, position)
 
-    def _take_theirs(self, owner: bytes, other: Any, timestamp: int, place: int) -> None:
-        assert self._by_owner is not None
-        for stored in self._by_owner.get(owner, {}):
-            kept = self._working[stored] if stored in self._working else self._store.entries.get(stored)
-            if kept is not None:
-                (one,) = self._format.decode([kept[1]])
-                self._answer(_decode(stored)[1], kept[0], one, other, timestamp, place)
+    def _on_right_change(self, foreign_key: bytes, right: Any, timestamp: int, position: int) -> None:
+        for stored_key in self._subscribers.get(foreign_key, ()):
+            version, encoded, *left_ms = self._changed.get(stored_key) or self._store.entries.get(stored_key)
+            (left,) = self._format.decode([encoded])
+            self._respond(_decode(stored_key)[1], version, left, right, max([timestamp, *left_ms]), position)
 
-    def _answer(self, key: Any, version: int, one: Any, other: Any, timestamp: int, place: int) -> None:
+    def _respond(self, key: Any, version: int, left: Any, right: Any, timestamp: int, position: int) -> None:
         result = None
-        if one is not None and (other is not None or not self._needs_theirs):
+        if left is not None and (right is not None or not self._needs_right):
             try:
-                result = self._joiner(one, other)
+                result = self._joiner(left, right)
             except Exception as error:
-                self._task.judge(place, error, self._node)
+                self._task.judge(position, error, self._node)
                 return
-        self._made.append((key, (version, result), timestamp, place))
+        self._output.append((key, (version, result), timestamp, position))
 
 
 class Resolve:
-    """The answer about the latest version of our row is the result. Keeps [version, result]."""
+    """The operator that turns responses into the result table, dropping those about outdated left rows.
+
+    It stores [version, result], even if the result is None, because an outdated response may still arrive.
+    """
 
     def __init__(self, task: Task, node: Node, format: Format) -> None:
         assert node.store is not None
         self._store, self._format = task.store(node.store), format
 
     def __call__(self, rows: Rows) -> Rows | None:
-        working: dict[Any, Any] = {}
-        made = []
-        for key, (version, result), timestamp, place in zip(
+        changed: dict[Any, Any] = {}
+        changed_ms: dict[Any, int] = {}
+        updates = []
+        for key, (version, result), timestamp, position in zip(
             rows.keys, rows.shown, rows.timestamps, rows.order, strict=True
         ):
-            before = working[key] if key in working else self._store.entries.get(key)
-            old = None if before is None else self._format.decode([before[1]])[0]
+            before = changed[key] if key in changed else self._store.entries.get(key)
             if before is not None and version < before[0]:
                 continue
-            working[key] = [
-                version,
-                self._format.encode([result])[0],
-            ]  # nothing, too: an older answer may come
+            old = None if before is None else self._format.decode([before[1]])[0]
+            changed[key], changed_ms[key] = [version, self._format.encode([result])[0]], timestamp
             if old is not None or result is not None:
-                made.append((key, result, timestamp, place, old))
-        if working:
-            self._store.put(None, list(working), list(working.values()), max(rows.timestamps))
-        if not made:
+                updates.append((key, result, timestamp, position, old))
+        if changed:
+            self._store.put(None, list(changed), list(changed.values()), list(changed_ms.values()))
+        if not updates:
             return None
-        keys, values, timestamps, order, olds = (list(column) for column in zip(*made, strict=True))
+        keys, values, timestamps, order, olds = (list(column) for column in zip(*updates, strict=True))
         return Rows(keys, values, None, timestamps, order, olds)
 
 
-def _owners(task: Task, owner: Column, rows: Rows, values: list[Any], step: Node) -> list[bytes | None]:
-    """The key that each value names, as it is stored; None for no value, and for one that names nobody."""
-    there = [index for index, value in enumerate(values) if value is not None]
-    some = Rows(rows.keys, values, None, rows.timestamps, rows.order).at(there)
-    found: list[bytes | None] = [None] * len(values)
-    if there:
-        (results,), _ = all_computed(task, [owner], some, step)
-        if len(results) == len(there):
-            for index, result in zip(there, results, strict=True):
-                found[index] = None if result is None else written_key(result)
-    return found
+def _rows(output: Output) -> Rows | None:
+    if not output:
+        return None
+    keys, values, timestamps, order = (list(column) for column in zip(*output, strict=True))
+    return Rows(keys, values, None, timestamps, order)
 
 
-def _carrying(parent: Node, name: str, format: Format) -> Move:
-    """A move of rows whose values are tuples with a value of ours in them: the one before last, or the last of two."""
+def _repartition(parent: Node, name: str, format: Format) -> Move:
+    """Return a node that repartitions requests or responses.
+
+    Both are tuples, and the element at half their length is a table value that is encoded with `format`.
+    """
 
     def send(task: Task, topic: str) -> Operate:
         def write(rows: Rows) -> None:
             values: Bytes = []
-            for given in rows.shown:
-                at = len(given) // 2
-                (stored,) = format.encode([given[at]])
-                values.append(_encode([*given[:at], stored, *given[at + 1 :]]))
+            for message in rows.shown:
+                index = len(message) // 2
+                (encoded,) = format.encode([message[index]])
+                values.append(_encode([*message[:index], encoded, *message[index + 1 :]]))
             task.sends.append(Send(topic, rows.keys, values, rows.timestamps))
 
         return write
@@ -255,11 +289,11 @@ def _carrying(parent: Node, name: str, format: Format) -> Move:
     def receive(task: Task) -> Operate:
         def read(rows: Rows) -> Rows:
             values = []
-            for stored in rows.encoded or []:
-                given = _decode(stored or b"")
-                at = len(given) // 2
-                given[at] = format.decode([given[at]])[0]
-                values.append(tuple(given))
+            for encoded in rows.encoded or []:
+                message = _decode(encoded or b"")
+                index = len(message) // 2
+                message[index] = format.decode([message[index]])[0]
+                values.append(tuple(message))
             return rows.with_values(values)
 
         return read

@@ -1,11 +1,14 @@
-"""Joins with tables: a stream enriched from one, and two tables as one.
+"""Stream-table and table-table joins.
 
-    stream  --A-------B--------C-->      only the stream's records give results, with the table as it was at their place
-    table   -----a-------null----->      in the order of the task: A,null (left join)   B,a   C,null (left join)
+    stream  --A-------B--------C-->     Only stream records produce output. Each sees the table as it was at
+    table   -----a-------null----->     its position: (A, None), (B, a), (C, None) in a left join.
 
-    table x table: each change of either side gives the row that follows from both; a row that is no more is deleted
+In a table-table join, a change on either side updates or deletes the joined row. The update has the later
+timestamp of the two rows, and the headers of the change.
 
-An equal place means that one record has changed the table and is joined with it: the table's change comes first.
+If one input record both changes a table and is joined with it, the change is applied first.
+
+Source: Kafka KStreamKTableJoinProcessor, KTableKTableInnerJoin.
 """
 
 from __future__ import annotations
@@ -15,10 +18,12 @@ from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.awaiting import blocking
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.steps.as_of import AsOf
 from streamlog.streams.steps.computing import filled, kept
 from streamlog.streams.steps.keeping import materialized
 from streamlog.streams.steps.moving import settled
@@ -31,34 +36,35 @@ if TYPE_CHECKING:
 Joiner = Callable[[Any, Any], Any]
 
 SIDES: Final = {"join": (True, True), "left_join": (True, False), "outer_join": (False, False)}
-"""Whether a result needs the left side, and the right one."""
+"""For each kind of join, whether a result requires a left value and whether it requires a right value."""
 
 
 def pair(left: Any, right: Any) -> tuple[Any, Any]:
-    """What a join gives when nobody says what to make of both sides."""
+    """Return both values. This is the default joiner."""
     return left, right
 
 
 def checked_joiner(function: object, word: str) -> Joiner:
-    """Raises ConfigError for anything but a function of two values."""
+    """Return the joiner for a user's argument. Raises ConfigError unless it is a function of two values."""
     if function is None:
         return pair
     if isinstance(function, (Expression, str)) or not callable(function):
         by = function if isinstance(function, Expression) else "col.field"
         raise ConfigError(
-            f"{word}(..., {function!r:.80}): allowed: a function of both values, such as lambda click, user: ...; "
-            f"records meet by their keys. By a field: rekey({by}).{word}(...), or with app.global_table(topic) "
-            f"{word}(..., key={by})",
+            f"invalid joiner in {word}(..., {function!r:.80}): expected a function of both values, such as "
+            f"lambda click, user: ... Records are joined by key. To join by a field, use "
+            f"rekey({by}).{word}(...), or {word}(..., key={by}) with app.global_table(topic)",
             option=word,
             value=repr(function)[:80],
             allowed="a function of two values",
         )
-    check_signature(function, word, ["ours", "theirs"])
-    return function
+    check_signature(function, word, ["left", "right"])
+    joiner: Joiner = blocking(function)
+    return joiner
 
 
 def joined(task: Task, joiner: Joiner, rows: Rows, others: list[Any], step: object) -> Rows:
-    """The rows with what the joiner makes of their values and the others'."""
+    """Return the rows with each value replaced by `joiner(value, other)`, except the skipped ones."""
     failed: set[int] = set()
 
     def fill(results: list[Any], pairs: Iterator[Any]) -> None:
@@ -69,52 +75,10 @@ def joined(task: Task, joiner: Joiner, rows: Rows, others: list[Any], step: obje
     return rows.with_values(results)
 
 
-class AsOf:
-    """A table as it was at any place of the step under way."""
-
-    def __init__(self, table: Table[Any, Any], task: Task) -> None:
-        assert table.node.store is not None
-        self._entries = task.store(table.node.store).entries
-        self._results = table.results
-        self._changes: Rows | None = None
-        self._history: dict[Any, list[tuple[int, Any, Any]]] = {}
-        """Of the keys that these changes touch: place, old and new value."""
-
-    def values(self, keys: list[Any], order: Any, changes: Rows | None) -> list[Any]:
-        """The value of each key at its place; None if there was none. changes: of the table in this step, each of
-        them.
-        """
-        found: list[Any] = self._entries.values_of(keys)
-        if self._results is not None:
-            found = self._results(found)
-        if changes is None or not len(changes) or changes.order[-1] < order[0]:
-            return found  # it has not changed since
-        history = self._history_of(changes)
-        for index, (key, place) in enumerate(zip(keys, order, strict=True)):
-            if key in history:
-                value = history[key][0][1]
-                for changed_at, _, new in history[key]:
-                    if changed_at > place:
-                        break
-                    value = new
-                found[index] = value
-        return found
-
-    def _history_of(self, changes: Rows) -> dict[Any, list[tuple[int, Any, Any]]]:
-        """Made once a step: chunks ask again and again."""
-        if changes is not self._changes:
-            self._changes, self._history = changes, {}
-            for key, place, old, new in zip(
-                changes.keys, changes.order, changes.olds or [], changes.shown, strict=True
-            ):
-                self._history.setdefault(key, []).append((place, old, new))
-        return self._history
-
-
 def join_table(
     stream: Stream[Any, Any], word: str, table: Table[Any, Any], function: object, value: object
 ) -> Stream[Any, Any]:
-    """`stream.join(table, function)` and `stream.left_join(table, function)`."""
+    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
     joiner = checked_joiner(function, word)
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
@@ -130,8 +94,8 @@ def join_table(
                 rows = rows.where([value is not None for value in rows.shown])
             others = as_of.values(rows.keys, rows.order, changes)
             if needs_table and has_none(others):
-                there = [other is not None for other in others]
-                rows, others = rows.where(there), [other for other in others if other is not None]
+                matched = [other is not None for other in others]
+                rows, others = rows.where(matched), [other for other in others if other is not None]
             return joined(task, joiner, rows, others, node)
 
         return operate
@@ -153,7 +117,7 @@ def join_table(
 
 
 class TableJoin:
-    """One join of tables in one task."""
+    """The operator of one table-table join in one task."""
 
     def __init__(
         self, task: Task, node: Node, joiner: Joiner, needs: tuple[bool, bool], tables: tuple[AsOf, AsOf]
@@ -161,41 +125,43 @@ class TableJoin:
         self._task, self._node, self._joiner, self._needs, self._tables = task, node, joiner, needs, tables
 
     def __call__(self, left: Rows | None, right: Rows | None) -> Rows | None:
-        made = []
+        updates = []
         if left is not None and len(left):
-            made += self._side(left, right, 0)
+            updates += self._updates(left, right, 0)
         if right is not None and len(right):
-            made += self._side(right, left, 1)
-        if not made:
+            updates += self._updates(right, left, 1)
+        if not updates:
             return None
-        made.sort(key=lambda change: change[3])
-        keys, values, timestamps, order, olds = (list(column) for column in zip(*made, strict=True))
-        return Rows(keys, values, None, timestamps, order, olds)
+        updates.sort(key=lambda update: update[3])
+        keys, values, timestamps, order, olds, headers = (list(one) for one in zip(*updates, strict=True))
+        return Rows(keys, values, None, timestamps, order, olds, headers=headers if any(headers) else None)
 
-    def _side(self, changes: Rows, others: Rows | None, side: int) -> list[tuple[Any, ...]]:
-        """The changes of one side as changes of the join. Each sees the other side as it was at its place."""
-        partners = self._tables[1 - side].values(changes.keys, changes.order, others)
-        made = []
-        for key, old, new, partner, timestamp, place in zip(
+    def _updates(self, changes: Rows, other_changes: Rows | None, side: int) -> list[tuple[Any, ...]]:
+        """Join each change of one side with the other side's row as it was at that position."""
+        table, updates = self._tables[1 - side], []
+        for key, old, new, timestamp, position, headers, other, other_ms in zip(
             changes.keys,
             changes.olds or [],
             changes.shown,
-            partners,
             changes.timestamps,
             changes.order,
+            changes.headers or [()] * len(changes),
+            table.values(changes.keys, changes.order, other_changes),
+            table.timestamps(changes.keys, changes.order, other_changes),
             strict=True,
         ):
             try:
-                before, after = self._row(old, partner, side), self._row(new, partner, side)
+                before, after = self._row(old, other, side), self._row(new, other, side)
             except Exception as error:
-                self._task.judge(place, error, self._node)
+                self._task.judge(position, error, self._node)
                 continue
             if before is not None or after is not None:
-                made.append((key, after, timestamp, place, before))
-        return made
+                updated_ms = timestamp if other is None else max(timestamp, other_ms)
+                updates.append((key, after, updated_ms, position, before, headers))
+        return updates
 
     def _row(self, one: Any, other: Any, side: int) -> Any:
-        """What a pair of rows gives: a row, or None."""
+        """Return the joined value of two rows, or None if the join has no row for them."""
         left, right = (other, one) if side else (one, other)
         if left is None and (self._needs[0] or right is None):
             return None
@@ -207,13 +173,14 @@ class TableJoin:
 def join_tables(
     left: Table[Any, Any], word: str, right: Table[Any, Any], function: object, value: object
 ) -> Table[Any, Any]:
-    """`table.join(table, function)`, `left_join` and `outer_join`."""
+    """Add a `join`, `left_join` or `outer_join` of two tables to the topology, as `word` specifies."""
     joiner = checked_joiner(function, word)
     left, right = materialized(left), materialized(right)
     program = left.program
 
     def open(task: Task) -> Operate:
-        return TableJoin(task, node, joiner, SIDES[word], (AsOf(left, task), AsOf(right, task)))
+        tables = AsOf(left, task, with_timestamps=True), AsOf(right, task, with_timestamps=True)
+        return TableJoin(task, node, joiner, SIDES[word], tables)
 
     node = program.add(
         Node(

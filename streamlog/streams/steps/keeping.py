@@ -1,9 +1,10 @@
-"""Keeping the latest value of each key: what makes a table of records."""
+"""Materialize a table by storing the latest value of each key."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
 from streamlog.streams.steps.moving import settled
@@ -14,17 +15,20 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 
-def kept(parent: Node, spec: StoreSpec, kind: str) -> Node:
-    """The node that keeps the latest value of each key, and gives the changes."""
+def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> Node:
+    """Return a node that stores the latest value of each key and emits the table's changes.
+
+    `is_encoded` tells whether the bytes that rows may arrive with are their values in the store's format.
+    """
 
     def open(task: Task) -> Operate:
         store = task.store(spec)
 
         def operate(rows: Rows) -> Rows:
             if has_none(rows.keys):
-                there = [key is not None for key in rows.keys]
-                task.faults.drop(there.count(False))
-                rows = rows.where(there)
+                has_key = [key is not None for key in rows.keys]
+                task.faults.drop(has_key.count(False))
+                rows = rows.where(has_key)
             if not len(rows):
                 return rows
             keys: list[Any] = rows.keys
@@ -42,8 +46,12 @@ def kept(parent: Node, spec: StoreSpec, kind: str) -> Node:
             newest_keys: list[Any] = newest.keys
             if EACH not in node.wanted:
                 olds, rows = entries.values_of(newest_keys), newest
-            store.put(None, newest_keys, newest.shown, newest.timestamps, newest.encoded)
-            return Rows(rows.keys, rows.values, rows.encoded, rows.timestamps, rows.order, olds)
+            store.put(
+                None, newest_keys, newest.shown, newest.timestamps, newest.encoded if is_encoded else None
+            )
+            return Rows(
+                rows.keys, rows.values, rows.encoded, rows.timestamps, rows.order, olds, headers=rows.headers
+            )
 
         return operate
 
@@ -54,25 +62,27 @@ def kept(parent: Node, spec: StoreSpec, kind: str) -> Node:
 
 
 def materialized(table: Table[Any, Any]) -> Table[Any, Any]:
-    """The table, with a store that holds its rows."""
+    """Return the table, backed by a store if it does not have one yet."""
     if table.node.store is not None:
         return table
     program = table.program
-    format = table.value_format or program.format("json", "value")
-    spec = StoreSpec(_name_of(table.node), format, table.key_format)
-    return program.table(program.add(kept(table.node, spec, "kept")), table.key_format, format, table.windows)
+    format = table.value_format or program.format(UNNAMED, "value")
+    spec = StoreSpec(_default_name(table.node), format.exact, table.key_format)
+    node = program.add(kept(table.node, spec, "kept", format.is_named))
+    return program.table(node, table.key_format, format, table.windows)
 
 
-def _name_of(node: Node) -> str:
-    """From what a table holds, so that another line in the program changes nothing."""
+def _default_name(node: Node) -> str:
+    """Name a store after its contents, so that unrelated changes to the program do not rename it."""
     return plain_name(f"table-of-{node.meaning}")
 
 
 def table_of(stream: Stream[Any, Any], store: str | None, value: object) -> Table[Any, Any]:
-    """`stream.to_table()`."""
+    """Add `stream.to_table()` to the topology."""
     stream = settled(stream)
     program = stream.program
     format = stream.value_format if value is None else program.format(value, "value")
-    format = format or program.format("json", "value")
-    spec = StoreSpec(store or _name_of(stream.node), format, stream.key_format)
-    return program.table(program.add(kept(stream.node, spec, "to_table")), stream.key_format, format)
+    format = format or program.format(UNNAMED, "value")
+    spec = StoreSpec(store or _default_name(stream.node), format.exact, stream.key_format)
+    node = program.add(kept(stream.node, spec, "to_table", format is stream.value_format and format.is_named))
+    return program.table(node, stream.key_format, format)

@@ -1,11 +1,10 @@
-"""Moving records to the partition of their key, through a topic of the application."""
+"""Repartitioning: sends each record to its key's partition through an internal topic."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from streamlog.errors import ConfigError
-from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.formats import written_format
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import THEN, VALUES, Move, Operate
 from streamlog.streams.steps.source import decoded, format_for
@@ -15,28 +14,39 @@ if TYPE_CHECKING:
     from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
-_PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes, list, dict})
-
 
 def moved(
     stream: Stream[Any, Any], partitions: int | None = None, name: str | None = None
 ) -> Stream[Any, Any]:
-    """The stream behind a move. Values travel as they are stored; such that nobody has said how, as MessagePack."""
-    program = stream.program
-    format = stream.value_format or program.format("msgpack", "value")
+    """Repartition a stream.
+
+    Values are sent in their named format. Without one, they keep their types if a later step reads them, and
+    are otherwise sent as the bytes that a sink would write.
+    """
+    program, own = stream.program, stream.value_format
+    is_named = own is not None and own.is_named
+    format = own if own is not None and is_named else (own or program.format("msgpack", "value")).exact
 
     def send(task: Task, topic: str) -> Operate:
+        keeps_types = not is_named and format_for(format, node.wanted) is not None
+        encode = (format if keeps_types else own or written_format()).encode
+
         def write(rows: Rows) -> None:
-            values = rows.encoded
-            if values is None:
-                values = _stored(rows.shown, format, stream.value_format is None)
-            task.sends.append(Send(topic, rows.keys, values, rows.timestamps))
+            values = encode(rows.shown) if keeps_types or rows.encoded is None else rows.encoded
+            task.sends.append(Send(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
 
         return write
 
     def receive(task: Task) -> Operate:
         seen = format_for(format, node.wanted)
-        return lambda rows: rows if seen is None else decoded(task, seen, rows, node)
+
+        def read(rows: Rows) -> Rows:
+            if seen is None:
+                return rows
+            rows = decoded(task, seen, rows, node)
+            return rows if is_named else rows.with_values(rows.shown)  # internal bytes must not be output
+
+        return read
 
     node = Move(
         stream.node,
@@ -45,31 +55,18 @@ def moved(
         receive=receive,
         partitions=partitions,
     )
-    node.asks = frozenset() if stream.value_format is not None else frozenset({VALUES})
+    node.asks = frozenset() if is_named else frozenset({VALUES})
     program.add(node)
     return program.stream(node, stream.key_format, stream.value_format)
 
 
 def settled(stream: Stream[Any, Any]) -> Stream[Any, Any]:
-    """The stream with equal keys in one partition: moved, if its keys were changed."""
+    """Return the stream with equal keys in one partition, repartitioning it if its keys were changed."""
     return moved(stream) if stream.is_moved else stream
 
 
-def _stored(values: list[Any], format: Format, is_unnamed: bool) -> Bytes:
-    if is_unnamed and not (kinds := set(map(type, values))) <= _PLAIN:
-        kind = next(iter(kinds - _PLAIN)).__name__
-        raise ConfigError(
-            f"values of type {kind} move to another partition here, and nobody has said how they are stored: name it "
-            f"where they are made, as in map(function, value={kind})",
-            option="value",
-            value=kind,
-            allowed="value='json', a type, or a Serde",
-        )
-    return format.encode(values)
-
-
 def _default_name(stream: Stream[Any, Any]) -> str:
-    """From what is moved, so that another line in the program changes nothing."""
+    """Derive a name from the stream's own steps, so that other changes to the program keep it."""
     words = stream.node.meaning.split(THEN)
     text = "-".join(word.partition("(")[0] for word in words[1:]) or "records"
     topics = "-".join(sorted(node.topic for node in _sources(stream.node) if node.topic))

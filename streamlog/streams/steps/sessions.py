@@ -1,70 +1,88 @@
-"""Sessions and sliding windows: windows that follow the records of each key.
+"""Session and sliding windows, whose bounds depend on the records of each key.
 
     session("10s")     @0  @20        two sessions
-                       @0  @10  @20   one: exactly the gap apart still belongs together. What was two becomes one, and
-                                      the rows of the old ones are deleted
-    sliding("10s")     a window [t - 10, t] for each record, and [t + 1, t + 11] where that holds records: every set
-                       of records that are at most 10 s apart, once
+                       @0  @10  @20   one session, because a distance equal to the gap still connects records
+    sliding("10s")     [t - 10, t] for each record at t, and [t + 1, t + 11] if that window has any records
 
-Both hold their two ends. A store keeps a list for each key: its sessions, or what each moment has brought.
+Both kinds include their start and their end. This module defines the windows as functions of a key's entries
+(see `key_window_store.py`). The operators are in `key_window_operators.py`.
 
 Sources: Kafka KStreamSessionWindowAggregate, KStreamSlidingWindowAggregate.
-Not implemented: a sliding window that has closed, asked for in the store, also counts records that came too late for
-it and in time for a later one. What was sent on does not.
+Not implemented: a closed sliding window that is read from the store also counts records that were too late
+for it but in time for a later window. Its emitted results do not.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial as bind
 from functools import reduce
+from itertools import accumulate
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from streamlog.durations import duration_ms, shown_ms
-from streamlog.streams.rows.rows import Rows
-from streamlog.streams.rows.topology import EACH, Node
+from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.windows import Windows, grace_of
-from streamlog.streams.steps.aggregates import Aggregates
-from streamlog.streams.steps.aggregating import Read, Single, Spec, report_late
+from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.steps.aggregates import Aggregates
 
 Span = tuple[int, int]
-Found = dict[Span, Any]
-"""The state of each window of a key."""
-Change = tuple[bytes, Any, Any, int, int]
-"""Key, new and old state of a window, timestamp and order."""
+Merge = Callable[[Any, Any], Any]
 
 
 class KeyWindows(Windows):
-    """Windows that follow from the records of a key."""
+    """The base class of windows whose bounds depend on the records of each key.
+
+    The methods are used by the engine. Their argument `kept` is a run of one key's entries, in time order.
+    """
 
     overlap = False
-    """Whether a record may be late for one window and in time for another, so that each has to be looked at alone."""
+    """Whether windows overlap, so that a record can be too late for one and in time for another."""
 
     def __repr__(self) -> str:
-        grace = f", grace={shown_ms(self.grace_ms)}" if self.grace_ms else ""
-        return f"{type(self).__name__}({shown_ms(self.size_ms)}{grace})"
+        grace = f", grace={format_duration(self.grace_ms)}" if self.grace_ms else ""
+        return f"{type(self).__name__}({format_duration(self.size_ms)}{grace})"
 
     def add(
         self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
     ) -> list[Any] | None:
-        """What is kept of a key, with one more record; None if that comes too late. now_ms: stream time, with the
-        record.
-        """
+        """Return the entries with a record added, or None if the record is late at stream time `now_ms`."""
         raise NotImplementedError
 
-    def found(self, kept: list[Any], aggregates: Aggregates) -> Found:
-        """The windows that follow from what is kept."""
+    def starting(
+        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[Any, int]]:
+        """Return the state and highest timestamp of each window that starts from `first_ms` to `last_ms`."""
         raise NotImplementedError
+
+    def found(self, kept: list[Any], aggregates: Aggregates) -> dict[Span, Any]:
+        """Return the state of each window, by its start and end."""
+        first_ms = getattr(kept, "complete_ms", 0) if self.overlap else 0
+        return {
+            span: state for span, (state, _) in self.starting(kept, aggregates, first_ms, UNLIMITED).items()
+        }
 
     def last_ms(self, one: Any) -> int:
-        """The latest time of one element of what is kept."""
-        raise NotImplementedError
+        """Return the highest timestamp of the records in an entry."""
+        return int(one[-2])
 
 
 class session(KeyWindows):
-    """A window for each run of records that are at most `gap` apart. grace, keep: as in `tumbling`."""
+    """Session windows: one window for each run of a key's records that are at most `gap` apart.
+
+    Args:
+        gap: The longest time between two records of a session, such as `"30m"`.
+        grace: How long a session accepts out-of-order records after its gap has passed. Defaults to 0.
+        keep: How long a session can be read from its store after its last record, in stream time.
+        gap_ms: The gap in milliseconds, as an alternative to `gap`.
+        grace_ms: The grace period in milliseconds, as an alternative to `grace`.
+
+    Raises:
+        ConfigError: A duration is invalid, or was given in both forms.
+    """
 
     def __init__(
         self,
@@ -85,30 +103,38 @@ class session(KeyWindows):
     def add(
         self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
     ) -> list[Any] | None:
-        met = [
-            one
-            for one in kept
-            if one[0] - self.size_ms <= timestamp <= one[1] + self.size_ms and self.closes_ms(one[1]) > now_ms
-        ]
-        if not met and self.closes_ms(timestamp) <= now_ms:
+        others, start, end, state = [], timestamp, timestamp, None
+        for one in kept:
+            if (
+                one[0] - self.size_ms <= timestamp <= one[1] + self.size_ms
+                and self.closes_ms(one[1]) > now_ms
+            ):
+                start, end, state = min(start, one[0]), max(end, one[1]), _merged(aggregates, state, one[2])
+            else:
+                others.append(one)
+        if self.closes_ms(end) <= now_ms:
             return None
-        state = reduce(aggregates.merge, [one[2] for one in met]) if met else None
-        (state,) = aggregates.join([state], [partial])
-        start = min([timestamp, *(one[0] for one in met)])
-        end = max([timestamp, *(one[1] for one in met)])
-        return sorted(
-            [*(one for one in kept if one not in met), [start, end, state]], key=lambda one: int(one[0])
-        )
+        return sorted([*others, [start, end, _with(aggregates, state, partial)]], key=itemgetter(0))
 
-    def found(self, kept: list[Any], aggregates: Aggregates) -> Found:
-        return {(start, end): state for start, end, state in kept}
-
-    def last_ms(self, one: Any) -> int:
-        return int(one[1])
+    def starting(
+        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[Any, int]]:
+        return {(start, end): (state, end) for start, end, state in kept if first_ms <= start <= last_ms}
 
 
 class sliding(KeyWindows):
-    """A window for each set of records that are at most `size` apart. grace, keep: as in `tumbling`."""
+    """Sliding windows: one window for each distinct set of a key's records that are at most `size` apart.
+
+    Args:
+        size: The length of a window, such as `"1m"`.
+        grace: How long a window accepts out-of-order records after its end. Defaults to 0.
+        keep: How long a window can be read from its store after its start, in stream time.
+        size_ms: The size in milliseconds, as an alternative to `size`.
+        grace_ms: The grace period in milliseconds, as an alternative to `grace`.
+
+    Raises:
+        ConfigError: A duration is invalid, or was given in both forms.
+    """
 
     overlap = True
 
@@ -133,118 +159,59 @@ class sliding(KeyWindows):
     ) -> list[Any] | None:
         if self.closes_ms(timestamp + self.size_ms) <= now_ms:
             return None
-        same = next((one[1] for one in kept if one[0] == timestamp), None)
-        (state,) = aggregates.join([same], [partial])
-        return sorted(
-            [*(one for one in kept if one[0] != timestamp), [timestamp, state]], key=lambda one: int(one[0])
-        )
+        index = bisect_left(kept, timestamp, key=itemgetter(0))
+        exists = index < len(kept) and kept[index][0] == timestamp
+        state = _with(aggregates, kept[index][1] if exists else None, partial)
+        return [*kept[:index], [timestamp, state], *kept[index + exists :]]
 
-    def found(self, kept: list[Any], aggregates: Aggregates) -> Found:
-        times = [one[0] for one in kept]
-        starts = {max(0, time - self.size_ms) for time in times} | {time + 1 for time in times}
-        windows = {}
-        for start in sorted(starts):
-            states = [one[1] for one in kept if start <= one[0] <= start + self.size_ms]
-            if states:
-                windows[start, start + self.size_ms] = reduce(aggregates.merge, states)
-        return windows
-
-    def last_ms(self, one: Any) -> int:
-        return int(one[0])
-
-
-class AggregateByKey:
-    """The second half of an aggregation, for these windows."""
-
-    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
-        assert isinstance(spec.windows, KeyWindows)
-        self._spec, self._task, self._node, self._windows = spec, task, node, spec.windows
-        self._store = task.store(spec.store)
-        self._swept_ms = -1
-
-    def __call__(self, singles: Sequence[Single]) -> Rows | None:
-        store, windows, aggregates = self._store, self._windows, self._spec.aggregates
-        now_ms = store.next_now_ms
-        before: dict[bytes, Found] = {}
-        kept: dict[bytes, list[Any]] = {}
-        last: dict[bytes, tuple[int, int]] = {}
-        changes: list[Change] = []
-        late: list[Read] = []
-        for single in singles:
-            key, timestamp = single.key, single.timestamp
-            now_ms = max(now_ms, timestamp)
-            if key not in kept:
-                kept[key] = store.entries.get(key) or []
-                before[key] = windows.found(kept[key], aggregates)
-            grown = windows.add(kept[key], timestamp, single.added, aggregates, now_ms)
-            if grown is None:
-                late.append(single.read or (key, None, timestamp))
-                continue
-            kept[key] = grown
-            last[key] = timestamp, single.order
-            if EACH in self._node.wanted or windows.overlap:
-                after = windows.found(kept[key], aggregates)
-                changes += self._changes(key, before[key], after, now_ms, last[key])
-                before[key] = after
-        if late:
-            report_late(self._task, self._spec, late)
-        if EACH not in self._node.wanted and windows.overlap:
-            changes = _last_changes(changes)
-        elif EACH not in self._node.wanted:
-            for key, place in last.items():
-                after = windows.found(kept[key], aggregates)
-                changes += self._changes(key, before[key], after, store.next_now_ms, place)
-        store.next_now_ms = now_ms
-        if last:
-            keys = list(last)
-            oldest_ms = store.now_ms - windows.keep_ms  # by then the final results of older ones were told
-            fresh = [[one for one in kept[key] if windows.last_ms(one) >= oldest_ms] for key in keys]
-            # Not the record's time, which may be late: a changelog is cut by these.
-            newest_ms = [max(map(windows.last_ms, kept[key])) for key in keys]
-            store.put(None, keys, fresh, newest_ms)
-        self._sweep(store.now_ms)
-        if not changes:
-            return None
-        shown, states, olds, timestamps, order = (list(column) for column in zip(*changes, strict=True))
-        return Rows(shown, aggregates.results(states), None, timestamps, order, aggregates.results(olds))
-
-    def _changes(
-        self, key: bytes, olds: Found, news: Found, now_ms: int, place: tuple[int, int]
-    ) -> Iterable[Change]:
-        """One change for each window that is new, other or gone. now_ms: what had closed by then stays as it was."""
-        for span, state in olds.items():
-            if span not in news:
-                yield span_key(key, span), None, state, *place
-        for span, state in news.items():
-            if olds.get(span) != state and self._windows.closes_ms(span[1]) > now_ms:
-                yield span_key(key, span), state, olds.get(span), *place
-
-    def _sweep(self, now_ms: int) -> None:
-        """Forget keys that had no record for long. now_ms: stream time before this step, since what that closes is
-        still to be told.
-        """
-        if now_ms - self._swept_ms <= self._windows.keep_ms // 4:
-            return
-        self._swept_ms = now_ms
-        oldest_ms = now_ms - self._windows.keep_ms
-        gone = [
-            key
-            for key, kept in self._store.entries.items()
-            if all(self._windows.last_ms(one) < oldest_ms for one in kept)
-        ]
-        if gone:
-            self._store.put(None, gone, [None] * len(gone), now_ms)
+    def starting(
+        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[Any, int]]:
+        size_ms, times = self.size_ms, [one[0] for one in kept]
+        spans, ranges = [], []
+        for start in sorted({max(0, time - size_ms) for time in times} | {time + 1 for time in times}):
+            if first_ms <= start <= last_ms:
+                low, high = bisect_left(times, start), bisect_right(times, start + size_ms)
+                if low < high:
+                    spans.append((start, start + size_ms))
+                    ranges.append((low, high))
+        merge, states = bind(_merged, aggregates), [one[1] for one in kept]
+        if aggregates.is_associative:
+            merged = _merge_ranges(states, ranges, merge)
+        else:
+            merged = (reduce(merge, states[low:high]) for low, high in ranges)
+        return {
+            span: (state, times[high - 1])
+            for span, (_, high), state in zip(spans, ranges, merged, strict=True)
+        }
 
 
-def _last_changes(changes: Iterable[Change]) -> list[Change]:
-    """What the changes of each window come to."""
-    last: dict[bytes, Change] = {}
-    for shown, state, old, timestamp, order in changes:
-        first = last.pop(shown)[2] if shown in last else old
-        last[shown] = shown, state, first, timestamp, order
-    return list(last.values())
+def _merge_ranges(states: list[Any], ranges: Sequence[tuple[int, int]], merge: Merge) -> Iterator[Any]:
+    """Yield the merged state of each range of `states`, with an amortized constant number of merges for each.
+
+    Both bounds of the ranges must be non-decreasing, and `merge` must be associative. This is the two-stack
+    queue algorithm: a range is split at a pivot into a precomputed suffix and a running prefix.
+    """
+    pivot = end = 0
+    suffixes: list[Any] = []
+    prefix = None
+    for low, high in ranges:
+        if low >= pivot:
+            pivot, end, prefix = high, high, None
+            suffixes = list(accumulate(reversed(states[low:high]), lambda later, state: merge(state, later)))
+        prefix, end = reduce(merge, states[end:high], prefix), high
+        yield merge(suffixes[pivot - 1 - low], prefix)
+
+
+def _merged(aggregates: Aggregates, state: Any, later: Any) -> Any:
+    """Merge two states. A state is None if all of its records had None in the aggregated field."""
+    return later if state is None else state if later is None else aggregates.merge(state, later)
+
+
+def _with(aggregates: Aggregates, state: Any, partial: Any) -> Any:
+    return state if partial is None else aggregates.join([state], [partial])[0]
 
 
 def span_key(key: bytes, span: Span) -> bytes:
-    """How the key of such a window is written: `/cart@1700000000000-1700000060000`."""
+    """Return the output key of a session or sliding window, such as `/cart@1700000000000-1700000060000`."""
     return key + b"@%d-%d" % span

@@ -1,4 +1,4 @@
-"""Sinks: rows written to a topic, or to one chosen for each record."""
+"""Sinks, which write rows to a fixed topic or to a topic computed for each record."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Node:
-    """The node that writes. converts: the format is another than what was read, so stored bytes are of no use."""
+    """Create a sink node. If `converts` is true, the values are always serialized again."""
     chosen = None if isinstance(topic, str) else Column(topic, "to")
     encode = (format or written_format()).encode
 
@@ -36,7 +36,7 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
                 task.sends += written(rows.changes, topic)
                 return
             values, rows = stored(task, rows)
-            task.sends.append(Send(topic, rows.keys, values, rows.timestamps))
+            task.sends.append(Send(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
 
         def write_each(rows: Rows) -> None:
             assert chosen is not None
@@ -46,7 +46,7 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
                     continue
                 some = rows.where([one == name for one in topics])
                 values, some = stored(task, some)
-                task.sends.append(Send(str(name), some.keys, values, some.timestamps))
+                task.sends.append(Send(str(name), some.keys, values, some.timestamps, headers=some.headers))
 
         return write if chosen is None else write_each
 
@@ -62,7 +62,7 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
 
 
 def computed_one_by_one(task: Task, encode: Any, rows: Rows, step: object) -> tuple[list[list[Any]], Rows]:
-    """To find the value that cannot be written."""
+    """Encode the values individually, to find the ones that cannot be serialized."""
     from streamlog.streams.steps.computing import filled, kept
 
     failed: set[int] = set()

@@ -1,4 +1,4 @@
-"""Windows as values: the changes of a windowed table for steps that look at the times of a window.
+"""Convert the changes of a windowed table to records whose values include the window's start and end.
 
 /cart@60000: 3  -->  /cart: WindowValue(start_ms=60000, end_ms=120000, value=3)
 """
@@ -20,22 +20,24 @@ if TYPE_CHECKING:
 
 
 def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
-    """`table.to_stream(windows=True)`."""
+    """Add `table.to_stream(windows=True)` to the topology."""
     windows = table.windows
     if windows is None:
         raise ConfigError(
-            f"to_stream(windows=True): {table!r:.200} has no windows; write to_stream()",
+            f"to_stream(windows=True): {table!r:.200} has no windows; use to_stream() without arguments",
             option="windows",
             value=True,
-            allowed="True of a table of windows",
+            allowed="True only for a windowed table",
         )
 
     def open(task: Task) -> Operate:
         def operate(rows: Rows) -> Rows:
-            made = [
+            pairs = [
                 _split(key or b"", value, windows) for key, value in zip(rows.keys, rows.shown, strict=True)
             ]
-            return Rows([key for key, _ in made], [one for _, one in made], None, rows.timestamps, rows.order)
+            return Rows(
+                [key for key, _ in pairs], [one for _, one in pairs], None, rows.timestamps, rows.order
+            )
 
         return operate
 
@@ -43,9 +45,9 @@ def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
     return table.program.stream(table.program.add(node), table.key_format, None)
 
 
-def _split(shown: bytes, value: Any, windows: Windows) -> tuple[bytes, WindowValue]:
-    """A key as those of windows are written, and what it says of its window."""
-    key, _, span = shown.rpartition(WINDOW_MARK)
+def _split(windowed_key: bytes, value: Any, windows: Windows) -> tuple[bytes, WindowValue]:
+    """Split `key@start` or `key@start-end` into the plain key and a `WindowValue`."""
+    key, _, span = windowed_key.rpartition(WINDOW_MARK)
     start, _, end = span.partition(b"-")
     start_ms = int(start)
     return key, WindowValue(start_ms, int(end) if end else start_ms + windows.size_ms, value)

@@ -1,1 +1,1 @@
-"""A task, what it remembers, and how it comes back after a restart."""
+"""Tasks: their input, stream time and stores, and how those are restored after a restart."""

@@ -1,33 +1,40 @@
-"""Checkpoints: what a store holds, kept beside the log that it is a fold of, so that little of that is read again.
+"""Checkpoints: local snapshots of stores, so that a restart reads only the end of each changelog.
 
-    log           =================|------->        state store of the application, in one write:
-                  the checkpoint   the rest           name, partition, 0   Head: which log, up to where
-                  stands for it    is read            name, partition, n   1,000 records, or keys of one window
+    log           =================|------->        the application's state store, in one write:
+                  covered by the   read at            name, partition, 0   Head: which log, up to which offset
+                  checkpoint       the restart        name, partition, n   1,000 entries of one window or store
 
-They are made of committed state only: when the log has grown by as much as the state, and at the end of a run. A
-checkpoint is a cache. Without it a start takes longer, and that is all; so what cannot be written or read is passed over.
+A checkpoint holds only committed state. One is written when the log has grown by as many records as the store
+has entries, and at the end of a run. Checkpoints are a cache: without one a start only takes longer, so a
+failure to write one is not an error.
 
 Invariants:
- 1. A checkpoint is believed only for the very log it was made of, by the topic's id, and if that reaches so far.
- 2. Nor is an old one: compaction may have taken the tombstones of keys that it still has (`delete.retention.ms`).
+ 1. A checkpoint is used only for the log that it was made from, identified by the topic ID, and only if the log
+    reaches its offset.
+ 2. An old checkpoint is not used, because compaction may have removed the tombstones of keys that it still
+    contains (`delete.retention.ms`).
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import (
     ClusterLockedError,
     ConfigError,
+    SerializationError,
     StorageError,
     StreamlogError,
     UnsupportedOperationError,
 )
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.streams.tasks.large_values import LargeValues
 from streamlog.streams.tasks.store import Change
 
 if TYPE_CHECKING:
@@ -35,33 +42,36 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.state_store import StateStore
+    from streamlog.columns import Columns
     from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import StoreSpec
 
 BLOCK_RECORDS: Final = 1_000
 LEAST_RECORDS: Final = 1_000
-"""A log that is shorter is read as fast."""
-STEPS: Final = 8
-"""A log of windows is cut about so often while one is kept."""
+"""A shorter log gets no checkpoint, because it is read just as quickly."""
+TRIMS_PER_RETENTION: Final = 8
+"""The changelog of a windowed store is trimmed about this many times per retention period."""
 RENEWED_MS: Final = 6 * 3_600_000
-"""A checkpoint is made again after so long, whatever has changed; tombstones are kept for a day."""
+"""A checkpoint is rewritten at this age even if nothing has changed. Tombstones are kept for a day."""
 PROCESSES_MAX: Final = 64
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """What a checkpoint stands for."""
+    """The description of a checkpoint."""
 
     topic_id: str
     format: str
     next_offset: int
-    """Of the first record that it does not know."""
+    """The offset of the first record that the checkpoint does not cover."""
     now_ms: int
-    """The store's stream time."""
+    """The highest timestamp that the store had seen."""
     ages: list[tuple[int, int]]
-    """As in `Fold`."""
+    """See `Fold.ages`."""
     blocks: int
     made_ms: int
-    """By the wall clock, as tombstones are kept."""
+    """The wall-clock time, which is also what the retention of tombstones is measured in."""
+    fragments: dict[bytes, list[bytes]] = {}
+    """See `LargeValues.live`."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -70,72 +80,85 @@ _block: Final = msgspec.msgpack.Decoder(Change).decode
 
 
 class Fold:
-    """A store of a task, and how far it has followed its log: a changelog, or the topic that a table is."""
+    """A task's store and its position in its log, which is a changelog or a table's source topic."""
 
     __slots__ = (
-        "spec",
-        "store",
-        "place",
-        "next_offset",
-        "grown",
-        "ages",
-        "time_ms",
-        "made_ms",
-        "until_offset",
-        "_last",
+        *("spec", "store", "place", "large_values"),
+        *("next_offset", "until_offset", "grown", "ages", "time_ms", "made_ms", "_last"),
     )
 
     def __init__(self, spec: StoreSpec, store: Any, place: TopicPartition) -> None:
         self.spec, self.store, self.place = spec, store, place
+        self.large_values = LargeValues()
         self.next_offset = 0
         self.until_offset = 0
-        """Where its log ended when it was last restored."""
+        """The end of the log when the store was last restored."""
         self.grown = 0
-        """Records that came to the log since the last checkpoint."""
+        """The number of records appended to the log since the last checkpoint."""
         self.ages: list[tuple[int, int]] = []
-        """Of a log that may be cut: an offset, and the highest timestamp before it."""
+        """For a log that is trimmed: offsets, each with the highest timestamp before it."""
         self.time_ms = -1
-        """The highest timestamp of all."""
+        """The highest timestamp in the log."""
         self.made_ms = 0
-        """When its checkpoint was made."""
+        """The wall-clock time of the last checkpoint."""
         self._last: Any = None
 
     def __repr__(self) -> str:
         return f"<Fold of {self.place} up to {self.next_offset}>"
 
+    def changes(self, cluster: Cluster) -> list[Change]:
+        """Return the records to write to the changelog for the current batch. Call this once per batch."""
+        changes: list[Change] = self.store.changes()
+        if self.spec.format.is_small:
+            return changes
+        limit = partial(_message_bytes_max, cluster, self.place.topic)
+        return [self.large_values.split(change, limit) for change in changes]
+
+    def restore(self, columns: Columns) -> None:
+        """Apply the next records of the changelog to the store."""
+        keys, values, timestamps = self.large_values.join(
+            columns.keys or [], columns.values or [], columns.timestamps or []
+        )
+        if keys:
+            self.store.restore(keys, values, timestamps)
+
     def wrote(self, futures: Any) -> None:
-        """Records went to the changelog with the transaction under way."""
+        """Account for records that were sent to the changelog in the current transaction."""
         self._last = futures[-1]
         self.grown += len(futures)
 
     def note_age(self, offset: int, time_ms: int) -> None:
-        """From an offset on, the log's highest timestamp may be this."""
+        """Record that the log's highest timestamp may be `time_ms` from this offset on."""
         keep_ms = self.spec.keep_ms
         if time_ms > self.time_ms:
             noted_ms = self.ages[-1][1] if self.ages else -1
-            if keep_ms is not None and self.time_ms - noted_ms > keep_ms // STEPS:
+            if keep_ms is not None and self.time_ms - noted_ms > keep_ms // TRIMS_PER_RETENTION:
                 self.ages.append((offset, self.time_ms))
             self.time_ms = time_ms
 
     def expired_offset(self) -> int:
-        """Everything before it is of windows and waiting records whose time is over."""
+        """Return an offset before which all records have expired, or 0 if there is no new one."""
         before_offset = 0
         while self.ages and self.ages[0][1] < self.store.now_ms - (self.spec.keep_ms or 0):
             before_offset, _ = self.ages.pop(0)
         return before_offset
 
     def commit(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """The transaction is committed. offsets: how far it has read."""
+        """Advance after a transaction that has committed these input offsets."""
         if self._last is not None:
-            self.note_age(self.next_offset, self.store.now_ms)
+            self.note_age(self.next_offset, max(self.store.newest_ms, self.store.now_ms))
             self.next_offset, self._last = self._last.result().offset + 1, None
         elif self.place in offsets:
             self.grown += offsets[self.place] - self.next_offset
             self.next_offset = offsets[self.place]
 
 
+def _message_bytes_max(cluster: Cluster, topic: str) -> int:
+    return int(readable_config(cluster, topic).get("max.message.bytes", 1 << 20))
+
+
 class Checkpoints:
-    """Those of one application. The state store is opened when there is something worth keeping."""
+    """The checkpoints of one application. Their state store is opened when it is first needed."""
 
     def __init__(self, program: Program, cluster: Cluster) -> None:
         self._program, self._cluster = program, cluster
@@ -144,7 +167,7 @@ class Checkpoints:
         self._is_off = False
 
     def load(self, fold: Fold, first_offset: int, end_offset: int) -> int:
-        """Fill a store. Returns from which offset on its log has to be read."""
+        """Fill a store from its checkpoint, if there is one, and return the offset to read its log from."""
         opened = self._open() if end_offset - first_offset >= LEAST_RECORDS else None
         if opened is None:
             return first_offset
@@ -156,7 +179,7 @@ class Checkpoints:
             or head.topic_id != self._topic_id(fold)
             or head.format != fold.spec.format.name
             or head.next_offset > end_offset
-            or self._clock.wall_ms() - head.made_ms > self._tombstones_ms(fold) // 2
+            or self._clock.wall_ms() - head.made_ms > self._tombstone_retention_ms(fold) // 2
         ):
             return first_offset
         for _, block in opened.items(prefix + _number(1), prefix + _number(head.blocks + 1)):
@@ -168,16 +191,17 @@ class Checkpoints:
                 fold.store.restore(keys, values, times)
         fold.store.pass_time(head.now_ms)
         fold.ages, fold.time_ms, fold.made_ms = head.ages, head.now_ms, head.made_ms
+        fold.large_values.live = head.fragments
         return max(first_offset, head.next_offset)
 
     def keep_up(self, fold: Fold) -> None:
-        """Make a checkpoint if the log has grown by as much as the state, or the last one gets old."""
+        """Write a checkpoint if the log has grown by the size of the store, or if the last one is old."""
         has_grown = fold.grown >= LEAST_RECORDS and fold.grown >= len(fold.store)
         if has_grown or self._is_old(fold):
             self.save(fold)
 
     def save(self, fold: Fold) -> None:
-        """Make a checkpoint, unless the last one is hardly older."""
+        """Write a checkpoint, unless the last one is almost up to date."""
         opened = self._open() if fold.grown >= LEAST_RECORDS or self._is_old(fold) else None
         if opened is None:
             return
@@ -186,17 +210,17 @@ class Checkpoints:
         try:
             before = opened.get(prefix + _number(0))
             old_blocks = 0 if before is None else _head(before).blocks
-            gone = [prefix + _number(number) for number in range(1, old_blocks + 1)]
-            opened.write(self._records(fold, prefix), gone)
-        except StorageError as error:
+            stale = [prefix + _number(number) for number in range(1, old_blocks + 1)]
+            opened.write(self._records(fold, prefix), stale)
+        except (StorageError, SerializationError) as error:  # a table's rows need not be storable
             self._give_up(error)
 
     def switch_off(self) -> None:
-        """Neither make nor load any."""
+        """Stop writing and loading checkpoints."""
         self._is_off = True
 
     def clear(self) -> None:
-        """Delete all."""
+        """Delete all checkpoints."""
         opened = self._open()
         if opened is not None:
             opened.clear()
@@ -214,25 +238,25 @@ class Checkpoints:
             self._topic_id(fold),
             fold.spec.format.name,
             fold.next_offset,
-            fold.store.now_ms,
+            fold.store.newest_ms,
             fold.ages,
             number,
             fold.made_ms,
+            fold.large_values.live,
         )
         yield prefix + _number(0), _encode(head)
 
     def _is_old(self, fold: Fold) -> bool:
         return 0 < fold.made_ms < self._clock.wall_ms() - RENEWED_MS
 
-    def _tombstones_ms(self, fold: Fold) -> int:
-        """How long they are kept."""
-        return int(self._cluster.topic(fold.place.topic).config["delete.retention.ms"])
+    def _tombstone_retention_ms(self, fold: Fold) -> int:
+        return int(readable_config(self._cluster, fold.place.topic).get("delete.retention.ms", -1))
 
     def _topic_id(self, fold: Fold) -> str:
         return self._cluster.topic(fold.place.topic).topic_id
 
     def _open(self) -> StateStore | None:
-        """The first state store that no other process of the application has."""
+        """Open the first state store that no other process of the application holds."""
         name = self._program.name
         for number in range(PROCESSES_MAX):
             if self._opened is not None or self._is_off:
@@ -247,7 +271,7 @@ class Checkpoints:
             except (ConfigError, UnsupportedOperationError):
                 if self._program.state_dir is not None:
                     raise
-                self._is_off = True  # a cluster that keeps nothing for its clients
+                self._is_off = True  # the cluster has no local directory
             except StorageError as error:
                 self._give_up(error)
         return self._opened
@@ -256,7 +280,7 @@ class Checkpoints:
         self._is_off = True
         Logger("streamlog.streams").log(
             WARNING,
-            "application %r goes on without checkpoints, so its next start reads whole changelogs: %s",
+            "application %r continues without checkpoints, so its next start reads whole changelogs: %s",
             self._program.name,
             error,
         )

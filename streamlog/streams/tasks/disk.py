@@ -1,10 +1,16 @@
-"""State larger than memory: the entries of stores on disk, behind a cache.
+"""Keep a store's entries on disk, with a cache of decoded values, for state that is larger than memory.
 
-    Entries.committed = DiskEntries:   key --cache--> value
-                                        \\--state store--> stored bytes --format--> value
+    <section> k <key>               -->  <number>                     long keys: <section> h <SHA-256>
+    <section> v <number>            -->  <key length> <key> <value>
 
-The files are nobody's truth: that is the changelog, as ever. They are made anew for each task that is restored, and
-belong to it alone. So nothing here has to survive anything.
+A section is one window, or the whole store if it has no windows. Keys are numbered as they are inserted, so they
+are iterated in the same order as those of a dict, and results do not depend on where state is kept.
+
+The changelog remains the source of truth. The files are rebuilt for each task that is restored and belong to
+it alone, so nothing here has to survive a crash.
+
+Invariant: only the thread that writes to a store changes its cache. Otherwise a reader could cache a value that
+was replaced while it was reading.
 """
 
 from __future__ import annotations
@@ -21,114 +27,156 @@ if TYPE_CHECKING:
     from streamlog.streams.rows.formats import Format
 
 CACHED_MAX: Final = 100_000
-"""So many values of a store stay in memory."""
+"""The number of values of one store, over all of its windows, that stay in memory."""
+KEY_BYTES_MAX: Final = 400
+"""Longer keys are indexed by their hash, because LMDB limits the size of keys."""
+_ABSENT: Final = (None, None)
 
 
-class DiskEntries:
-    """What `Entries` needs of a dict, with the values on disk. One window of a store, or a store without windows."""
+class DiskFile:
+    """The state store and the cache that the sections of one store share."""
 
-    __slots__ = ("_disk", "_format", "_prefix", "_cache", "_count")
+    def __init__(self, disk: StateStore, format: Format) -> None:
+        self.disk, self.format = disk, format
+        self.numbers = count()
+        self.cache: dict[bytes, tuple[bytes | None, Any]] = {}
+        """The number and value for each index key. Both are None for a key that is known to be absent."""
 
-    def __init__(self, disk: StateStore, format: Format, start_ms: int | None) -> None:
-        self._disk, self._format = disk, format
-        self._prefix = b"" if start_ms is None else start_ms.to_bytes(8, "big")
-        self._cache: dict[bytes, Any] = {}
+    def trim_cache(self) -> None:
+        """Evict the older entries if the cache is full."""
+        if len(self.cache) > CACHED_MAX:
+            self.cache = dict(islice(self.cache.items(), len(self.cache) - CACHED_MAX // 2, None))
+
+
+class DiskEntries(Mapping[bytes, Any]):
+    """The committed entries of one section. Any thread may use the methods of `Mapping`."""
+
+    __slots__ = ("_file", "_section", "_count")
+
+    def __init__(self, file: DiskFile) -> None:
+        self._file = file
+        self._section = next(file.numbers).to_bytes(8, "big")
         self._count = 0
 
     def __len__(self) -> int:
         return self._count
 
-    def __bool__(self) -> bool:
-        return True  # it is to be updated, never replaced
-
-    def __contains__(self, key: bytes) -> bool:
-        return self.get(key) is not None
-
     def __getitem__(self, key: bytes) -> Any:
-        return self.get(key)
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
 
-    def __setitem__(self, key: bytes, value: Any) -> None:
-        self.update({key: value})
-
-    def __delitem__(self, key: bytes) -> None:
-        self.pop(key)
-
-    def pop(self, key: bytes, default: Any = None) -> None:
-        self.update({key: None})
+    def __iter__(self) -> Iterator[bytes]:
+        return (key for key, _ in self._stored())
 
     def get(self, key: bytes, default: Any = None) -> Any:
-        cache = self._cache
-        if key in cache:
-            found = cache[key]
-        else:
-            stored = self._disk.get(self._prefix + key)
-            found = None if stored is None else self._format.decode([stored])[0]
-            self._keep({key: found})
-        return default if found is None else found
+        index_key = self._index_key(key)
+        value = (self._file.cache.get(index_key) or self._read(index_key))[1]
+        return default if value is None else value
 
-    def update(self, changes: Mapping[bytes, Any]) -> None:
-        """Take values in; None deletes its key."""
-        before = [self.get(key) for key in changes]
-        there = {key: value for key, value in changes.items() if value is not None}
-        prefix = self._prefix
-        stored = self._format.encode(list(there.values()))
-        self._disk.write(
-            [(prefix + key, value or b"") for key, value in zip(there, stored, strict=True)],
-            [
-                prefix + key
-                for (key, value), old in zip(changes.items(), before, strict=True)
-                if value is None and old is not None
-            ],
-        )
-        self._count += len(there) - sum(old is not None for old in before)
-        self._keep(changes)
+    def load(self, key: bytes | None) -> Any:
+        """Return a key's value or None, and cache it. Only the thread that writes may call this."""
+        if key is None:
+            return None
+        index_key = self._index_key(key)
+        found = self._file.cache.get(index_key)
+        if found is None:
+            found = self._file.cache[index_key] = self._read(index_key)
+            self._file.trim_cache()
+        return found[1]
 
-    def items(self) -> Iterator[tuple[bytes, Any]]:
+    def write(self, values: Mapping[bytes, Any], encoded: Mapping[bytes, bytes | None]) -> None:
+        """Apply changes in one write. A value of None deletes its key."""
+        file, prefix = self._file, self._section + b"v"
+        puts: list[tuple[bytes, bytes]] = []
+        deletes: list[bytes] = []
+        cached: dict[bytes, tuple[bytes | None, Any]] = {}
+        added = 0
+        for key, value in values.items():
+            index_key = self._index_key(key)
+            number = file.cache[index_key][0] if index_key in file.cache else file.disk.get(index_key)
+            if value is None:
+                cached[index_key] = _ABSENT
+                if number is not None:
+                    deletes += (index_key, prefix + number)
+                    added -= 1
+                continue
+            if number is None:
+                number = next(file.numbers).to_bytes(8, "big")
+                puts.append((index_key, number))
+                added += 1
+            puts.append((prefix + number, len(key).to_bytes(4, "big") + key + (encoded[key] or b"")))
+            cached[index_key] = number, value
+        file.disk.write(puts, deletes)
+        self._count += added
+        file.cache.update(cached)
+        file.trim_cache()
+
+    def items(self) -> Iterator[tuple[bytes, Any]]:  # type: ignore[override]
         return (pair for keys, values in self.parts(1000) for pair in zip(keys, values, strict=True))
 
     def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
-        """Keys and values, so many at a time."""
-        prefix = self._prefix
-        end = (int.from_bytes(prefix, "big") + 1).to_bytes(8, "big") if prefix else None
-        pairs = self._disk.items(prefix, end)
+        """Yield keys and values, at most `count` at a time."""
+        pairs = self._stored()
         while some := list(islice(pairs, count)):
-            yield [key[len(prefix) :] for key, _ in some], self._format.decode([stored for _, stored in some])
+            yield [key for key, _ in some], self._file.format.decode([value for _, value in some])
 
     def clear(self) -> None:
-        """The window is over."""
-        prefix = self._prefix
-        self._disk.delete_range(prefix, (int.from_bytes(prefix, "big") + 1).to_bytes(8, "big"))
+        """Delete the section. Its cached values are never read again, because its number is not reused."""
+        self._count = 0
+        self._file.disk.delete_range(self._section, self._section + b"\xff")
 
-    def _keep(self, found: Mapping[bytes, Any]) -> None:
-        self._cache.update(found)
-        if len(self._cache) > CACHED_MAX:  # the older half goes: a dict keeps the order in which keys came
-            self._cache = dict(islice(self._cache.items(), len(self._cache) // 2, None))
+    def _index_key(self, key: bytes) -> bytes:
+        if len(key) <= KEY_BYTES_MAX:
+            return self._section + b"k" + key
+        from hashlib import sha256
+
+        return self._section + b"h" + sha256(key).digest()
+
+    def _read(self, index_key: bytes) -> tuple[bytes | None, Any]:
+        number = self._file.disk.get(index_key)
+        data = None if number is None else self._file.disk.get(self._section + b"v" + number)
+        return _ABSENT if data is None else (number, self._file.format.decode_one(_split(data)[1]))
+
+    def _stored(self) -> Iterator[tuple[bytes, bytes]]:
+        return (_split(data) for _, data in self._file.disk.items(self._section + b"v", self._section + b"w"))
+
+
+def _split(data: bytes) -> tuple[bytes, bytes]:
+    end = 4 + int.from_bytes(data[:4], "big")
+    return data[4:end], data[end:]
 
 
 class Disks:
-    """The state stores that an application's tasks lie in."""
+    """The state stores that hold the entries of an application's tasks."""
 
     def __init__(self, cluster: Cluster, application: str, directory: str | None) -> None:
         self._cluster, self._application, self._directory = cluster, application, directory
-        self._opened: list[StateStore] = []
+        self._opened: dict[int, StateStore] = {}
 
     def open(self) -> StateStore:
-        """An empty one. Raises ConfigError on a cluster that keeps nothing for its clients, without `state_dir`."""
+        """Open an empty state store.
+
+        Raises:
+            ConfigError: The cluster has no local directory, and no `state_dir` was given.
+        """
         for number in count():
+            if number in self._opened:
+                continue
             try:
                 disk = self._cluster.state_store(f"{self._application}~{number}", self._directory)
             except ClusterLockedError:
-                continue  # of another store, or another process
+                continue  # another process or reader uses it
             disk.clear()
-            self._opened.append(disk)
+            self._opened[number] = disk
             return disk
-        raise AssertionError("numbers have no end")
+        raise AssertionError("unreachable")
 
     def keep(self, disks: Iterable[StateStore | None]) -> None:
-        """Close all others: nobody reads them any more."""
-        wanted = [disk for disk in disks if disk is not None]
-        for disk in self._opened:
-            if disk not in wanted:
-                disk.clear()
-                disk.close()
-        self._opened = wanted
+        """Clear and close all state stores except these."""
+        wanted = set(disks)
+        for number in [number for number, disk in self._opened.items() if disk not in wanted]:
+            disk = self._opened.pop(number)
+            disk.clear()
+            disk.close()

@@ -1,164 +1,215 @@
-"""Intake: what was read and not yet worked on, and which of it comes next.
+"""Records that have been read but not yet processed, and the choice of the next batch.
 
-    partition 0   5  7  9 | 12 ...            of the next records of all partitions the one with the smallest timestamp is
-    partition 1   6  8 | (more to read)       next (as Kafka Streams chooses): here up to 8, since a 9 may still come
+    partition 0   5  7  9 | 12 ...            The record with the lowest time comes next, as in Kafka Streams.
+    partition 1   6  8 | (more to read)       Here the batch ends at 8, because partition 1 may have another 8.
 
-Needed only where rows of several partitions meet: in a join or a merge, or behind a move. Elsewhere all that was read is
-next. A partition's time is its running maximum, so records that come late keep their place behind the earlier ones.
+A partition's time at a record is the highest event time up to that record, so records that are out of order
+keep their position in their partition.
 
-Invariant: the order does not depend on how much is read or taken at a time.
+Invariant: the order does not depend on how many records are read or taken at a time.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from bisect import bisect_left, bisect_right
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.rows import running_max
+from streamlog.streams.tasks.progress import Progress
+
+if TYPE_CHECKING:
+    from streamlog.streams.rows.event_time import EventTimes
+
+Frontier = tuple[int, int]
+"""A time and a topic's rank. Records that are not available yet may be ordered anywhere after this point."""
 
 
 class Taken(NamedTuple):
-    """Rows of one partition that are next."""
+    """The records of one partition in a batch.
+
+    Attributes:
+        columns: The records, with their own timestamps.
+        order: Each record's position among all records of its task's batch.
+        newest_ms: The highest event time.
+        event_times: The extracted event times, if the topic has a rule for them.
+    """
 
     columns: Columns
     order: Sequence[int]
-    """Their places among all that their task takes."""
     newest_ms: int
-    """The highest timestamp."""
+    event_times: EventTimes | None = None
 
 
 class Origin:
-    """Where the rows of a step were read, by their places."""
+    """Maps the positions in a task's batch to the input records."""
 
     def __init__(self, parts: Sequence[Taken]) -> None:
         self._parts = parts
         self._records: dict[int, tuple[Columns, int]] = {}
 
     def __call__(self, place: int) -> tuple[TopicPartition, int]:
-        """Partition and offset."""
-        for columns, order, *_ in self._parts:
-            if place in order:
-                index = order.index(place)
+        """Return the partition and offset of the record at a position."""
+        for part in self._parts:
+            index = bisect_left(part.order, place)
+            if index < len(part.order) and part.order[index] == place:
+                columns = part.columns
                 return TopicPartition(columns.topic, columns.partition), columns.offsets[index]
-        raise AssertionError(f"no row has place {place}")
+        raise AssertionError(f"no record has position {place}")
 
     def records(self, places: Sequence[int]) -> list[tuple[Columns, int]]:
-        """The records of many rows: columns, and where in these."""
+        """Return the records at many positions, each as its columns and its index in them."""
         if not self._records:
-            for columns, order, *_ in self._parts:
-                self._records |= {place: (columns, index) for index, place in enumerate(order)}
+            for part in self._parts:
+                self._records |= {place: (part.columns, index) for index, place in enumerate(part.order)}
         return [self._records[place] for place in places]
 
 
 class Buffer:
-    """What was read of one partition."""
+    """The unprocessed records of one partition, in offset order.
 
-    __slots__ = ("columns", "time_ms", "next_offset")
+    Attributes:
+        columns: The records that can be taken.
+        time_ms: The highest event time that has been taken.
+        active_ms: The wall-clock time at which records were last taken.
+        watermark_ms: For a repartition topic, the watermark after the records that have been taken.
+        has_records: Whether any record has been read since the partition was assigned.
+    """
 
-    def __init__(self) -> None:
+    def __init__(self, progress: Progress) -> None:
         self.columns: Columns | None = None
-        self.time_ms = -1
-        """The highest timestamp that was taken."""
-        self.next_offset: int | None = None
-        """Behind what was taken, if something was."""
+        self.time_ms, self.active_ms = progress.time_ms, progress.active_ms
+        self.watermark_ms = progress.watermark_ms
+        self.has_records = False
+        self._event_times: EventTimes | None = None
 
     def __len__(self) -> int:
         return 0 if self.columns is None else len(self.columns)
 
-    def add(self, columns: Columns) -> None:
-        self.columns = columns if self.columns is None else joined([self.columns, columns])
+    @property
+    def first_offset(self) -> int | None:
+        """The lowest offset that has been read but not taken."""
+        return None if self.columns is None else self.columns.offsets[0]
 
-    def times(self) -> list[int]:
-        """The partition's time at each row."""
-        if self.columns is None:
-            return []
-        return running_max(self.columns.timestamps or (), self.time_ms)
+    @property
+    def bound_ms(self) -> int:
+        """A time before which no record that has not been taken is ordered."""
+        return max(self.time_ms, self._timestamps[0]) if self.columns is not None else self.time_ms
+
+    @property
+    def done(self) -> tuple[tuple[int, int, int], ...]:
+        """The records after `first_offset` that have been taken. See `reordering.py`."""
+        return ()
+
+    @property
+    def _timestamps(self) -> list[int]:
+        if self._event_times is not None:
+            return self._event_times.times
+        return [] if self.columns is None else self.columns.timestamps or []
+
+    def add(self, columns: Columns, event_times: EventTimes | None = None) -> None:
+        """Append records that have been read, with their event times if those are not their timestamps."""
+        self.has_records = True
+        self.columns = columns if self.columns is None else joined([self.columns, columns])
+        if self._event_times is None:
+            self._event_times = event_times
+        elif event_times is not None:
+            self._event_times.times.extend(event_times.times)
+            self._event_times.errors.update(event_times.errors)
+
+    def times(self, count: int) -> list[int]:
+        """Return the partition's time at each of the next `count` records."""
+        return running_max(self._timestamps[:count], self.time_ms)
 
     def take(self, order: Sequence[int]) -> Taken:
-        """The first rows, at least one. order: their places, as in `Taken`."""
-        columns, count = self.columns, len(order)
+        """Remove and return the first records, one for each position in `order`."""
+        columns, event_times, count = self.columns, self._event_times, len(order)
         assert columns is not None
-        rest = None
+        self.columns = self._event_times = None
         if count < len(columns):
-            columns, rest = columns.between(0, count), columns.between(count, len(columns))
-        self.columns = rest
-        self.next_offset = columns.offsets[-1] + 1
-        newest_ms = max(columns.timestamps or (-1,))
+            columns, self.columns = columns.between(0, count), columns.between(count, len(columns))
+            if event_times is not None:
+                event_times, self._event_times = event_times.split(count, columns.offsets[-1])
+        newest_ms = max((columns.timestamps or (-1,)) if event_times is None else event_times.times)
         self.time_ms = max(self.time_ms, newest_ms)
-        return Taken(columns, order, newest_ms)
+        return Taken(columns, order, newest_ms, event_times)
 
 
 def take_all(buffers: Mapping[TopicPartition, Buffer], limit: int) -> dict[TopicPartition, Taken]:
-    """The next rows where partitions do not meet: all, up to a limit."""
+    """Take up to `limit` records in any order. The partitions share the limit evenly."""
+    if len(buffers) == 1:  # the common case, which decides the latency of a single record
+        ((tp, buffer),) = buffers.items()
+        return {tp: buffer.take(range(count))} if (count := min(limit, len(buffer))) else {}
+    filled = sorted([(len(buffer), tp) for tp, buffer in buffers.items() if buffer.columns is not None])
     taken = {}
-    for tp, buffer in buffers.items():
-        count = min(limit, len(buffer))
+    for index, (available, tp) in enumerate(filled):
+        count = min(available, limit // (len(filled) - index))
         if count:
-            taken[tp] = buffer.take(range(count))
+            taken[tp] = buffers[tp].take(range(count))
             limit -= count
     return taken
 
 
 def take_in_order(
     buffers: Mapping[TopicPartition, Buffer],
-    has_more: Iterable[TopicPartition],
+    times: Mapping[TopicPartition, list[int]],
+    frontier: Frontier | None,
     ranks: Mapping[str, int],
     limit: int,
-    coming_ms: int | None = None,
 ) -> dict[TopicPartition, Taken]:
-    """The next rows where partitions meet.
+    """Take up to `limit` records in the order of their times.
 
-    has_more:  the partitions of which more could be read: nothing behind their time may be taken yet.
-    ranks:     which topic comes first at equal times.
-    coming_ms: records are on their way here from other partitions, none of them before this time.
+    Args:
+        buffers: The partitions to take from.
+        times: The result of `times(limit)` for each buffer.
+        frontier: The point after which nothing may be taken yet, if there is one.
+        ranks: The order of the topics at equal times.
+        limit: The maximum number of records.
     """
-    times = {tp: buffer.times() for tp, buffer in buffers.items()}
-    reached = [times[tp][-1] if times[tp] else buffers[tp].time_ms for tp in has_more]
-    if coming_ms is not None:
-        reached.append(coming_ms)
-    if reached:
-        frontier = min(reached)
-        times = {tp: some[: bisect_right(some, frontier)] for tp, some in times.items()}
-    filled = {tp: some for tp, some in times.items() if some}
+    if frontier is not None:
+        time_ms, rank = frontier
+        times = {
+            tp: some[: (bisect_right if ranks[tp.topic] <= rank else bisect_left)(some, time_ms)]
+            for tp, some in times.items()
+        }
+    filled = {
+        tp: some
+        for tp, some in sorted(times.items(), key=lambda item: (ranks[item[0].topic], item[0]))
+        if some
+    }
     if sum(map(len, filled.values())) > limit:
-        ends = sorted(time for some in filled.values() for time in some)
-        last = ends[limit - 1]
-        left = limit - bisect_right(ends, last - 1)
-        cut = {tp: bisect_right(some, last - 1) for tp, some in filled.items()}
-        for tp in sorted(
-            filled, key=lambda tp: (ranks[tp.topic], tp)
-        ):  # of equal times, as many as there is room for
-            more = min(left, bisect_right(filled[tp], last) - cut[tp])
-            cut[tp] += more
+        last_ms = sorted([time for some in filled.values() for time in some])[limit - 1]
+        counts = {tp: bisect_left(some, last_ms) for tp, some in filled.items()}
+        left = limit - sum(counts.values())
+        for tp, some in filled.items():  # as many records with the last time as fit
+            more = min(left, bisect_right(some, last_ms) - counts[tp])
+            counts[tp] += more
             left -= more
-        filled = {tp: some[: cut[tp]] for tp, some in filled.items() if cut[tp]}
-    return _numbered(buffers, filled, ranks)
+        filled = {tp: some[: counts[tp]] for tp, some in filled.items() if counts[tp]}
+    return _take_numbered(buffers, filled)
 
 
-def _numbered(
-    buffers: Mapping[TopicPartition, Buffer],
-    times: Mapping[TopicPartition, list[int]],
-    ranks: Mapping[str, int],
+def _take_numbered(
+    buffers: Mapping[TopicPartition, Buffer], times: Mapping[TopicPartition, list[int]]
 ) -> dict[TopicPartition, Taken]:
-    """Take rows, and give them their places among those of their task: the partitions of one number."""
+    """Take a record for each time, and number the records of each task. `times` is sorted by rank."""
     taken: dict[TopicPartition, Taken] = {}
-    by_number: dict[int, list[TopicPartition]] = {}
-    for tp in sorted(times, key=lambda tp: (ranks[tp.topic], tp)):
-        by_number.setdefault(tp.partition, []).append(tp)
-    for some in by_number.values():
-        orders: list[Sequence[int]] = [range(len(times[some[0]]))]
-        if len(some) > 1:
-            all_times = [time for tp in some for time in times[tp]]
+    by_task: dict[int, list[TopicPartition]] = {}
+    for tp in times:
+        by_task.setdefault(tp.partition, []).append(tp)
+    for partitions in by_task.values():
+        orders: list[Sequence[int]] = [range(len(times[partitions[0]]))]
+        if len(partitions) > 1:
+            all_times = [time for tp in partitions for time in times[tp]]
             places = [0] * len(all_times)
             for place, index in enumerate(sorted(range(len(all_times)), key=all_times.__getitem__)):
                 places[index] = place
             orders, start = [], 0
-            for tp in some:
+            for tp in partitions:
                 orders.append(places[start : start + len(times[tp])])
                 start += len(times[tp])
-        for tp, order in zip(some, orders, strict=True):
+        for tp, order in zip(partitions, orders, strict=True):
             taken[tp] = buffers[tp].take(order)
     return taken

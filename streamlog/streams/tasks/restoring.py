@@ -1,7 +1,8 @@
-"""Restoring: a task's stores from their checkpoints and logs, up to the last committed record."""
+"""Restore a task's stores from their checkpoints and logs, up to the last committed record."""
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.streams.program import Program
+    from streamlog.streams.tasks.store import Store
     from streamlog.streams.tasks.task import Task
 
 
@@ -27,10 +29,10 @@ def restore(
     checkpoints: Checkpoints,
     first_offsets: Mapping[TopicPartition, int],
 ) -> dict[str, Fold]:
-    """Fill the stores; those that are filled follow what others have done meanwhile.
+    """Fill a task's stores. A store that is already filled catches up with what other processes have written.
 
-    A table that has no changelog of its own is read from its topic, up to the committed position.
-    first_offsets: where that is, of partitions whose next records were read already.
+    A table without a changelog is read from its source topic, up to the committed offset. `first_offsets` has
+    that offset for the partitions that the consumer has already read past it.
     """
     folds = task.folds
     for node in task.plan.nodes:
@@ -55,14 +57,14 @@ def restore(
             fold.until_offset = end
             reader.seek(place, fold.next_offset)
             while fold.next_offset < end and not reader.at_end:
-                consumer.note_alive()  # a large state takes longer than the group waits for a poll
+                consumer.note_alive()  # restoring a large store can exceed the group's poll interval
                 for columns in reader.poll_columns(1.0):
                     if columns.offsets[-1] >= end:
-                        columns = columns.between(0, sum(offset < end for offset in columns.offsets))
+                        columns = columns.between(0, bisect_left(columns.offsets, end))
                     if topic is not None:
                         take_rows(fold.store, columns)
-                    elif len(columns):
-                        fold.store.restore(columns.keys or [], columns.values or [], columns.timestamps or [])
+                    else:
+                        fold.restore(columns)
                     fold.grown += len(columns)
                     for offset, timestamp in zip(columns.offsets, columns.timestamps or [], strict=True):
                         if timestamp > fold.time_ms:
@@ -73,8 +75,10 @@ def restore(
 
 
 def _await_end(cluster: Cluster, place: TopicPartition) -> None:
-    """Wait until no transaction is open before the end of a changelog: that of the task's former owner may have been
-    decided, and its offsets be read, before its marker is written here.
+    """Wait until no transaction is open before the current end of a changelog.
+
+    The last transaction of the task's previous owner can be committed, and its offsets can be visible, before
+    its marker reaches the changelog.
     """
     partition = cluster.topic(place.topic)[place.partition]
     end, waiter = partition.high_watermark, runtime_of(cluster).waiter()
@@ -83,28 +87,36 @@ def _await_end(cluster: Cluster, place: TopicPartition) -> None:
             waiter.wait(LOOK_MS)
 
 
-def take_rows(store: Any, columns: Columns, judge: Callable[[int, Exception], None] | None = None) -> int:
-    """Take in rows of a table from its own topic. Returns how many were left out for having no key.
+def take_rows(store: Store, columns: Columns, judge: Callable[[int, Exception], None] | None = None) -> int:
+    """Apply records from a table's source topic, and return how many were dropped for having no key.
 
-    judge: gets the offset and the error of a row that does not decode. Without it they are passed over: had the program
-           not gone on, it would not be behind them.
+    `judge` is called with the offset and the error of each record that cannot be decoded. Without it, such
+    records are ignored: the application must have skipped them, or it would not have committed a later offset.
     """
     keys, values, timestamps = columns.keys or [], columns.values or [], columns.timestamps or []
     offsets = columns.offsets
     missing = keys.count(None)
     if missing:
-        there = [key is not None for key in keys]
-        keys, values = list(compress(keys, there)), list(compress(values, there))
-        timestamps, offsets = list(compress(timestamps, there)), list(compress(offsets, there))
+        has_key = [key is not None for key in keys]
+        keys, values = list(compress(keys, has_key)), list(compress(values, has_key))
+        timestamps, offsets = list(compress(timestamps, has_key)), list(compress(offsets, has_key))
     if not keys:
         return missing
     try:
-        store.restore(keys, values, timestamps)
+        decoded = store.format.decode(values)
     except Exception:
-        for offset, key, value, timestamp in zip(offsets, keys, values, timestamps, strict=True):
+        decoded, valid = [], []
+        for offset, value in zip(offsets, values, strict=True):
             try:
-                store.restore([key], [value], [timestamp])
+                decoded += store.format.decode([value])
             except Exception as error:
                 if judge is not None:
                     judge(offset, error)
+                valid.append(False)
+            else:
+                valid.append(True)
+        keys, values = list(compress(keys, valid)), list(compress(values, valid))
+        timestamps = list(compress(timestamps, valid))
+    if keys:
+        store.restore_decoded(keys, decoded, values, timestamps)
     return missing

@@ -1,27 +1,30 @@
-"""What a task remembers: values by key, or by window and key.
+"""A task's state store: values by key, or by window and key.
 
-    entries   committed values, and what a transaction would make of them (pending); of each window its own, so that
-              closing one is cheap
-    store     its entries, and what they changed in this step: the records of the changelog
+    Entries   committed values, and the pending changes of the current batch. Each window has its own, so that
+              removing a window is cheap
+    Store     the entries, and the changelog records of the current batch
 
-Reads of the task see pending values; other threads see committed ones only. A store is a fold of its changelog: `restore`
-takes the same records back. Its stream time is the highest timestamp among them, so that survives a restart, too.
+The task reads pending values; other threads see only committed ones. `restore` rebuilds a store from its
+changelog records, including its stream time, which follows from their timestamps.
 
 Invariants:
- 1. Between two steps nothing is pending. A step that fails is never taken back: its task is dropped, and another one is
-    restored.
- 2. None is no value: putting None deletes the key, and writes a tombstone.
+ 1. Nothing is pending between batches. A failed batch is never rolled back: its task is discarded, and a new
+    one is restored.
+ 2. None is not a value. Putting None deletes the key and writes a tombstone.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streamlog.speedups import speedups
+from streamlog._native import speedups
+from streamlog.client.serde import INT64
 from streamlog.streams.rows.formats import Bytes, Format
-from streamlog.streams.tasks.disk import DiskEntries
+from streamlog.streams.tasks.disk import DiskEntries, DiskFile
+from streamlog.streams.tasks.stream_time import StreamTime
 
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
@@ -31,17 +34,17 @@ with_suffix = getattr(speedups, "with_suffix", None)
 
 
 class Change(NamedTuple):
-    """Some records of a changelog. timestamps: one for all, or one each."""
+    """Changelog records, with one timestamp for all of them or one for each."""
 
     keys: Bytes
     values: Bytes
     timestamps: int | list[int]
     start_ms: int | None = None
-    """In a checkpoint: of the window that all keys belong to, which do not tell it then."""
+    """In a checkpoint, the window that all keys belong to. The keys then have no window suffix."""
 
 
 def times_of(changes: Iterable[Change]) -> list[int]:
-    """The timestamp of each record."""
+    """Return the timestamp of each record."""
     times: list[int] = []
     for keys, _, timestamps, _ in changes:
         times += [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps
@@ -49,7 +52,7 @@ def times_of(changes: Iterable[Change]) -> list[int]:
 
 
 def joined_changes(changes: Iterable[Change]) -> Change:
-    """The records of several as one."""
+    """Concatenate changes."""
     some = list(changes)
     return Change(
         list(chain.from_iterable([change.keys for change in some])),
@@ -59,13 +62,12 @@ def joined_changes(changes: Iterable[Change]) -> Change:
 
 
 class Entries:
-    """Values by key."""
+    """Values by key, in memory."""
 
     __slots__ = ("committed", "pending", "newest_ms")
 
-    def __init__(self, committed: Any = None) -> None:
-        self.committed: Any = {} if committed is None else committed
-        """A dict, or on disk what does as much of one as is needed."""
+    def __init__(self) -> None:
+        self.committed: Any = {}
         self.pending: dict[bytes, Any] = {}
         self.newest_ms = -1
         """The highest timestamp of any change."""
@@ -74,7 +76,7 @@ class Entries:
         return len(self.committed)
 
     def get(self, key: bytes) -> Any:
-        """The value of a key, pending or committed; None if there is none."""
+        """Return a key's pending or committed value, or None."""
         pending = self.pending
         return pending[key] if key in pending else self.committed.get(key)
 
@@ -90,88 +92,178 @@ class Entries:
         values: Sequence[Any],
         newest_ms: int,
         by_key: Mapping[bytes, Any] | None = None,
+        encoded: Bytes | None = None,
     ) -> None:
-        """by_key: the same as a dict, where there is one: that is taken over at a third of the cost."""
+        """Add pending changes. `by_key` and `encoded` are optional, and are as in `Store.put`."""
         self.pending.update(zip(keys, values, strict=True) if by_key is None else by_key)
         self.newest_ms = max(self.newest_ms, newest_ms)
 
     def commit(self) -> None:
         pending, committed = self.pending, self.committed
-        if pending:
-            gone = [] if all(pending.values()) else [key for key, value in pending.items() if value is None]
-            if committed:
-                committed.update(pending)
-            else:
-                committed = self.committed = pending
-            for key in gone:
-                del committed[key]
-            self.pending = {}
+        if not pending:
+            return
+        if not _all_true(pending.values()):
+            for key in [key for key, value in pending.items() if value is None]:
+                del pending[key]
+                committed.pop(key, None)
+        if committed:
+            committed.update(pending)
+        else:
+            self.committed = pending
+        self.pending = {}
+
+    def release(self) -> None:
+        """Free the entries of a window that has expired."""
 
     def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
-        """Committed keys and values, so many at a time."""
-        committed = self.committed
-        if isinstance(committed, DiskEntries):
-            yield from committed.parts(count)
-            return
-        keys, values = iter(committed), iter(committed.values())
+        """Yield the committed keys and values, at most `count` at a time."""
+        keys, values = iter(self.committed), iter(self.committed.values())
         while some := list(islice(keys, count)):
             yield some, list(islice(values, count))
 
     def items(self) -> list[tuple[bytes, Any]]:
-        """All that is there, pending changes included."""
-        if not self.pending:
-            return list(self.committed.items())
-        return [
-            (key, value) for key, value in {**self.committed, **self.pending}.items() if value is not None
-        ]
+        """Return all keys and values, including pending changes."""
+        return list(self.scan() if self.pending else self.committed.items())
+
+    def scan(self) -> Iterator[tuple[bytes, Any]]:
+        """Iterate like `items`, without holding all values in memory. Finish before the next commit."""
+        pending = dict(self.pending)
+        for key, value in self.committed.items():
+            value = pending.pop(key, value)
+            if value is not None:
+                yield key, value
+        yield from ((key, value) for key, value in pending.items() if value is not None)
 
 
-class Store:
+def _all_true(values: Iterable[Any]) -> bool:
+    """Return True only if no value is None. This is faster than comparing each value."""
+    try:
+        return all(values)
+    except ValueError:  # a NumPy array has no truth value
+        return False
+
+
+class _EntriesOnDisk(Entries):
+    """Values by key, of which only the pending ones have to fit in memory."""
+
+    __slots__ = ("_format", "_encoded")
+
+    def __init__(self, file: DiskFile) -> None:
+        super().__init__()
+        self.committed, self._format = DiskEntries(file), file.format
+        self._encoded: dict[bytes, bytes | None] = {}
+
+    def get(self, key: bytes) -> Any:
+        return self.pending[key] if key in self.pending else self.committed.load(key)
+
+    def values_of(self, keys: Collection[bytes]) -> list[Any]:
+        return list(map(self.get, keys))
+
+    def put(
+        self,
+        keys: Sequence[bytes],
+        values: Sequence[Any],
+        newest_ms: int,
+        by_key: Mapping[bytes, Any] | None = None,
+        encoded: Bytes | None = None,
+    ) -> None:
+        if encoded is None:
+            encoded = self._format.encode(list(values))
+        self._encoded.update(zip(keys, encoded, strict=True))
+        super().put(keys, values, newest_ms, by_key)
+
+    def commit(self) -> None:
+        if self.pending:
+            self.committed.write(self.pending, self._encoded)
+            self.pending, self._encoded = {}, {}
+
+    def release(self) -> None:
+        self.committed.clear()
+
+    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
+        yield from self.committed.parts(count)
+
+
+class Store(StreamTime):
     """One store of one task."""
 
     def __init__(
         self, name: str, format: Format, keep_ms: int | None = None, disk: StateStore | None = None
     ) -> None:
-        """disk: where values lie that do not stay in memory."""
+        """Create an empty store.
+
+        Args:
+            name: The store's name.
+            format: The format of the values in its changelog or source topic.
+            keep_ms: For a windowed store, how long a window is retained after its start.
+            disk: Where to keep the values. By default they are in memory.
+        """
+        super().__init__()
         self.name = name
         self.format = format
         self.disk = disk
+        self._file = None if disk is None else DiskFile(disk, format.exact)
         self._keep_ms = keep_ms
-        """Of a store of windows: how long behind its start one is kept."""
         self.windows: dict[int, Entries] = {}
-        self.entries = self._new_entries(None)
-        """Of a store without windows."""
-        self.now_ms = -1
-        """Stream time, as committed."""
-        self.next_now_ms = -1
-        """Stream time within this step."""
+        self._starts: list[int] = []  # the sorted keys of `windows`
+        self._window_entries = 0
+        self.entries = self._new_entries()
+        """The entries of a store without windows."""
         self._changes: list[Change] = []
         self._changed: dict[int, Entries] = {}
+        self._timestamps: Entries | None = None
+
+    def keep_timestamps(self) -> None:
+        """Track the timestamp of each key, for `timestamp_of`. Call this before the store is restored."""
+        if self._file is None:
+            self._timestamps = Entries()
+        else:
+            file = DiskFile(self._file.disk, Format("int64", INT64))
+            file.numbers = self._file.numbers  # so that the sections of the two files are distinct
+            self._timestamps = _EntriesOnDisk(file)
+
+    def timestamp_of(self, key: bytes) -> int:
+        """Return the timestamp of a key's committed value, or -1 if it has none."""
+        assert self._timestamps is not None
+        timestamp: int = self._timestamps.committed.get(key, -1)
+        return timestamp
+
+    def _commit_timestamps(self, change: Change) -> None:
+        assert self._timestamps is not None
+        pairs = zip(change.values, times_of([change]), strict=True)
+        times = [None if value is None else time for value, time in pairs]
+        self._timestamps.put([key or b"" for key in change.keys], times, -1)
+        self._timestamps.commit()
 
     def __len__(self) -> int:
-        return len(self.entries) + sum(map(len, list(self.windows.values())))
+        return len(self.entries) + self._window_entries
 
-    def _new_entries(self, start_ms: int | None) -> Entries:
-        return Entries(None if self.disk is None else DiskEntries(self.disk, self.format, start_ms))
+    def _new_entries(self) -> Entries:
+        return Entries() if self._file is None else _EntriesOnDisk(self._file)
 
     @property
     def is_windowed(self) -> bool:
         return self._keep_ms is not None
 
     def at(self, start_ms: int | None) -> Entries:
-        """The entries of a window, or of the store where it has none."""
+        """Return the entries of a window, or those of a store without windows if `start_ms` is None."""
         if start_ms is None:
             return self.entries
         found = self.windows.get(start_ms)
-        if found is None:  # it belongs to the store once that is committed
+        if found is None:  # a new window becomes visible to other threads when it is committed
             found = self._changed.get(start_ms)
             if found is None:
-                found = self._changed[start_ms] = self._new_entries(start_ms)
+                found = self._changed[start_ms] = self._new_entries()
         return found
 
-    def starts(self) -> list[int]:
-        """The starts of all windows, those of this step included."""
-        return sorted({*self.windows, *(start for start in self._changed)})
+    def starts(self, first_ms: int, last_ms: int) -> list[int]:
+        """Return the sorted window starts from `first_ms` to `last_ms`, including those of the current batch."""
+        committed = self._starts[bisect_left(self._starts, first_ms) : bisect_right(self._starts, last_ms)]
+        return sorted({*committed, *(start for start in self._changed if first_ms <= start <= last_ms)})
+
+    def last_start(self) -> int | None:
+        """Return the start of the latest window, or None if there is none."""
+        return max([*self._starts[-1:], *self._changed], default=None)
 
     def put(
         self,
@@ -182,87 +274,111 @@ class Store:
         encoded: Bytes | None = None,
         by_key: Mapping[bytes, Any] | None = None,
     ) -> Change:
-        """Change keys, each at most once a call.
+        """Change keys, and return their changelog records.
 
-        encoded: the values as stored, where the caller has them. by_key: keys and values as a dict.
+        Args:
+            start_ms: The window, or None in a store without windows.
+            keys: The keys, each at most once.
+            values: The new values.
+            timestamps: One timestamp for all records, or one for each.
+            encoded: The values in the store's format, if the caller has them.
+            by_key: The keys and values as a dict, if the caller has one. It is copied at a third of the cost.
+
+        Raises:
+            SerializationError: A value cannot be stored.
         """
-        entries = self.at(start_ms)
-        newest_ms = timestamps if isinstance(timestamps, int) else max(timestamps)
-        entries.put(keys, values, newest_ms, by_key)
-        if start_ms is not None:
-            self._changed[start_ms] = entries
         if encoded is None:
             encoded = self.format.encode(values)
+        entries = self.at(start_ms)
+        newest_ms = timestamps if isinstance(timestamps, int) else max(timestamps)
+        entries.put(keys, values, newest_ms, by_key, encoded)
+        if start_ms is not None:
+            self._changed[start_ms] = entries
         change = Change(windowed_keys(keys, start_ms), encoded, timestamps)
         self._changes.append(change)
-        self.next_now_ms = max(self.next_now_ms, newest_ms)
+        self.observe(newest_ms)
         return change
 
     def changes(self) -> list[Change]:
-        """The records of the changelog that this step has made."""
+        """Return the changelog records of the current batch."""
         return self._changes
 
     def commit(self) -> None:
-        """What was pending is true now."""
+        """Commit the pending changes."""
         self.entries.commit()
+        self._commit_windows()
+        if self._timestamps is not None and self._changes:
+            self._commit_timestamps(joined_changes(self._changes))
+        self._changes = []
+        self.commit_time()
+
+    def _commit_windows(self) -> None:
         for start_ms, entries in self._changed.items():
+            before = len(entries)
             entries.commit()
-            self.windows[start_ms] = entries
-        self._changes, self._changed = [], {}
-        self.pass_time(self.next_now_ms)
+            self._window_entries += len(entries) - before
+            if start_ms not in self.windows:
+                self.windows[start_ms] = entries
+                insort(self._starts, start_ms)
+        self._changed = {}
+
+    def commit_time(self) -> None:
+        """Commit the stream time, and remove the windows whose retention has expired."""
+        super().commit_time()
+        if self._keep_ms is not None:
+            expired = bisect_right(self._starts, self.now_ms - self._keep_ms)
+            for start_ms in self._starts[:expired]:
+                entries = self.windows.pop(start_ms)
+                self._window_entries -= len(entries)
+                entries.release()
+            del self._starts[:expired]
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
-        """Take in records of the changelog, in their order."""
-        decoded = self.format.decode(values)
-        newest_ms = max(timestamps)
+        """Apply records from the changelog or a checkpoint, in their order."""
         if not self.is_windowed:
-            self.entries.put([key or b"" for key in keys], decoded, newest_ms)
-            self.entries.commit()
-        else:
-            windows = self.windows
-            for key, value, timestamp in zip(keys, decoded, timestamps, strict=True):
-                plain_key, start_ms = split_key(key or b"")
-                if start_ms not in windows:
-                    windows[start_ms] = self._new_entries(start_ms)
-                entries = windows[start_ms]
-                if value is None:
-                    entries.committed.pop(plain_key, None)
-                else:
-                    entries.committed[plain_key] = value
-                entries.newest_ms = max(entries.newest_ms, timestamp)
+            self.restore_decoded(keys, self.format.exact.decode(values), values, timestamps)
+            return
+        by_window: dict[int, list[tuple[bytes, bytes | None, int]]] = {}
+        for key, value, timestamp in zip(keys, values, timestamps, strict=True):
+            plain_key, start_ms = split_key(key or b"")
+            by_window.setdefault(start_ms, []).append((plain_key, value, timestamp))
+        for start_ms, records in by_window.items():
+            own_keys, own_values, times = map(list, zip(*records, strict=True))
+            self.restore_window(start_ms, own_keys, own_values, max(times))
+        self.pass_time(max(timestamps))
+
+    def restore_decoded(
+        self, keys: Sequence[bytes | None], values: list[Any], encoded: Bytes, timestamps: Sequence[int]
+    ) -> None:
+        """Apply records that are already decoded to a store without windows."""
+        newest_ms = max(timestamps)
+        self.entries.put([key or b"" for key in keys], values, newest_ms, encoded=encoded)
+        self.entries.commit()
+        if self._timestamps is not None:
+            self._commit_timestamps(Change(list(keys), encoded, list(timestamps)))
         self.pass_time(newest_ms)
 
-    def pass_time(self, now_ms: int) -> None:
-        """Between two steps: stream time is that now."""
-        self.now_ms = self.next_now_ms = max(self.now_ms, now_ms)
-        if self._keep_ms is not None:
-            for start_ms in [start for start in self.windows if start + self._keep_ms <= self.now_ms]:
-                gone = self.windows.pop(start_ms)
-                if self.disk is not None:
-                    gone.committed.clear()
+    def restore_window(self, start_ms: int, keys: list[Any], values: Bytes, newest_ms: int) -> None:
+        """Apply records of one window. Their keys have no window suffix."""
+        entries = self._changed[start_ms] = self.at(start_ms)
+        entries.put(keys, self.format.exact.decode(values), newest_ms, encoded=values)
+        self._commit_windows()
 
     def records(self, count: int) -> Iterator[Change]:
-        """All that is committed, for a checkpoint, at most so many keys at a time."""
+        """Yield all committed entries for a checkpoint, at most `count` at a time."""
         for start_ms, entries in [(None, self.entries), *self.windows.items()]:
             for keys, values in entries.parts(count):
-                yield Change(keys, self.format.encode(values), entries.newest_ms, start_ms)
-
-    def restore_window(self, start_ms: int, keys: Bytes, values: Bytes, newest_ms: int) -> None:
-        """Take in keys of one window from a checkpoint."""
-        if start_ms not in self.windows:
-            self.windows[start_ms] = self._new_entries(start_ms)
-        entries = self.windows[start_ms]
-        entries.committed.update(zip(keys, self.format.decode(values), strict=True))
-        entries.newest_ms = newest_ms
+                times = entries.newest_ms if self._timestamps is None else list(map(self.timestamp_of, keys))
+                yield Change(keys, self.format.exact.encode(values), times, start_ms)
 
 
 def windowed_keys(keys: list[Any], start_ms: int | None) -> list[Any]:
-    """How keys of a window are written: `/cart@1700000000000`."""
+    """Append a window's start to keys, as in `/cart@1700000000000`."""
     if start_ms is None:
         return keys
     mark = b"@%d" % start_ms
-    made: list[Any] | None = None if with_suffix is None else with_suffix(keys, mark)
-    return [key + mark for key in keys] if made is None else made
+    suffixed: list[Any] | None = None if with_suffix is None else with_suffix(keys, mark)
+    return [key + mark for key in keys] if suffixed is None else suffixed
 
 
 def windowed_key(key: bytes, start_ms: int) -> bytes:
@@ -270,6 +386,6 @@ def windowed_key(key: bytes, start_ms: int) -> bytes:
 
 
 def split_key(key: bytes) -> tuple[bytes, int]:
-    """A key and the start of its window, of a key as `windowed_key` makes it."""
+    """Split the result of `windowed_key` into the key and the window's start."""
     plain, _, start_ms = key.rpartition(WINDOW_MARK)
     return plain, int(start_ms)

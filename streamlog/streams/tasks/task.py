@@ -1,9 +1,9 @@
-"""A task: one partition number of a subtopology, its stores, and one step of it.
+"""A task: the steps and stores of one subtopology for one partition number.
 
-    rows of each source --nodes, in their order--> sends (outputs, moves) + pending changes of the stores
+    rows of each source --steps, in order--> records to send + pending changes of the stores
 
-A step has no effect but these two. `engine.py` puts them into one transaction. If that does not end well, the task is
-of no use any more.
+A batch has no other effects, and the engine commits both in one transaction. If that fails, the task is
+discarded.
 """
 
 from __future__ import annotations
@@ -12,44 +12,51 @@ import gc
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from streamlog.speedups import speedups
+from streamlog._native import speedups
+from streamlog.record import TopicPartition
 from streamlog.streams.rows.faults import Faults
 from streamlog.streams.rows.formats import Bytes
 from streamlog.streams.rows.rows import Rows, joined
-from streamlog.streams.rows.topology import Move, Node, Operate, StoreSpec, Subtopology, handed_on
+from streamlog.streams.rows.topology import Move, Node, Operate, Source, StoreSpec, Subtopology, handed_on
 from streamlog.streams.rows.windows import TimeWindows
-from streamlog.streams.tasks.intake import Origin
+from streamlog.streams.tasks.intake import Origin, Taken
+from streamlog.streams.tasks.key_window_store import KeyWindowStore
+from streamlog.streams.tasks.reordering import with_sort_times
 from streamlog.streams.tasks.store import Change, Store, joined_changes
+from streamlog.streams.tasks.stream_time import StreamTime
+from streamlog.streams.tasks.task_time import TaskTime, Tracked
 
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
+    from streamlog.record import Headers
+    from streamlog.streams.rows.timing import Timing
     from streamlog.streams.steps.processing import Timer
     from streamlog.streams.tasks.checkpoint import Fold
 
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
-"""Changes of fewer are joined, which costs less than to send each."""
+"""Changes with fewer records are concatenated, which is faster than sending each one."""
 YOUNG_OBJECTS: Final = 50_000
-"""A long step looks for cyclic garbage after so many new objects: by default Python does after 700, most of them values
-that are still needed.
-"""
+"""The garbage collector's threshold during a large batch, most of whose new objects are still in use."""
 
 
 class Send(NamedTuple):
-    """Records to write. partition: None = by their keys."""
+    """Records to write. Without a partition, the partitioner chooses one for each key."""
 
     topic: str
     keys: list[bytes | None]
     values: Bytes
     timestamps: int | list[int]
-    """One for all, or one each."""
+    """One timestamp for all records, or one for each."""
     partition: int | None = None
+    headers: Sequence[Headers] | None = None
 
 
 def written(changes: Sequence[Change], topic: str, partition: int | None = None) -> list[Send]:
-    """Changes of a store as they are sent, in their order: small ones together."""
+    """Convert a store's changes to records to send, in order."""
     if len(changes) > 1:
         runs = groupby(changes, lambda change: len(change.keys) < SMALL_RECORDS)
         changes = [one for is_small, run in runs for one in ([joined_changes(run)] if is_small else run)]
@@ -58,37 +65,55 @@ def written(changes: Sequence[Change], topic: str, partition: int | None = None)
     ]
 
 
+def new_store(spec: StoreSpec, open_disk: Callable[[], StateStore] | None) -> Any:
+    """Create an empty store for one partition."""
+    if spec.make is not None:
+        return spec.make()
+    disk = None if open_disk is None else open_disk()
+    if spec.windows is None or isinstance(spec.windows, TimeWindows):
+        return Store(spec.name, spec.format, spec.keep_ms, disk)
+    return KeyWindowStore(spec, disk)
+
+
 class Task:
-    """What runs the nodes of one subtopology for one partition."""
+    """Runs the steps of one subtopology for one partition number.
+
+    Attributes:
+        globals: The stores of the global tables, by topic.
+        stores: The task's stores by name. Each has at least `changes`, `commit` and `restore`.
+        folds: How far each store has followed its changelog.
+        sends: The output of the current batch.
+        time: The stream times that have watermarks, or that are committed with the offsets.
+        wall_ms: The wall-clock time of the current batch.
+        stream_ms: The highest event time that has been read.
+        committed_ms: The same before the current batch.
+        last_order: The position of the current batch's last record.
+    """
 
     def __init__(
         self,
         plan: Subtopology,
         partition: int,
         faults: Faults,
-        shared: Mapping[str, Store] | None = None,
-        open_disk: Callable[[], StateStore] | None = None,
+        shared: Mapping[str, Store] | None,
+        open_disk: Callable[[], StateStore] | None,
+        timing: Timing,
+        timed: Callable[[Task, Node, Operate], Operate],
     ) -> None:
-        """shared: the stores of global tables, by topic."""
         self.plan = plan
         self.partition = partition
         self.faults = faults
         self.globals = shared or {}
         self._open_disk = open_disk
+        self._timing = timing
         self.stores: dict[str, Any] = {}
-        """`Store`s, and others that can do what `engine.py` asks of one: changes, commit, restore."""
         self.folds: dict[str, Fold] = {}
-        """How far the stores have followed their logs."""
         self.sends: list[Send] = []
         self.origin = Origin(())
+        self.time = TaskTime()
         self.wall_ms = 0
-        """The wall clock, as of this step."""
-        self.stream_ms = -1
-        """The highest timestamp read."""
-        self.committed_ms = -1
-        """The same before this step."""
+        self.stream_ms = self.committed_ms = -1
         self.last_order = 0
-        """The place of the last row of this step."""
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
         self._at = 0
@@ -99,15 +124,54 @@ class Task:
             parents = [] if is_source else [numbers[parent] for parent in node.parents]
             operate = node.receive(self) if is_source and isinstance(node, Move) else node.open(self)
             self._steps.append((operate, parents, node.ticks))
+            if node.store is not None and node.has_stream_time and timing.lineages[node].has_watermark:
+                self.track_time(node.store.name, self.store(node.store), node)
         self._plan_chunks()
         self._moves = [
-            (numbers[move.parents[0]], move.send(self, topic))
-            for move, topic in plan.sends.items()
-            if isinstance(move, Move)
+            (numbers[move.parents[0]], self._writer(move, topic)) for move, topic in plan.sends.items()
         ]
+        self._measure(timed)
+
+    def _measure(self, timed: Callable[[Task, Node, Operate], Operate]) -> None:
+        """Wrap all operators for the report. Call this last, because the wrappers hide their attributes."""
+        nodes = self.plan.nodes
+        for number, (operate, parents, ticks) in enumerate(self._steps):
+            self._steps[number] = timed(self, nodes[number], operate), parents, ticks
+        for number, (gatherer, parent) in self._gatherers.items():
+            add, take = timed(self, nodes[number], gatherer.add), timed(self, nodes[number], gatherer.take)
+            self._gatherers[number] = SimpleNamespace(add=add, take=take), parent
+        for index, (move, (parent, send)) in enumerate(zip(self.plan.sends, self._moves, strict=True)):
+            self._moves[index] = parent, timed(self, move, send)
+
+    def track_time(self, name: str, time: StreamTime, node: Node) -> Tracked:
+        """Apply a step's watermark to a stream time, and commit that time with the offsets."""
+        return self.time.track(name, time, self._timing.lineages[node], node in self._timing.holding)
+
+    def _writer(self, move: Move, topic: str) -> Operate:
+        """Return a function that writes rows to a repartition topic, with what its readers need for time."""
+        send, timing, time = move.send(self, topic), self._timing, self.time
+        lineage, _ = timing.senders[topic]
+        channel = None
+        if topic in timing.watermarked:
+            channel = time.track(topic, StreamTime(), lineage, move in timing.holding)
+
+        def write(rows: Any) -> None:
+            send(rows)
+            timestamps, headers = self.sends[-1].timestamps, self.sends[-1].headers
+            assert isinstance(timestamps, list)
+            if channel is not None and timestamps:
+                channel.time.observe(max(timestamps))
+                channel.active_ms = self.wall_ms
+            if topic in timing.ordered and timestamps:
+                first_ms = max(time.committed_input_ms.get(name, -1) for name in lineage.topics)
+                last_ms = max(time.input_ms.get(name, -1) for name in lineage.topics)
+                headers = with_sort_times(timestamps, headers, first_ms, last_ms)
+                self.sends[-1] = self.sends[-1]._replace(headers=headers)
+
+        return write
 
     def _plan_chunks(self) -> None:
-        """Which nodes may work on parts of a step, and what they need and give as a whole."""
+        """Determine which steps can process a batch in chunks."""
         plan, numbers = self.plan, self._numbers
         first: set[int] = set()
         for number in reversed(range(len(plan.nodes))):
@@ -117,7 +181,7 @@ class Task:
             elif plan.nodes[number].is_by_row and plan.nodes[number].kind != "merge":
                 first.update(parents[1:])
         self._first = sorted(first)
-        """What has to be known as a whole before chunks begin: tables that rows are joined with."""
+        """The steps that must finish before the first chunk: the tables that rows are joined with."""
         by_row: set[int] = set()
         for number, node in enumerate(plan.nodes):
             if node.is_by_row and number not in first:
@@ -127,17 +191,17 @@ class Task:
                 ):
                     by_row.add(number)
         self._by_row = sorted(by_row)
-        """Nodes that may run in chunks."""
+        """The steps that can run in chunks."""
         self._gains_by_chunks = speedups is None or any(
             self._steps[number][0] is not handed_on for number in by_row
         )
-        """The compiled part shares rows out to windows as fast in one go."""
+        """If only windows follow the sources, the C extension is just as fast without chunks."""
         self._gatherers: dict[int, tuple[Any, int]] = {
             number: (operate, parents[0])
             for number, (operate, parents, _) in enumerate(self._steps)
             if hasattr(operate, "take") and by_row.issuperset(parents)
         }
-        """Nodes behind them that gather chunks, and whose."""
+        """The steps that accumulate chunks, each with its parent."""
         self._handed_over = {
             parent
             for number, (_, parents, _) in enumerate(self._steps)
@@ -145,35 +209,70 @@ class Task:
             for parent in parents
             if parent in by_row
         } | {numbers[move.parents[0]] for move in plan.sends if numbers[move.parents[0]] in by_row}
-        """Nodes whose rows somebody needs as a whole."""
+        """The steps whose chunks must be concatenated for a later step."""
 
     def __repr__(self) -> str:
         return f"<Task {self.plan.number}_{self.partition}>"
 
     @property
     def step_name(self) -> str:
-        """The step that was at work last."""
+        """The description of the step that ran last."""
         return repr(self.plan.nodes[self._at])
 
     def store(self, spec: StoreSpec) -> Any:
-        """The store of a node, made at the first call."""
+        """Return a step's store, creating it on the first call."""
         if spec.name not in self.stores:
-            keep_ms = spec.windows.keep_ms if isinstance(spec.windows, TimeWindows) else None
-            disk = None if self._open_disk is None or spec.make is not None else self._open_disk()
-            made = Store(spec.name, spec.format, keep_ms, disk) if spec.make is None else spec.make()
-            self.stores[spec.name] = made
+            self.stores[spec.name] = new_store(spec, self._open_disk)
         return self.stores[spec.name]
 
-    def run(self, given: dict[Node, Rows], origin: Origin, wall_ms: int) -> None:
-        """One step: the rows that each source has read.
+    def rows_of(self, parts: Sequence[Taken], wall_ms: int) -> dict[Node, Rows]:
+        """Return the rows of each source, after applying the error policy to records that cannot be used."""
+        given: dict[Node, Rows] = {}
+        for columns, order, newest_ms, event_times in parts:
+            tp = TopicPartition(columns.topic, columns.partition)
+            headers = columns.headers if columns.headers is not None and any(columns.headers) else None
+            rows = Rows(
+                columns.keys or [],
+                None,
+                columns.values or [],
+                columns.timestamps or [],
+                order,
+                newest_ms=newest_ms if event_times is None else None,
+                headers=headers,
+            )
+            judged: set[int] = set()
+            for offset in columns.offsets if self.faults.culprits else ():
+                if (culprit := self.faults.culprits.get((tp, offset))) is not None:
+                    self.faults.judge(tp, offset, *culprit)
+                    judged.add(offset)
+            culprits = frozenset(judged)
+            for node in self.plan.sources[columns.topic]:
+                own, skipped = rows, culprits
+                if isinstance(node, Source) and (rule := node.time_rule) is not None:
+                    is_extracted = event_times is not None and rule == self._timing.rules[columns.topic]
+                    times, errors = (
+                        event_times if event_times and is_extracted else rule.extract(columns, wall_ms)
+                    )
+                    for offset in sorted(errors.keys() - judged):
+                        self.faults.judge(tp, offset, errors[offset], str(node))
+                        judged.add(offset)
+                    own, skipped = rows.with_timestamps(times), culprits.union(errors)
+                if skipped:
+                    own = own.where([offset not in skipped for offset in columns.offsets])
+                if len(own):
+                    given[node] = own
+        return given
 
-        Long ones go through the steps that look at nothing but the rows (`Node.is_by_row`) in chunks, since values that
-        fit into the processor's cache are worked on several times as fast; the rest gets all of it at once.
+    def run(self, given: dict[Node, Rows], parts: Sequence[Taken], wall_ms: int) -> None:
+        """Process one batch, given as the rows of each source and the records that they come from.
+
+        A large batch passes through the steps with `Node.is_by_row` in chunks, because values that fit into
+        the CPU cache are processed several times faster. The other steps get the whole batch.
         """
-        self.origin, self.wall_ms = origin, wall_ms
+        self.origin, self.wall_ms, self.last_order = Origin(parts), wall_ms, 0
         for rows in given.values():
             self.stream_ms = max(self.stream_ms, rows.newest_ms)
-            self.last_order = rows.order[-1]
+            self.last_order = max(self.last_order, rows.order[-1])
         results: list[Any] = [None] * len(self._steps)
         for node, rows in given.items():
             results[self._numbers[node]] = rows
@@ -185,9 +284,10 @@ class Task:
         for number, send in self._moves:
             if results[number] is not None and len(results[number]):
                 send(results[number])
+        self.time.catch_up()
 
     def _run(self, numbers: Iterable[int], results: list[Any]) -> None:
-        """Run some nodes; their results join those that are there."""
+        """Run some steps, and put their output into `results`."""
         for number in numbers:
             operate, parents, ticks = self._steps[number]
             if len(parents) > 1:
@@ -231,11 +331,9 @@ class Task:
         self._run([number for number in range(len(results)) if number not in done], results)
 
     def is_due(self, wall_ms: int) -> bool:
-        """Whether a timer has something to do."""
-        due = [
-            timer.is_due(wall_ms) for timer in self.timers
-        ]  # each has to be asked: its first interval begins then
-        return True in due
+        """Return whether a timer or a watermark gives the task work, even without records."""
+        due = [timer.is_due(wall_ms) for timer in self.timers]  # a timer starts when it is first checked
+        return True in due or self.time.is_due
 
     def commit(self) -> None:
         self.sends, self.committed_ms = [], self.stream_ms
@@ -243,22 +341,23 @@ class Task:
             store.commit()
         for timer in self.timers:
             timer.commit()
+        self.time.commit()
 
     def judge(self, place: int, error: Exception, step: object) -> None:
-        """A row that a step could not deal with. Returns if the program goes on without it."""
+        """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""
         partition, offset = self.origin(place)
         self.faults.judge(partition, offset, error, str(step))
 
 
 @contextmanager
 def _rare_collections() -> Iterator[None]:
-    """Whoever finds the threshold raised already leaves it to the one who did."""
+    """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
     young, *older = gc.get_threshold()
-    is_ours = 0 < young < YOUNG_OBJECTS
-    if is_ours:
+    is_raised_here = 0 < young < YOUNG_OBJECTS
+    if is_raised_here:
         gc.set_threshold(YOUNG_OBJECTS, *older)
     try:
         yield
     finally:
-        if is_ours:
+        if is_raised_here:
             gc.set_threshold(young, *older)

@@ -1,18 +1,19 @@
-"""Trimming: the topics of an application hold what it may still need, whatever its age, and no more.
+"""Delete records that an application no longer needs from its internal topics.
 
-    moves        |gone|committed position ----->      as Kafka Streams deletes what it has moved
-    changelogs   |gone|young enough by stream time ----->     of windows, and of what waits in joins
+    repartition topics                         records below the committed offset, as in Kafka Streams
+    changelogs of windows and stream joins     records whose retention has expired in stream time
 
-Other changelogs are compacted. None of these topics has a retention time: records of last year count as well. The topics
-that others write to do, so who reads old records there is warned.
+Other changelogs are only compacted. No internal topic has a retention time, because an application may be
+processing old records. Input topics usually have one, so `AgeWatch` warns if it could delete needed records.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.durations import shown_ms
-from streamlog.errors import StreamlogError
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.config.durations import format_duration
+from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
 
@@ -24,79 +25,88 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.checkpoint import Fold
 
 EVERY_MS: Final = 30_000
-"""Kafka Streams' repartition.purge.interval.ms."""
+"""The interval between deletions, like Kafka Streams' repartition.purge.interval.ms."""
 
 
 class Trimming:
-    """What one application gives up, from time to time and when it ends."""
+    """The trimming of one application's internal topics, which runs periodically and at shutdown."""
 
     def __init__(self, cluster: Cluster, moves: Iterable[str]) -> None:
-        """moves: the topics through which records move between partitions."""
-        self._cluster, self._moves = cluster, frozenset(moves)
+        """Prepare to trim. `moves` holds the names of the repartition topics."""
+        self._cluster, self._repartition_topics = cluster, frozenset(moves)
         self._due_ms: int | None = None
-        self._cut: dict[TopicPartition, int] = {}
+        self._deleted_before: dict[TopicPartition, int] = {}
 
     def is_due(self, now_ms: int) -> bool:
+        """Return whether `trim` should be called. The first call starts the interval."""
         if self._due_ms is None:
             self._due_ms = now_ms + EVERY_MS
         return self._due_ms <= now_ms
 
     def trim(self, now_ms: int, positions: Mapping[TopicPartition, int], folds: Iterable[Fold]) -> None:
-        """Delete what nobody needs any more. positions: what is committed."""
+        """Delete the records that are no longer needed. `positions` holds the committed offsets."""
         self._due_ms = now_ms + EVERY_MS
         for place, offset in positions.items():
-            if place.topic in self._moves:
+            if place.topic in self._repartition_topics:
                 self._delete(place, offset)
         for fold in folds:
             if fold.spec.keep_ms is not None and fold.spec.source_topic is None:
                 self._delete(fold.place, fold.expired_offset())
 
     def _delete(self, place: TopicPartition, before_offset: int) -> None:
-        if before_offset <= self._cut.get(place, 0):
+        if before_offset <= self._deleted_before.get(place, 0):
             return
         try:
             self._cluster.topic(place.topic)[place.partition].delete_records(before_offset)
-            self._cut[place] = before_offset
-        except StreamlogError as error:  # next time, then
+            self._deleted_before[place] = before_offset
+        except StreamlogError as error:  # the next call retries
             Logger("streamlog.streams").log(
-                INFO, "%s still holds what is not needed below %d: %s", place, before_offset, error
+                WARNING if isinstance(error, AuthorizationError) else INFO,
+                "could not delete the records of %s below offset %d: %s",
+                place,
+                before_offset,
+                error,
             )
 
 
 class AgeWatch:
-    """Warns of topics that may delete what the application still needs."""
+    """A check that warns, once per topic, if retention may delete records that the application needs."""
 
     def __init__(self, program: Program, cluster: Cluster) -> None:
         self._name, self._cluster = program.name, cluster
         self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
-        self._told: set[str] = set()
+        self._warned: set[str] = set()
 
     def look(self, place: TopicPartition, timestamp: int, now_ms: int) -> None:
-        """timestamp: of the first record that was read of a partition."""
+        """Check a partition, given the timestamp of the first record that was read from it."""
         topic = place.topic
-        if topic in self._told:
+        if topic in self._warned:
             return
-        config = self._cluster.topic(topic).config
+        config = readable_config(self._cluster, topic)
+        if not config:
+            return
         retention_ms, policy = int(config["retention.ms"]), config["cleanup.policy"]
         if "delete" not in policy or retention_ms < 0:
             return
         if topic in self._tables and "compact" not in policy:
             self._warn(
                 topic,
-                "reads %r as a table, and that deletes its records after %s (retention.ms): such rows are gone after a "
-                "restart. cluster.topic(%r).alter_config(cleanup_policy='compact') keeps the latest of each key",
+                "reads %r as a table, but the topic deletes records after %s (retention.ms), so those rows "
+                "will be missing after a restart. To keep the latest record of each key, call "
+                "cluster.topic(%r).alter_config(cleanup_policy='compact')",
                 retention_ms,
             )
         elif now_ms - timestamp > retention_ms:
             self._warn(
                 topic,
-                "reads records of %r that are older than the topic keeps them, %s (retention.ms): they may be deleted "
-                "before they are read. cluster.topic(%r).alter_config(retention_ms=-1) keeps them",
+                "reads records of %r that are older than its retention time of %s (retention.ms), so some "
+                "may be deleted before they are read. To keep them, call "
+                "cluster.topic(%r).alter_config(retention_ms=-1)",
                 retention_ms,
             )
 
     def _warn(self, topic: str, text: str, retention_ms: int) -> None:
-        self._told.add(topic)
+        self._warned.add(topic)
         Logger("streamlog.streams").log(
-            WARNING, f"application %r {text}", self._name, topic, shown_ms(retention_ms), topic
+            WARNING, f"application %r {text}", self._name, topic, format_duration(retention_ms), topic
         )

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.controller.metadata import (
     CHECKPOINT_EVERY_BYTES,
     IMAGE_KIND,
@@ -16,10 +17,10 @@ from streamlog.broker.controller.metadata import (
     AppendMetadata,
     MetadataLog,
 )
-from streamlog.broker.readonly.stores import load_image
-from streamlog.broker.readonly.verification import verify_directory
 from streamlog.broker.requests import api
-from streamlog.client.cluster.internals import backend_of, brokers_of
+from streamlog.client.cluster.internals import backend_of
+from streamlog.cluster.readonly.stores import load_image
+from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.core.cluster.cluster_image import BrokerRegistered, ClusterImage, ControllerElected
 from streamlog.errors import (
     CorruptStoreError,
@@ -39,7 +40,7 @@ Open = Callable[[], MetadataLog]
 
 @pytest.fixture
 def reopen(tmp_path: Path) -> Iterator[Open]:
-    """Open the same metadata log; what was opened before loses everything it had not stored, as in a crash."""
+    """Return a function that reopens the metadata log, discarding unstored state as a crash would."""
     environments: list[Environment] = []
 
     def opening() -> MetadataLog:
@@ -84,7 +85,7 @@ def test_the_image_is_the_fold_of_the_log_with_or_without_its_checkpoint(reopen:
     assert (loaded.image.checkpoint(), loaded.state.log_end_offset) == (before, end)
 
 
-def test_records_behind_the_checkpoint_are_folded_over_it(reopen: Open) -> None:
+def test_records_after_the_checkpoint_are_replayed_on_top_of_it(reopen: Open) -> None:
     metadata = started(reopen)
     change_topics(metadata)
     metadata.save_checkpoint()
@@ -93,7 +94,7 @@ def test_records_behind_the_checkpoint_are_folded_over_it(reopen: Open) -> None:
     again = reopen()
     assert again.image.checkpoint() == before
     assert sorted(again.image.topics) == ["kept", "later"]
-    assert len(again.image.topic("later").partitions) == 2  # the default count
+    assert len(again.image.topic("later").partitions) == 2  # the default partition count
 
 
 @pytest.mark.parametrize(
@@ -105,7 +106,7 @@ def test_records_behind_the_checkpoint_are_folded_over_it(reopen: Open) -> None:
         (4, 3, NotControllerError),
     ],
 )
-def test_a_deposed_or_outrun_controller_changes_nothing(
+def test_append_with_a_wrong_controller_epoch_or_offset_is_rejected(
     reopen: Open, controller_epoch: int, expected_offset: int, refusal: type[Exception]
 ) -> None:
     metadata = started(reopen)
@@ -131,7 +132,7 @@ def test_each_decision_sees_the_ones_before_it_in_the_inbox(reopen: Open) -> Non
     assert len(log_ids) == len(set(log_ids))
 
 
-def test_a_dropped_turn_leaves_the_image_as_it_was(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_turn_leaves_the_image_unchanged(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
     metadata = started(reopen)
     image, state = metadata.image.checkpoint(), metadata.state
 
@@ -161,7 +162,7 @@ def test_log_ids_are_never_used_twice(reopen: Open) -> None:
         metadata = reopen()
 
 
-def test_an_image_that_cannot_be_read_is_done_without(reopen: Open) -> None:
+def test_unreadable_image_checkpoint_is_ignored(reopen: Open) -> None:
     metadata = started(reopen)
     change_topics(metadata)
     metadata.save_checkpoint()
@@ -179,7 +180,7 @@ def test_an_image_that_cannot_be_read_is_done_without(reopen: Open) -> None:
     ("value", "error"),
     [(msgspec.msgpack.encode(["cheese", 1]), UnsupportedFormatError), (b"\x92", CorruptStoreError)],
 )
-def test_a_record_of_a_newer_version_or_none_at_all(
+def test_unknown_or_malformed_metadata_record_fails_the_load(
     reopen: Open, value: bytes, error: type[Exception]
 ) -> None:
     metadata = started(reopen)
@@ -209,7 +210,9 @@ def test_a_record_of_a_newer_version_or_none_at_all(
         reopen()
 
 
-def test_the_image_is_saved_every_so_many_records(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_image_is_checkpointed_after_a_fixed_number_of_records(
+    reopen: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("streamlog.broker.controller.metadata.CHECKPOINT_EVERY_RECORDS", 4)
     metadata = started(reopen)
     metadata.call(api.CreateTopic("a"))
@@ -223,8 +226,8 @@ def test_the_image_is_saved_every_so_many_records(reopen: Open, monkeypatch: pyt
     assert sorted(reopen().image.topics) == ["a", "b"]
 
 
-def test_an_opening_folds_little_however_many_there_were_before(tmp_path: Path) -> None:
-    """Each writes new terms for all partitions: one record, but a large one."""
+def test_replay_at_open_stays_small_after_many_openings(tmp_path: Path) -> None:
+    """Each opening writes new leader epochs for all partitions in a single large record."""
     with streamlog.open(tmp_path / "c", brokers=2, sync="off") as cluster:
         cluster.create_topic("t", partitions=400, replication_factor=2)
     folded = []
@@ -235,7 +238,7 @@ def test_an_opening_folds_little_however_many_there_were_before(tmp_path: Path) 
     assert max(folded) < 3 * min(folded) + CHECKPOINT_EVERY_BYTES // 8, folded
 
 
-def test_a_long_history_is_replaced_by_what_came_of_it(
+def test_long_history_is_replaced_by_a_snapshot_of_the_image(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("streamlog.broker.controller.metadata.HISTORY_BYTES_MAX", 5_000)
@@ -266,8 +269,8 @@ def test_a_long_history_is_replaced_by_what_came_of_it(
     assert dropped > 1 and max(sizes) < 10_000, (dropped, sizes)
 
 
-def test_replacing_the_history_again_changes_nothing(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An interrupt may come between the commit and what is made of it; closing again goes on."""
+def test_replacing_the_history_is_idempotent(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An interrupt can arrive between the commit and the in-memory update, and close is then repeated."""
     monkeypatch.setattr("streamlog.broker.controller.metadata.HISTORY_BYTES_MAX", 0)
     metadata = started(reopen)
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Commits of offsets, as the coordinator decides them: what is stored, refused, and left by an interrupt."""
+"""Offset commits in the coordinator: what is stored, what is rejected, and the effect of interrupts."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
-from streamlog.clock import ManualClock
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.group import group_events as events
 from streamlog.errors import IllegalGenerationError, StoreFullError, UnknownMemberIdError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.storage import log
 from tests.broker.builders import in_thread, opened
 from tests.broker.interrupting import count_places, interrupted_at, places
@@ -58,7 +58,7 @@ def test_a_commit_survives_reopening(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_what_is_refused_is_named_and_the_rest_is_stored(tmp_path: Path) -> None:
+def test_invalid_offsets_are_reported_and_the_valid_ones_are_stored(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 2, 1, {})
@@ -68,7 +68,7 @@ def test_what_is_refused_is_named_and_the_rest_is_stored(tmp_path: Path) -> None
         errors = cluster.call_group(
             "g", events.OffsetCommit(token=0, offsets={T1: OffsetAndMetadata(1, "m" * 5_000)})
         ).errors
-        assert "characters of metadata" in str(errors[T1])
+        assert "the offset metadata has" in str(errors[T1])
         assert committed(cluster) == {T0: 2}
         joined = member(cluster)
         with pytest.raises(UnknownMemberIdError):
@@ -82,7 +82,7 @@ def test_what_is_refused_is_named_and_the_rest_is_stored(tmp_path: Path) -> None
         cluster.close()
 
 
-def test_a_commit_is_a_sign_of_life(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_extends_the_session_of_the_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)
     clock = ManualClock(1_000_000)
     cluster = opened(tmp_path, ThreadedRuntime(clock))
@@ -97,7 +97,7 @@ def test_a_commit_is_a_sign_of_life(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         cluster.close()
 
 
-def test_the_topic_as_it_is_now_is_stored_beside(tmp_path: Path) -> None:
+def test_committed_offsets_do_not_carry_over_to_a_recreated_topic(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 2, 1, {})
@@ -112,7 +112,7 @@ def test_the_topic_as_it_is_now_is_stored_beside(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_a_store_that_is_full_is_told_and_nothing_is_kept(
+def test_commit_to_a_full_store_raises_and_stores_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = opened(tmp_path)
@@ -161,10 +161,10 @@ def swept(path: Path, count: int) -> None:
         cluster.close()
 
 
-def test_an_interrupt_keeps_the_commit_whole(tmp_path: Path) -> None:
+def test_commit_is_atomic_under_sampled_interrupts(tmp_path: Path) -> None:
     swept(tmp_path, 60)
 
 
 @pytest.mark.long
-def test_an_interrupt_anywhere_keeps_the_commit_whole(tmp_path: Path) -> None:
+def test_commit_is_atomic_under_an_interrupt_at_every_point(tmp_path: Path) -> None:
     swept(tmp_path, 1_000_000)

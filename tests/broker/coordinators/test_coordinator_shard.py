@@ -1,4 +1,4 @@
-"""What a machine says is told once its records are replicated, and never taken back."""
+"""A machine's state becomes visible only once its records are replicated, and is never rolled back."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.coordinator_shard import HostedMachine
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import TopicPartition
 from streamlog.testing import Simulation
@@ -19,7 +19,7 @@ T0, T1 = TopicPartition("t", 0), TopicPartition("t", 1)
 
 
 class Number:
-    """A machine that knows a number."""
+    """A machine whose state is one number."""
 
     def __init__(self, value: int = 0) -> None:
         self.value = value
@@ -29,14 +29,14 @@ class Number:
 
 
 def hosted() -> tuple[HostedMachine, Any]:
-    """A machine, and what its partition says."""
+    """Return a hosted machine and the state of its partition."""
     state = SimpleNamespace(high_watermark=0)
     shard: Any = SimpleNamespace(partition=SimpleNamespace(state=state))
     return HostedMachine("n", Number(), shard), state
 
 
 def write(one: HostedMachine, value: int, end_offset: int) -> None:
-    for _ in range(2):  # an effect may run again
+    for _ in range(2):  # an effect may be run twice
         one.note_unreplicated(end_offset)
         one.machine.value = value
 
@@ -46,14 +46,14 @@ def told(one: HostedMachine, state: Any, high_watermark: int) -> int:
     return one.replicated(lambda machine: machine.value)
 
 
-def test_what_was_there_before_counts_until_the_record_is_replicated() -> None:
+def test_previous_state_is_visible_until_the_record_is_replicated() -> None:
     one, state = hosted()
     for value, end_offset in ((5, 1), (7, 2), (9, 4)):
         write(one, value, end_offset)
     assert [told(one, state, mark) for mark in range(5)] == [0, 5, 7, 7, 9]
 
 
-def test_what_is_replicated_is_forgotten_with_the_next_record() -> None:
+def test_superseded_states_are_freed_at_the_next_record() -> None:
     one, state = hosted()
     for number in range(100):
         state.high_watermark = number
@@ -63,7 +63,7 @@ def test_what_is_replicated_is_forgotten_with_the_next_record() -> None:
     assert told(one, state, 99) == 98 and told(one, state, 100) == 99
 
 
-def test_a_leader_that_is_cut_off_tells_nobody_what_it_alone_has() -> None:
+def test_isolated_leader_does_not_expose_unreplicated_offsets() -> None:
     simulation = Simulation(7)
     with streamlog.open(
         ":memory:", brokers=3, sync="off", runtime=simulation, offsets_topic_num_partitions=1

@@ -1,4 +1,4 @@
-"""When machines are looked at: entries that stay where they are, due ones that survive a dropped turn."""
+"""The deadline queue of hosted machines: ordering, rescheduling, and due entries that stay queued."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ BROKER = SimpleNamespace(has_earlier_deadline=False)
 
 
 class Hosted:
-    """As much of a hosted machine as deadlines look at."""
+    """A stub with the parts of a hosted machine that `Deadlines` uses."""
 
     def __init__(self, name: str, deadline_ms: int | None) -> None:
         self.name, self.scheduled_ms, self.deadline_ms = name, None, deadline_ms
@@ -29,14 +29,14 @@ def noted(*deadlines_ms: int | None) -> tuple[Deadlines, dict[str, Any]]:
     return deadlines, groups
 
 
-def test_the_earliest_comes_first() -> None:
+def test_earliest_deadline_comes_first() -> None:
     deadlines, _ = noted(30, 10, None, 20)
     assert deadlines.next_ms == 10 and repr(deadlines) == "Deadlines(3, next at 10 ms)"
     assert sorted(deadlines.due(20)) == ["g1", "g3"]
     assert sorted(deadlines.due(20)) == ["g1", "g3"], "looking takes nothing away"
 
 
-def test_only_an_earlier_one_is_news() -> None:
+def test_only_an_earlier_deadline_notifies_the_broker() -> None:
     deadlines, groups = noted(30)
     assert BROKER.has_earlier_deadline
     BROKER.has_earlier_deadline = False
@@ -48,10 +48,10 @@ def test_only_an_earlier_one_is_news() -> None:
     assert BROKER.has_earlier_deadline and deadlines.next_ms == 5
 
 
-def test_what_was_due_is_asked_when_it_wants_to_be_looked_at_next() -> None:
+def test_due_machines_are_rescheduled_at_their_next_deadline() -> None:
     deadlines, groups = noted(10, 20, 15)
     groups["g0"].deadline_ms, groups["g1"].deadline_ms = 50, None
-    del groups["g2"]  # deleted, or another broker's
+    del groups["g2"]  # deleted, or moved to another broker
     deadlines.reschedule(20, groups)
     assert deadlines.next_ms == 50 and groups["g0"].scheduled_ms == 50 and groups["g1"].scheduled_ms is None
     deadlines.clear()

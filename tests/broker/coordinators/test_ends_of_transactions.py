@@ -1,4 +1,4 @@
-"""The last records of a transaction and its commit in one turn: all of it, or none."""
+"""The last records of a transaction and its commit are written atomically in one turn."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
-from streamlog.broker.coordinators.coordinator_client import call_transaction
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.transaction.transaction import State
@@ -53,7 +53,10 @@ def batch(identity: Identity, *values: bytes, sequence: int = 0, timestamp: int 
 def together(
     cluster: BrokerCluster, identity: Identity, one: Batch, number: int = 0, *, is_commit: bool = True
 ) -> Identity:
-    """Hand both over before any turn runs; the identity of the next transaction, and the produce's error is raised."""
+    """Enqueue the batch and the EndTxn request before any turn runs.
+
+    Return the producer identity for the next transaction, or raise the error of either request.
+    """
     broker = cluster.broker
     produce = broker.enqueue(api.Produce([("t", number, one)], transactional_id="x"))
     after = (produce,) if is_commit else ()
@@ -92,7 +95,7 @@ def committed(cluster: BrokerCluster) -> list[bytes]:
     ]
 
 
-def test_of_the_states_of_one_turn_the_last_is_written(tmp_path: Path) -> None:
+def test_only_the_last_transaction_state_of_a_turn_is_written(tmp_path: Path) -> None:
     cluster = made(tmp_path)
     try:
         identity = init(cluster)
@@ -112,19 +115,19 @@ def test_aborts_retries_fencing_and_records_too_large(tmp_path: Path) -> None:
         identity = init(cluster)
         identity = together(cluster, identity, batch(identity, b"a"))
         aborted = together(cluster, identity, batch(identity, b"no"), is_commit=False)
-        # A transaction of two partitions.
+        # A transaction that spans two partitions.
         cluster.broker.call(api.Produce([("t", 1, batch(aborted, b"b"))], transactional_id="x"))
         identity = together(cluster, aborted, batch(aborted, b"b"))
         assert stored(cluster, "t", 1)[-1][4] & 0x20, "both have their markers"
-        # What was written already, and is sent again.
+        # A retry of a batch that was already written.
         one = batch(identity, b"c")
         cluster.broker.call(api.Produce([("t", 0, one)], transactional_id="x"))
         identity = together(cluster, identity, one)
-        # A producer that was replaced.
+        # A fenced producer.
         newer = init(cluster)
         with pytest.raises(ProducerFencedError):
             together(cluster, identity, batch(identity, b"late"))
-        # A record that cannot be stored: all of the transaction is not.
+        # A record that cannot be stored fails the whole transaction.
         with pytest.raises(InvalidTxnStateError):
             together(cluster, newer, batch(newer, bytes(2_000_000)))
         assert cluster.broker.coordinators.transactions.states()["x"].state is State.EMPTY
@@ -137,7 +140,7 @@ def test_aborts_retries_fencing_and_records_too_large(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "config", [{"cleanup.policy": "compact,delete"}, {"retention.bytes": "100000"}, {"flush.messages": "1"}]
 )
-def test_a_topic_with_rules_of_its_own(tmp_path: Path, config: dict[str, str]) -> None:
+def test_transactions_commit_on_topics_with_config_overrides(tmp_path: Path, config: dict[str, str]) -> None:
     cluster = made(tmp_path, **config)
     try:
         identity = init(cluster)
@@ -152,7 +155,7 @@ def test_a_topic_with_rules_of_its_own(tmp_path: Path, config: dict[str, str]) -
         cluster.close()
 
 
-def test_a_store_that_is_full_is_told_and_nothing_is_kept(
+def test_transaction_on_a_full_store_raises_and_stores_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = made(tmp_path)
@@ -177,7 +180,7 @@ def test_a_store_that_is_full_is_told_and_nothing_is_kept(
 
 
 def swept(path: Path, count: int) -> None:
-    """An interrupt anywhere: all of the transaction or none, and the next one goes well."""
+    """Check that an interrupted transaction is atomic and that the next one succeeds."""
     cluster = made(path)
     try:
         identities = [init(cluster)]
@@ -192,7 +195,7 @@ def swept(path: Path, count: int) -> None:
             before = committed(cluster)
             value, after = b"struck %d" % place, b"after %d" % place
             where = interrupted_at(place, lambda value=value: transact(value))
-            # As a producer does that does not know: it takes its id over, which ends what is open.
+            # Like a producer that does not know the outcome, reinitialize the ID to end any open transaction.
             identities.append(in_thread(lambda: init(cluster)).result())
             in_thread(lambda after=after: transact(after)).result()
             struck = [one for one in committed(cluster) if one not in before]
@@ -207,10 +210,10 @@ def swept(path: Path, count: int) -> None:
         cluster.close()
 
 
-def test_an_interrupt_keeps_the_transaction_whole(tmp_path: Path) -> None:
+def test_transaction_is_atomic_under_sampled_interrupts(tmp_path: Path) -> None:
     swept(tmp_path, 60)
 
 
 @pytest.mark.long
-def test_an_interrupt_anywhere_keeps_the_transaction_whole(tmp_path: Path) -> None:
+def test_transaction_is_atomic_under_an_interrupt_at_every_point(tmp_path: Path) -> None:
     swept(tmp_path, 1_000_000)

@@ -1,4 +1,4 @@
-"""The host of groups: loading, parking, deadlines, folds and their checkpoints, deletions, expiry, closing."""
+"""The group coordinator: loading, parked requests, deadlines, checkpoints, deletion, expiry and closing."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from unittest.mock import patch
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.coordinators import coordinator_shard
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
 from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
@@ -16,7 +15,7 @@ from streamlog.broker.partitions.checkpointing import save_fold
 from streamlog.broker.requests import api
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.turns.turn import Tick
-from streamlog.clock import ManualClock
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import State
@@ -31,6 +30,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.storage import log
 from streamlog.storage.env import WriteTransaction
 from streamlog.storage.keys import CheckpointKind
@@ -69,7 +69,7 @@ def sync(cluster: BrokerCluster, group: str, joined: events.JoinGroupReply) -> N
 
 
 class Clocked:
-    """A cluster on a clock the test moves."""
+    """A cluster with a manual clock."""
 
     def __init__(self, path: Path, **options: Any) -> None:
         self.clock = ManualClock(1_000_000)
@@ -96,7 +96,7 @@ def two_groups_of_one_partition() -> tuple[str, str]:
     )
 
 
-# -- storing and loading -------------------------------------------------------------------------------------------------
+# -- storing and loading -------------------------------------------------------------------------------------
 
 
 def test_commits_survive_reopening(tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_commits_survive_reopening(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_a_group_loads_once_however_many_ask(tmp_path: Path) -> None:
+def test_group_is_loaded_once_for_concurrent_callers(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     commit(cluster, "g", 5)
@@ -143,16 +143,16 @@ def test_folds_are_saved_and_equal_the_replay(tmp_path: Path, monkeypatch: pytes
     cluster.close()
 
 
-def test_a_fold_saved_with_two_groups_of_one_turn_holds_both(
+def test_checkpoint_includes_both_groups_written_in_one_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The checkpoint covers the offsets of the whole turn, so it must hold the records of all of it."""
+    """The checkpoint covers the offsets of the whole turn, so it must include all of the turn's records."""
     monkeypatch.setattr(coordinator_shard, "CHECKPOINT_EVERY_RECORDS", 2)
     first, second = two_groups_of_one_partition()
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     cluster.ensure_offsets_topic()
-    cluster.housekeeping.stop()  # no turn but this test's
+    cluster.housekeeping.stop()  # so that only this test runs turns
     requests = [
         cluster.broker.enqueue(
             GroupRequest(group, events.OffsetCommit(token=0, offsets={T0: OffsetAndMetadata(offset)}))
@@ -169,7 +169,7 @@ def test_a_fold_saved_with_two_groups_of_one_turn_holds_both(
     cluster.close()
 
 
-def test_a_damaged_fold_is_only_a_cache(tmp_path: Path) -> None:
+def test_corrupt_fold_checkpoint_is_ignored(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     commit(cluster, "g", 5)
@@ -195,7 +195,7 @@ def test_members_of_a_killed_process_are_dropped_at_load(tmp_path: Path) -> None
     cluster.close()
 
 
-def test_a_group_that_cannot_be_read_troubles_only_who_asks_for_it(
+def test_unreadable_group_fails_only_its_own_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = opened(tmp_path / "c")
@@ -215,10 +215,10 @@ def test_a_group_that_cannot_be_read_troubles_only_who_asks_for_it(
     cluster.close()
 
 
-# -- turns ---------------------------------------------------------------------------------------------------------------
+# -- turns ---------------------------------------------------------------------------------------------------
 
 
-def test_requests_of_one_group_in_one_round_keep_their_order(clocked: Clocked) -> None:
+def test_requests_of_one_group_in_one_turn_keep_their_order(clocked: Clocked) -> None:
     cluster = clocked.cluster
     cluster.ensure_offsets_topic()
     requests = [
@@ -232,7 +232,7 @@ def test_requests_of_one_group_in_one_round_keep_their_order(clocked: Clocked) -
     assert committed(cluster, "g") == {T0: 3}
 
 
-def test_all_requests_of_a_group_that_wait_are_decided_in_one_turn(clocked: Clocked) -> None:
+def test_all_queued_requests_of_a_group_are_decided_in_one_turn(clocked: Clocked) -> None:
     cluster, broker = clocked.cluster, clocked.cluster.broker
     leader = join(cluster, "g")
     sync(cluster, "g", leader)
@@ -249,7 +249,7 @@ def test_all_requests_of_a_group_that_wait_are_decided_in_one_turn(clocked: Cloc
     again = events.JoinGroup(
         token=0, member_id=leader.member_id, session_timeout_ms=10_000, protocols=protocols
     )
-    joined = enqueue(*joins, again)  # the last one answers those before it, which this very turn has parked
+    joined = enqueue(*joins, again)  # the last join completes those parked earlier in this turn
     assert [reply.generation for reply in joined] == [2] * 41 and len(joined[-1].members) == 41
     shares = tuple((reply.member_id, str(place).encode()) for place, reply in enumerate(joined))
     syncs = [
@@ -266,7 +266,7 @@ def test_all_requests_of_a_group_that_wait_are_decided_in_one_turn(clocked: Cloc
     assert cluster.broker.coordinators.groups.waiting_count == 0 and committed(cluster, "g") == {T0: 5}
 
 
-def test_who_asks_a_group_that_was_deleted_right_before_finds_another(clocked: Clocked) -> None:
+def test_request_right_after_a_group_deletion_creates_a_new_group(clocked: Clocked) -> None:
     cluster, broker = clocked.cluster, clocked.cluster.broker
     commit(cluster, "g", 5)
     deletion = broker.enqueue(GroupRequest("g", events.DeleteGroup(token=0)))
@@ -296,7 +296,7 @@ def test_a_request_whose_turn_failed_is_not_parked(clocked: Clocked) -> None:
     cluster, broker = clocked.cluster, clocked.cluster.broker
     cluster.ensure_offsets_topic()
     cluster.coordinator.get_or_create("g")
-    offsets = {T0: OffsetAndMetadata(1)}  # committed in the same turn, which has something to write so
+    offsets = {T0: OffsetAndMetadata(1)}  # gives the same turn something to write
     broker.enqueue(GroupRequest("other", events.OffsetCommit(token=0, offsets=offsets)))
     fails = patch.object(WriteTransaction, "commit", side_effect=StorageError("EIO"))
     with fails, pytest.raises(StorageError):
@@ -308,8 +308,8 @@ def test_a_request_whose_turn_failed_is_not_parked(clocked: Clocked) -> None:
     assert join(cluster, "g").generation == 1
 
 
-def test_applying_a_deletion_twice_is_applying_it_once(clocked: Clocked) -> None:
-    """An interrupt between applying and answering: the machine has been replaced by a fresh one already."""
+def test_applying_a_group_deletion_is_idempotent(clocked: Clocked) -> None:
+    """The interrupt arrives between applying and responding, when the machine has already been replaced."""
     cluster = clocked.cluster
     for offset in range(3):
         commit(cluster, "g", offset)
@@ -330,10 +330,10 @@ def test_applying_a_deletion_twice_is_applying_it_once(clocked: Clocked) -> None
     assert committed(cluster, "g") == {T0: 9}
 
 
-# -- deadlines -----------------------------------------------------------------------------------------------------------
+# -- deadlines -----------------------------------------------------------------------------------------------
 
 
-def test_a_silent_member_is_dropped_at_its_deadline_not_before(clocked: Clocked) -> None:
+def test_silent_member_is_removed_exactly_at_its_deadline(clocked: Clocked) -> None:
     cluster = clocked.cluster
     sync(cluster, "g", join(cluster, "g"))
     clocked.tick(9_999)
@@ -357,10 +357,10 @@ def test_heartbeats_do_not_fill_the_heap(clocked: Clocked) -> None:
     assert cluster.coordinator.group("g").view.members == ()
 
 
-def test_many_groups_whose_time_has_come_are_decided_in_several_turns(
+def test_many_due_groups_are_spread_over_several_turns(
     clocked: Clocked, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(GroupCoordinator, "due_at_once_max", 3)
+    monkeypatch.setattr(GroupCoordinator, "due_per_turn_max", 3)
     cluster = clocked.cluster
     names = [f"g{number}" for number in range(8)]
     for name in names:
@@ -374,7 +374,7 @@ def test_many_groups_whose_time_has_come_are_decided_in_several_turns(
     assert alive() == 0
 
 
-def test_a_judge_that_was_late_itself_extends_sessions_instead(clocked: Clocked) -> None:
+def test_stalled_coordinator_extends_sessions_instead_of_expiring_them(clocked: Clocked) -> None:
     cluster = clocked.cluster
     joined = join(cluster, "g")
     sync(cluster, "g", joined)
@@ -386,10 +386,10 @@ def test_a_judge_that_was_late_itself_extends_sessions_instead(clocked: Clocked)
     assert cluster.coordinator.group("g").view.members == (), "it had time enough to say that it lives"
 
 
-# -- deleted topics, expired offsets, dead groups ------------------------------------------------------------------------
+# -- deleted topics, expired offsets, dead groups ------------------------------------------------------------
 
 
-def test_deleting_a_topic_forgets_what_was_committed_for_it(clocked: Clocked) -> None:
+def test_deleting_a_topic_removes_its_committed_offsets(clocked: Clocked) -> None:
     cluster = clocked.cluster
     cluster.create_topic("u", 1, 1, {})
     commit(cluster, "g", 5), commit(cluster, "g", 7, TopicPartition("u", 0)), commit(cluster, "other", 1)
@@ -397,7 +397,7 @@ def test_deleting_a_topic_forgets_what_was_committed_for_it(clocked: Clocked) ->
     assert committed(cluster, "g") == {TopicPartition("u", 0): 7} and committed(cluster, "other") == {}
 
 
-def test_offsets_of_a_topic_deleted_right_before_a_crash_are_forgotten_at_load(tmp_path: Path) -> None:
+def test_offsets_of_a_topic_deleted_right_before_a_crash_are_removed_at_load(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {}), cluster.create_topic("u", 1, 1, {})
     commit(cluster, "g", 5), commit(cluster, "g", 7, TopicPartition("u", 0))
@@ -414,7 +414,7 @@ def test_offsets_of_a_topic_deleted_right_before_a_crash_are_forgotten_at_load(t
     cluster.close()
 
 
-def test_expired_offsets_and_their_groups_are_forgotten(clocked: Clocked) -> None:
+def test_expired_offsets_and_their_groups_are_removed(clocked: Clocked) -> None:
     cluster = clocked.cluster
     commit(cluster, "old", 5)
     minute_ms = 60_000
@@ -432,7 +432,7 @@ def test_expired_offsets_and_their_groups_are_forgotten(clocked: Clocked) -> Non
     assert committed(cluster, "old") == {T0: 6}
 
 
-def test_a_group_somebody_listens_to_is_kept(clocked: Clocked) -> None:
+def test_watched_group_is_not_evicted(clocked: Clocked) -> None:
     cluster = clocked.cluster
     cluster.ensure_offsets_topic()
     hosted = cluster.coordinator.get_or_create("g")
@@ -442,7 +442,7 @@ def test_a_group_somebody_listens_to_is_kept(clocked: Clocked) -> None:
     assert cluster.coordinator.group("g") is hosted
 
 
-def test_a_change_of_the_group_is_news_also_when_its_publishing_was_interrupted(
+def test_group_change_notifies_watchers_even_if_publishing_was_interrupted(
     clocked: Clocked, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = clocked.cluster
@@ -463,10 +463,10 @@ def test_a_change_of_the_group_is_news_also_when_its_publishing_was_interrupted(
     assert watcher.take() is not None
 
 
-# -- closing -------------------------------------------------------------------------------------------------------------
+# -- closing -------------------------------------------------------------------------------------------------
 
 
-def test_closing_answers_parked_joins(tmp_path: Path) -> None:
+def test_close_fails_parked_joins(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     first = join(cluster, "g")
     sync(cluster, "g", first)
@@ -491,10 +491,10 @@ def test_the_log_of_a_group_is_compacted_without_loss(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_what_was_deleted_stays_deleted_when_its_tombstone_is_compacted_away(
+def test_deleted_offset_stays_deleted_after_its_tombstone_is_compacted_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A fold's checkpoint from before the tombstone knows the offset still; the log has forgotten both."""
+    """A checkpoint from before the tombstone still has the offset, but the log has neither record."""
     monkeypatch.setattr(coordinator_shard, "CHECKPOINT_EVERY_RECORDS", 4)
     clocked = Clocked(tmp_path / "c")
     cluster = clocked.cluster
@@ -517,7 +517,7 @@ def test_what_was_deleted_stays_deleted_when_its_tombstone_is_compacted_away(
     again.close()
 
 
-def test_a_commit_for_a_partition_that_does_not_exist_is_refused_the_others_are_stored(
+def test_commit_rejects_unknown_partitions_and_stores_the_others(
     cluster: BrokerCluster,
 ) -> None:
     cluster.create_topic("t", 1, 1, {})
@@ -528,7 +528,7 @@ def test_a_commit_for_a_partition_that_does_not_exist_is_refused_the_others_are_
     assert {type(reply.errors[tp]) for tp in wrong} == {UnknownTopicOrPartitionError}
 
 
-def test_a_name_that_is_no_unicode_is_refused_by_name(cluster: BrokerCluster) -> None:
+def test_group_id_that_is_invalid_unicode_is_rejected(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {})
     with pytest.raises(InvalidGroupIdError):
         join(cluster, "\ud800")
@@ -536,10 +536,10 @@ def test_a_name_that_is_no_unicode_is_refused_by_name(cluster: BrokerCluster) ->
     assert isinstance(reply.errors[T0], InvalidRequestError)
 
 
-def test_a_signal_handler_that_needs_what_its_thread_is_loading_is_told(
+def test_reentrant_call_while_loading_a_group_raises(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would wait for itself for ever."""
+    """Otherwise a signal handler that needs the group would deadlock with its own thread."""
     cluster.ensure_offsets_topic()
     for number in range(len(cluster.topics["__consumer_offsets"].partitions)):
         cluster.broker.partition("__consumer_offsets", number)
@@ -556,10 +556,8 @@ def test_a_signal_handler_that_needs_what_its_thread_is_loading_is_told(
 
 
 @pytest.mark.parametrize("checkpointed", [False, True])
-def test_a_topic_made_anew_begins_without_the_offsets_of_the_one_that_was_deleted(
-    tmp_path: Path, checkpointed: bool
-) -> None:
-    """The crash: the topic's deletion is in the metadata log, and the process dies before any group has heard of it."""
+def test_recreated_topic_does_not_inherit_committed_offsets(tmp_path: Path, checkpointed: bool) -> None:
+    """The process crashes after the deletion reaches the metadata log but before any group is notified."""
     other = TopicPartition("u", 0)
     cluster = opened(tmp_path / "c")
     for topic in ("t", "u"):
@@ -589,7 +587,7 @@ def test_a_topic_made_anew_begins_without_the_offsets_of_the_one_that_was_delete
     cluster.close()
 
 
-def test_the_log_forgets_what_was_dropped_at_loading(tmp_path: Path) -> None:
+def test_offsets_dropped_at_load_are_also_removed_from_the_log(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     commit(cluster, "g", 500)

@@ -1,4 +1,4 @@
-"""Decided transactions are completed, whoever dies before the last marker, and none before its decision stands."""
+"""Transaction markers are written despite broker crashes, and never before the decision is replicated."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.cluster import lifecycle
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators import marker_sender
-from streamlog.broker.coordinators.coordinator_client import call_transaction, find_coordinator
 from streamlog.broker.coordinators.marker_sender import (
-    MARKERS_AGAIN_MS,
+    MARKERS_RESEND_MS,
     DecidedTransaction,
     MarkerSender,
 )
 from streamlog.broker.partitions import transaction_markers
 from streamlog.broker.requests.api import AddPartitions, EndTxn, InitProducerId, Produce, TransactionRequest
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.cluster import lifecycle
+from streamlog.cluster.coordinator_client import call_transaction, find_coordinator
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.transaction.producer_state import admit_marker
 from streamlog.core.transaction.transaction import State, TransactionState
@@ -53,14 +53,14 @@ def read(cluster: Any) -> list[bytes]:
 
 
 def keep_markers(monkeypatch: pytest.MonkeyPatch) -> list[DecidedTransaction]:
-    """No marker is sent from now on; what would have been."""
+    """Stop sending markers, and return a list that collects the transactions whose markers were withheld."""
     kept: list[DecidedTransaction] = []
     monkeypatch.setattr(MarkerSender, "send", lambda self, completing: kept.append(completing))
     return kept
 
 
 @SEEDS
-def test_the_next_coordinator_writes_the_markers_of_one_that_died_in_between(
+def test_new_coordinator_writes_the_markers_after_the_old_one_crashes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, simulation = opened(seed)
@@ -85,8 +85,10 @@ def test_the_next_coordinator_writes_the_markers_of_one_that_died_in_between(
 
 
 @SEEDS
-def test_a_coordinator_that_comes_back_goes_on(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All brokers die with the decision in their logs."""
+def test_restarted_coordinator_completes_a_decided_transaction(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All brokers crash after the decision is in their logs."""
     cluster, simulation = opened(seed)
     with cluster:
         producer = cluster.producer(transactional_id="t", max_block_ms=1_000)
@@ -103,7 +105,7 @@ def test_a_coordinator_that_comes_back_goes_on(seed: int, monkeypatch: pytest.Mo
         producer.close()
 
 
-def test_who_asked_is_answered_when_its_time_is_over_and_the_decision_stands(
+def test_commit_returns_after_max_block_ms_and_the_transaction_completes_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster, simulation = opened()
@@ -118,10 +120,10 @@ def test_who_asked_is_answered_when_its_time_is_over_and_the_decision_stands(
         assert read(cluster) == [b"x"]
 
 
-def test_who_keeps_its_epoch_gets_no_marker_answered_for_by_the_transaction_before(
+def test_stale_marker_response_does_not_complete_the_next_transaction_of_the_same_epoch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Markers are sent again after a while: a second answer may come when the next transaction is decided."""
+    """Markers are resent, so a duplicate response can arrive after the next transaction is decided."""
     cluster, simulation = opened()
     with cluster:
         backend = brokers_of(cluster)
@@ -151,8 +153,8 @@ def test_who_keeps_its_epoch_gets_no_marker_answered_for_by_the_transaction_befo
         assert state_of(cluster) is State.COMPLETE_COMMIT
 
 
-def test_a_marker_sent_again_does_not_end_the_next_transaction_of_who_keeps_its_epoch() -> None:
-    """What was written since would be committed, whatever becomes of its transaction."""
+def test_resent_marker_does_not_end_the_next_transaction_of_the_same_epoch() -> None:
+    """Otherwise the records written since would be committed even if their transaction aborts."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=5, sync="off", runtime=simulation) as cluster:
         backend: Any = brokers_of(cluster)
@@ -162,7 +164,7 @@ def test_a_marker_sent_again_does_not_end_the_next_transaction_of_who_keeps_its_
         deciding = homes[coordinator_partition("t", len(homes))].replicas
         topic = cluster.create_topic("lone", 5, replication_factor=1)
         number, leader = next((at, topic[at].leader) for at in range(5) if topic[at].leader not in deciding)
-        cluster.network.delay(coordinator.id, leader, MARKERS_AGAIN_MS * 4 // 5)
+        cluster.network.delay(coordinator.id, leader, MARKERS_RESEND_MS * 4 // 5)
 
         def write(sequence: int) -> None:
             call_transaction(backend, "t", AddPartitions(*stamp, [("lone", number)]))
@@ -184,7 +186,7 @@ def test_a_marker_sent_again_does_not_end_the_next_transaction_of_who_keeps_its_
             assert [record.value for record in reader] == [b"0"]
 
 
-def test_a_partition_nobody_leads_gets_its_marker_when_somebody_does() -> None:
+def test_leaderless_partition_gets_its_marker_once_it_has_a_leader() -> None:
     cluster, simulation = opened()
     with cluster, cluster.producer(transactional_id="t", max_block_ms=2_000) as producer:
         cluster.create_topic("lone", replication_factor=1)
@@ -214,7 +216,7 @@ def test_a_deleted_topic_needs_no_marker() -> None:
         assert state_of(cluster) is State.COMPLETE_COMMIT and read(cluster) == [b"y"]
 
 
-def test_markers_go_again_until_they_are_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_markers_are_resent_until_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, simulation = opened()
     with cluster, cluster.producer(transactional_id="t") as producer:
         with producer.transaction():
@@ -235,11 +237,11 @@ def test_markers_go_again_until_they_are_answered(monkeypatch: pytest.MonkeyPatc
         with producer.transaction():
             producer.send("t", b"1", partition=0)
         assert len(lost) == 3
-        assert simulation.now_ms - begun_ms >= 3 * marker_sender.MARKERS_AGAIN_MS
+        assert simulation.now_ms - begun_ms >= 3 * marker_sender.MARKERS_RESEND_MS
         assert sorted(read(cluster)) == [b"0", b"1"]
 
 
-def test_no_marker_leaves_before_the_decision_is_replicated() -> None:
+def test_no_marker_is_sent_before_the_decision_is_replicated() -> None:
     cluster, _ = opened()
     with cluster:
         with cluster.producer(transactional_id="t") as producer, producer.transaction():
@@ -262,14 +264,14 @@ def test_no_marker_leaves_before_the_decision_is_replicated() -> None:
             assert len(asked) == count
 
 
-def test_what_a_process_has_decided_is_completed_by_the_next_one(
+def test_decided_transaction_is_completed_after_reopening(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Found by SIGKILL: the cleaner loaded the partition before the brokers knew each other, and nobody copied it."""
+    """The cleaner must not load the partition before the brokers are connected, or it is never replicated."""
     opening = lifecycle.open_peers
 
     def watched(cluster: Any, peers: Any) -> None:
-        cluster.housekeeping.wake()  # as a fold that has grown enough does
+        cluster.housekeeping.wake()  # as a fold does when its checkpoint is due
         opening(cluster, peers)
         assert not cluster.housekeeping.has_loaded_unfinished
 
@@ -290,10 +292,10 @@ def test_what_a_process_has_decided_is_completed_by_the_next_one(
 
 
 @SEEDS
-def test_a_leader_that_has_not_heard_of_the_partition_is_asked_again(
+def test_marker_is_retried_if_the_leader_does_not_know_the_partition_yet(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without its marker the partition would hold back its readers for ever."""
+    """Without its marker, the partition would block `read_committed` consumers forever."""
     unknown: list[int] = []
 
     def admit(known: Any, marker: Any, epoch: int, topic: str, number: int, *rest: bool) -> bool:

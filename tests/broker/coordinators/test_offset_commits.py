@@ -1,4 +1,4 @@
-"""Offsets of transactions in the groups' partitions: held, settled, loaded anew, checkpointed."""
+"""Transactional offset commits in the offsets topic: pending state, markers, reloading and checkpoints."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.offset_commits import transactional
 from streamlog.broker.partitions.checkpointing import save_fold
-from streamlog.broker.readonly.groups import GroupsFold
 from streamlog.broker.requests import api
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.cluster.readonly.groups import GroupsFold
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group.group_events import DeleteGroup, ExpireOffsets, OffsetCommit, TopicsDeleted
@@ -31,7 +31,7 @@ def cluster() -> Any:
 
 
 def commit(cluster: Any, producer_id: int | None, epoch: int = 0, **offsets: int) -> None:
-    """Of partitions t-0 (`zero`) and t-1 (`one`)."""
+    """Commit offsets for partitions t-0 (`zero`) and t-1 (`one`)."""
     named = {"zero": T0, "one": T1}
     event = OffsetCommit(
         token=0, offsets={named[name]: OffsetAndMetadata(at) for name, at in offsets.items()}
@@ -61,7 +61,9 @@ def load_anew(cluster: Any) -> None:
 
 @pytest.mark.parametrize("is_commit", [True, False])
 @pytest.mark.parametrize("is_loaded_anew", [True, False])
-def test_they_count_once_the_marker_is_there(cluster: Any, is_commit: bool, is_loaded_anew: bool) -> None:
+def test_transactional_offsets_take_effect_with_the_commit_marker(
+    cluster: Any, is_commit: bool, is_loaded_anew: bool
+) -> None:
     commit(cluster, None, zero=1)
     commit(cluster, 7, zero=5, one=6)
     if is_loaded_anew:
@@ -77,7 +79,7 @@ def test_they_count_once_the_marker_is_there(cluster: Any, is_commit: bool, is_l
     assert brokers_of(cluster).coordinator.committed("g", [T0])[T0].offset == (5 if is_commit else 1)
 
 
-def test_a_commit_since_wins(cluster: Any) -> None:
+def test_later_plain_commit_wins_over_a_pending_transactional_one(cluster: Any) -> None:
     commit(cluster, 7, zero=5, one=6)
     commit(cluster, None, zero=9)
     end(cluster, 7, True)
@@ -86,17 +88,17 @@ def test_a_commit_since_wins(cluster: Any) -> None:
     assert offsets(cluster) == [9, 6]
 
 
-def test_a_producer_whose_transaction_is_over_is_refused(cluster: Any) -> None:
+def test_commit_with_the_epoch_of_an_ended_transaction_is_rejected(cluster: Any) -> None:
     commit(cluster, 7, zero=5)
     end(cluster, 7, False, epoch=1)
-    with pytest.raises(InvalidProducerEpochError, match="epoch 0; epoch 1 has begun"):
+    with pytest.raises(InvalidProducerEpochError, match=r"stale epoch 0: its current epoch in \S+ is 1"):
         commit(cluster, 7, epoch=0, zero=6)
     commit(cluster, 7, epoch=1, zero=7)
     end(cluster, 7, True, epoch=2)
     assert offsets(cluster) == [7, -1]
 
 
-def test_neither_the_group_nor_its_offsets_go_meanwhile(cluster: Any) -> None:
+def test_group_with_pending_offsets_does_not_expire(cluster: Any) -> None:
     commit(cluster, 7, zero=5)
     for _ in range(3):
         brokers_of(cluster).call_group("g", ExpireOffsets())
@@ -104,7 +106,7 @@ def test_neither_the_group_nor_its_offsets_go_meanwhile(cluster: Any) -> None:
     assert offsets(cluster) == [5, -1]
 
 
-def test_a_deleted_group_or_topic_takes_them_along(cluster: Any) -> None:
+def test_deleting_the_group_or_topic_discards_pending_offsets(cluster: Any) -> None:
     commit(cluster, None, one=1)
     commit(cluster, 7, zero=5)
     brokers_of(cluster).call_group("g", TopicsDeleted(("t",)))
@@ -116,7 +118,7 @@ def test_a_deleted_group_or_topic_takes_them_along(cluster: Any) -> None:
     assert offsets(cluster) == [-1, -1]
 
 
-def test_a_checkpoint_holds_nothing_that_may_not_count(cluster: Any) -> None:
+def test_checkpoint_excludes_pending_offsets(cluster: Any) -> None:
     commit(cluster, None, zero=1)
     commit(cluster, 7, zero=5)
     commit(cluster, None, one=2)
@@ -139,7 +141,7 @@ def test_a_checkpoint_holds_nothing_that_may_not_count(cluster: Any) -> None:
 
 
 def test_an_offset_outlives_an_aborted_one_through_checkpoints_and_compaction(cluster: Any) -> None:
-    """The cleaner has to know of the abort: else the offset that never counted takes the place of the one that does."""
+    """The cleaner must know about the abort, or the aborted offset would replace the committed one."""
     commit(cluster, None, zero=1)
     commit(cluster, 7, zero=5)
     end(cluster, 7, False)

@@ -1,4 +1,4 @@
-"""Transactional ids are told as far as they are replicated, by the broker that coordinates them."""
+"""A transactional ID is reported only by its coordinator, and only with its replicated state."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.coordinators.coordinator_client import call_transaction, find_coordinator
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.requests.api import InitProducerId, TransactionRequest
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.cluster.coordinator_client import call_transaction, find_coordinator
 from streamlog.errors import NotCoordinatorError, StreamlogTimeoutError
 from streamlog.testing import Simulation
 
@@ -26,7 +26,7 @@ def epochs(backend: Any, broker_id: int) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_each_id_is_told_by_its_coordinator(brokers: int) -> None:
+def test_each_transactional_id_is_reported_only_by_its_coordinator(brokers: int) -> None:
     with streamlog.open(":memory:", brokers=brokers, runtime=Simulation(1)) as cluster:
         backend = brokers_of(cluster)
         assert epochs(backend, 0) == {}
@@ -51,7 +51,7 @@ def test_each_id_is_told_by_its_coordinator(brokers: int) -> None:
                         broker.coordinators.transactions.check_coordinates(name)
 
 
-def test_what_is_not_replicated_is_not_told() -> None:
+def test_unreplicated_state_is_not_reported() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, runtime=simulation) as cluster:
         backend = brokers_of(cluster)

@@ -1,4 +1,4 @@
-"""A third kind of coordinator is its rules and its records: counters, in forty lines, with all that groups have."""
+"""A new kind of coordinator needs only its rules and records, as this counter coordinator shows."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ import msgspec
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators import coordinator_shard
 from streamlog.broker.coordinators.coordinator import Coordinator
-from streamlog.broker.coordinators.coordinator_client import call, ensure_topic
 from streamlog.broker.coordinators.host import COORDINATORS, Registration
 from streamlog.broker.requests.api import CoordinatorRequest
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.core.machine import ASKING, Decision, Machine
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.coordinator_client import call, ensure_topic
+from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, Machine
 from streamlog.errors import StorageError
 from tests.broker.builders import opened
 
 
 class Add(msgspec.Struct, frozen=True):
-    """Count on; answered with the sum."""
+    """An event that adds to a counter and returns the new value."""
 
     by: int
 
@@ -31,14 +31,14 @@ class CounterRequest(CoordinatorRequest, frozen=True):
 
 
 class Counter(Machine):
-    """The rules."""
+    """The state machine of one counter."""
 
     def __init__(self, name: str, value: int = 0) -> None:
         self.name, self.value = name, value
 
     def handle(self, event: Add, now_ms: int, wall_ms: int) -> Decision[int]:
         value = self.value + event.by
-        return Decision([(self.name.encode(), b"%d" % value)], [value], [(ASKING, value)])
+        return Decision([(self.name.encode(), b"%d" % value)], [value], [(IMMEDIATE_TOKEN, value)])
 
     def apply(self, decision: Decision[int]) -> None:
         self.value = decision.changes[-1]
@@ -69,10 +69,12 @@ def made(path: Path) -> BrokerCluster:
     return cluster
 
 
-def test_it_decides_and_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counter_state_is_checkpointed_and_survives_reopening(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(coordinator_shard, "CHECKPOINT_EVERY_RECORDS", 3)
     cluster = made(tmp_path)
-    cluster.housekeeping.stop()  # its thread would save them first
+    cluster.housekeeping.stop()  # its thread would otherwise save the checkpoints first
     for number in range(20):
         assert cluster.broker.call(CounterRequest(f"c{number % 5}", Add(1))) == 1 + number // 5
     assert cluster.housekeeping.save_folds() > 0, "it has checkpoints"
@@ -82,17 +84,21 @@ def test_it_decides_and_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     cluster.close()
 
 
-def test_requests_of_one_turn_see_each_other_and_are_one_record(tmp_path: Path) -> None:
+def test_requests_of_one_turn_see_each_other_and_produce_one_record(tmp_path, monkeypatch) -> None:
     cluster = made(tmp_path)
-    posted = [cluster.broker.enqueue(CounterRequest("c", Add(1))) for _ in range(50)]
-    cluster.broker.advance()
+    monkeypatch.setattr(
+        "streamlog.broker.turns.turn.TURN_MS_MAX", 3_600_000
+    )  # or a slow turn would end early
+    with cluster.broker.turn_lock:
+        posted = [cluster.broker.enqueue(CounterRequest("c", Add(1))) for _ in range(50)]
+    cluster.broker.wait(posted[-1])
     assert [pending.result() for pending in posted] == list(range(1, 51))
     partition = cluster.broker.coordinators.of(CounterRequest).home_of("c")
     assert partition.state.log_end_offset == 1
     cluster.close()
 
 
-def test_a_turn_that_fails_leaves_nothing(tmp_path: Path) -> None:
+def test_failed_turn_leaves_the_counter_unchanged(tmp_path: Path) -> None:
     cluster = made(tmp_path)
     cluster.broker.call(CounterRequest("c", Add(1)))
     cluster.broker.disk_is_full = True
@@ -103,7 +109,7 @@ def test_a_turn_that_fails_leaves_nothing(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_its_answers_wait_for_the_followers() -> None:
+def test_responses_wait_for_replication() -> None:
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
         cluster.create_topic("counters", replication_factor=3)
         backend = brokers_of(cluster)

@@ -1,6 +1,6 @@
-"""The coordinator of transactions inside of a broker: loading, deferring, what a full disk leaves.
+"""The transaction coordinator inside a broker: loading, deferred requests and a full disk.
 
-What users see of it: tests/client/transactions/test_transactions.py.
+The user-visible behavior is tested in tests/client/transactions/test_transactions.py.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from streamlog.backends.local.transactional_identity import TransactionalIdentity
 from streamlog.broker.broker import Broker
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.coordinators import transaction_coordinator
-from streamlog.broker.coordinators.coordinator_client import call_transaction
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Tick, Turn
-from streamlog.client.transactions.transactional_identity import TransactionalIdentity
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group import group_events as events
 from streamlog.core.transaction.transaction import State
@@ -81,7 +81,7 @@ def state(cluster: BrokerCluster, name: str = "x") -> Any:
 
 
 def records(cluster: BrokerCluster) -> int:
-    """How many are in `__transaction_state`."""
+    """Return the number of records in `__transaction_state`."""
     count = len(cluster.topics["__transaction_state"].partitions)
     return sum(
         cluster.broker.partition("__transaction_state", number).state.log_end_offset
@@ -89,7 +89,7 @@ def records(cluster: BrokerCluster) -> int:
     )
 
 
-def test_each_partition_is_noted_once(cluster: BrokerCluster) -> None:
+def test_each_partition_is_recorded_once_per_transaction(cluster: BrokerCluster) -> None:
     identity = init(cluster)
     assert records(cluster) == 1
     for sequence in range(3):
@@ -99,23 +99,23 @@ def test_each_partition_is_noted_once(cluster: BrokerCluster) -> None:
     assert records(cluster) == 3 and state(cluster).partitions == (T0, TopicPartition("t", 1))
 
 
-def test_a_record_sent_before_the_first_fault_and_taken_behind_it_is_in_its_transaction(
+def test_record_queued_before_replication_starts_still_joins_its_transaction(
     cluster: BrokerCluster,
 ) -> None:
-    """Unknown to the coordinator it got no marker: reported as aborted, and read with the next transaction."""
+    """Otherwise it would get no marker, be reported as aborted, and be read with the next transaction."""
     identity = init(cluster)
     known = TransactionalIdentity("x", *identity)
     sent = cluster.broker.enqueue(
         api.Produce([("t", 0, batch(identity))], transactional_id="x", identity=known)
     )
-    cluster.peers.open()  # as the first fault does
+    cluster.peers.open()  # as the first injected fault does
     cluster.broker.advance()
     assert sent.result()[0].error is None and state(cluster).partitions == (T0,)
     assert call_transaction(cluster, "x", api.EndTxn(*identity, True)) == (identity[0], identity[1] + 1)
 
 
-def test_the_end_is_one_commit(cluster: BrokerCluster) -> None:
-    """Markers, offsets and completion: the engine's transaction ids say how many there were."""
+def test_ending_a_transaction_takes_one_storage_commit(cluster: BrokerCluster) -> None:
+    """The storage transaction IDs show that markers, offsets and completion share one commit."""
     identity = init(cluster)
     produce(cluster, batch(identity))
     produce(cluster, batch(identity), 1)
@@ -130,7 +130,7 @@ def test_the_end_is_one_commit(cluster: BrokerCluster) -> None:
     assert state(cluster).state is State.COMPLETE_COMMIT and state(cluster).partitions == ()
 
 
-def test_what_the_group_refuses_leaves_all_as_it_was(cluster: BrokerCluster) -> None:
+def test_offset_commit_rejected_by_the_group_leaves_the_transaction_open(cluster: BrokerCluster) -> None:
     identity = init(cluster)
     produce(cluster, batch(identity))
     stale = events.OffsetCommit(token=0, offsets={T0: OffsetAndMetadata(1)}, member_id="gone", generation=3)
@@ -143,7 +143,7 @@ def test_what_the_group_refuses_leaves_all_as_it_was(cluster: BrokerCluster) -> 
     assert cluster.coordinator.committed("g", None) == {}
 
 
-def test_two_ends_of_one_group_in_one_turn_see_each_other(cluster: BrokerCluster) -> None:
+def test_two_transactions_queued_together_both_commit_offsets_for_one_group(cluster: BrokerCluster) -> None:
     """The second is deferred to the next turn: a group decides once a turn."""
     posted = []
     for number, name in enumerate(("a", "b")):
@@ -157,7 +157,7 @@ def test_two_ends_of_one_group_in_one_turn_see_each_other(cluster: BrokerCluster
     assert len(cluster.coordinator.committed("g", None)) == 2
 
 
-def test_who_has_not_begun_writes_nothing(cluster: BrokerCluster) -> None:
+def test_unknown_or_fenced_producer_cannot_write(cluster: BrokerCluster) -> None:
     identity = init(cluster)
     for name, error in ((None, InvalidTxnStateError), ("nobody", InvalidProducerIdMappingError)):
         assert isinstance(produce(cluster, batch(identity), name=name).error, error)
@@ -166,7 +166,7 @@ def test_who_has_not_begun_writes_nothing(cluster: BrokerCluster) -> None:
     assert produce(cluster, batch(newer)).error is None
 
 
-def test_a_topic_that_is_deleted_meanwhile_is_left_out(cluster: BrokerCluster) -> None:
+def test_commit_skips_a_topic_deleted_during_the_transaction(cluster: BrokerCluster) -> None:
     identity = init(cluster)
     produce(cluster, batch(identity))
     cluster.delete_topic("t")
@@ -174,7 +174,7 @@ def test_a_topic_that_is_deleted_meanwhile_is_left_out(cluster: BrokerCluster) -
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_reopened_everything_is_known_and_what_was_open_is_aborted(
+def test_reopening_restores_transaction_states_and_aborts_open_transactions(
     tmp_path: Path, is_compacted: bool
 ) -> None:
     cluster = opened(tmp_path / "c", transaction_state_log_num_partitions=3)
@@ -199,21 +199,21 @@ def test_reopened_everything_is_known_and_what_was_open_is_aborted(
             assert coordinator.states()[name] == msgspec.structs.replace(known[name], previous_epoch=None)
     for number in range(1, 8, 2):
         name = f"x-{number}"
-        producer_id, epoch = init(cluster, name)  # at the latest, who comes aborts what was open
+        producer_id, epoch = init(cluster, name)  # aborts the open transaction if that is still needed
         assert producer_id == identities[name][0] and epoch == identities[name][1] + 2
     partition = cluster.broker.partition("t", 0)
     assert partition.view is not None and partition.view.last_stable_offset == partition.view.log_end_offset
     cluster.close()
 
 
-def test_its_log_is_no_clients(cluster: BrokerCluster) -> None:
+def test_clients_cannot_write_to_the_transaction_state_topic(cluster: BrokerCluster) -> None:
     init(cluster)
     request = api.Produce([("__transaction_state", 0, seal_columnar([b"k"], [b"v"], timestamps=T))])
     (refused,) = cluster.broker.call(request)
     assert refused.error is not None and "internal" in str(refused.error)
 
 
-def test_a_full_disk_lets_a_transaction_end_later(cluster: BrokerCluster) -> None:
+def test_commit_can_be_retried_after_a_full_disk(cluster: BrokerCluster) -> None:
     identity = init(cluster)
     produce(cluster, batch(identity))
     cluster.broker.disk_is_full = True
@@ -226,7 +226,7 @@ def test_a_full_disk_lets_a_transaction_end_later(cluster: BrokerCluster) -> Non
     assert [header.is_control for header in headers] == [False, True]
 
 
-def test_a_member_that_is_unknown_is_named(cluster: BrokerCluster) -> None:
+def test_commit_with_an_unknown_member_raises_unknown_member_id(cluster: BrokerCluster) -> None:
     call_group = events.OffsetCommit(token=0, offsets={T0: OffsetAndMetadata(0)})
     cluster.call_group("g", call_group, 1_000)
     identity = init(cluster)
@@ -235,10 +235,10 @@ def test_a_member_that_is_unknown_is_named(cluster: BrokerCluster) -> None:
         call_transaction(cluster, "x", api.EndTxn(*identity, True, [("g", stale)]))
 
 
-def test_what_was_decided_alone_is_written_before_a_role_that_is_learnt_after_it(
+def test_decision_made_before_replication_starts_is_written_before_the_role_change(
     cluster: BrokerCluster,
 ) -> None:
-    """Else its batch would carry an epoch that nobody led; who follows such a log cuts it and copies it for ever."""
+    """Otherwise the batch would carry an epoch without a leader, and followers would truncate forever."""
     identity = init(cluster)
     transactions = cluster.broker.coordinators.transactions
     turn, partition = Turn(0, T), transactions.home_of("x")
@@ -246,16 +246,16 @@ def test_what_was_decided_alone_is_written_before_a_role_that_is_learnt_after_it
     event = api.AddPartitions(*identity, [("t", 0)])
     cluster.broker.coordinators.transactions.ask(turn, "x", event)
     assert partition.draft(turn).log_end_offset == end, "it is written with the end of the turn"
-    cluster.peers.open()  # as the first fault does, in another thread
+    cluster.peers.open()  # as the first injected fault does, in another thread
     cluster.broker.replication.take_role(turn, partition)  # type: ignore[union-attr]
     with cluster.broker.environment.snapshot() as snapshot:
-        assert log.newest_place(snapshot, partition.log_id) is not None
+        assert log.newest_batch_end(snapshot, partition.log_id) is not None
     state = partition.draft(turn).state
     assert (state.log_end_offset, state.leader_epoch) == (end + 1, epoch)
     turn.transaction.abort()  # type: ignore[union-attr]
 
 
-def test_two_threads_that_ask_first_get_the_same_one(
+def test_concurrent_first_accesses_get_the_same_coordinator(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = []
@@ -274,10 +274,10 @@ def test_two_threads_that_ask_first_get_the_same_one(
     assert cluster.broker.coordinators.transactions is found[1]
 
 
-def test_a_damaged_partition_holds_up_the_abort_of_its_own_transactions_only(
+def test_corrupt_partition_blocks_only_the_abort_of_its_own_transactions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was every deadline of the broker's, and each try left another marker in the partitions before it."""
+    """Other deadlines must still fire, and retries must not add markers to the healthy partitions."""
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 2, 1, {})
     for name, numbers in (("x-1", (0, 1)), ("x-2", (0,))):
@@ -305,8 +305,8 @@ def test_a_damaged_partition_holds_up_the_abort_of_its_own_transactions_only(
     cluster.close()
 
 
-def test_ids_that_cannot_be_read_do_not_keep_others_from_being_loaded(tmp_path: Path) -> None:
-    """What those have left open holds up who reads committed records."""
+def test_unreadable_transactional_ids_do_not_prevent_loading_the_others(tmp_path: Path) -> None:
+    """Transactions that the other IDs left open would block `read_committed` consumers."""
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 2, 1, {})
     names = sorted((f"x-{number}" for number in range(5)), key=coordinator_partition)

@@ -1,4 +1,4 @@
-"""Saving folds outside of turns: what a turn writes is bounded, whatever there is to save."""
+"""Folds are checkpointed outside of turns, so a turn writes a bounded amount however large the fold is."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.controller.metadata import METADATA_LOG_ID
 from streamlog.broker.coordinators import coordinator_shard
-from streamlog.broker.coordinators.coordinator_client import call_transaction
 from streamlog.broker.partitions import checkpointing, log_fold
 from streamlog.broker.partitions.checkpointing import copy_of
 from streamlog.broker.partitions.log_fold import decode_fold
-from streamlog.broker.readonly.verification import verify_directory
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.coordinator_client import call_transaction
+from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_records import encode_offset_key
@@ -33,7 +33,7 @@ ONE_PARTITION = {"offsets_topic_num_partitions": 1}
 
 
 def commit(cluster: BrokerCluster, count: int, value: int = 1, group: str = "g") -> None:
-    """Commit `count` partitions of one group in one turn."""
+    """Commit offsets for `count` partitions of one group in one turn."""
     if TOPIC not in cluster.topics:
         cluster.create_topic(TOPIC, 1_000, 1, {})
     offsets = {TopicPartition(TOPIC, n): OffsetAndMetadata(value) for n in range(count)}
@@ -54,7 +54,7 @@ def saved(cluster: BrokerCluster, group: str = "g") -> tuple[int, dict[bytes, by
 
 @pytest.fixture
 def written(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, int]]:
-    """Bytes put by each write transaction."""
+    """Count the bytes that each write transaction stores."""
     counts: Counter[tuple[str, int]] = Counter()
     real = WriteTransaction.put
 
@@ -68,7 +68,7 @@ def written(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, int]]:
 
 @pytest.fixture
 def coders(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """For each encoding of a checkpoint, whether it was inside a turn of one of the owners below."""
+    """Record, for each checkpoint encoding step, whether it ran in a turn of a broker or the metadata log."""
     calls: list[bool] = []
     owners: list[Any] = []
 
@@ -97,7 +97,7 @@ def _registering(real: Any, owners: list[Any]) -> Any:
     return create_topic
 
 
-def test_what_a_transaction_committed_is_saved_though_its_marker_is_behind_the_first_record_of_an_open_one(
+def test_checkpoint_includes_a_committed_transaction_whose_marker_follows_an_open_one(
     tmp_path: Path,
 ) -> None:
     place, ends = TopicPartition("t", 0), {"committed": True, "aborted": False, "open": None}
@@ -131,7 +131,7 @@ def test_a_turn_writes_at_most_one_piece_however_many_offsets_there_are(
     tmp_path: Path, written: Counter[tuple[str, int]], coders: list[bool]
 ) -> None:
     cluster = opened(tmp_path / "c", **ONE_PARTITION)
-    cluster.housekeeping.stop()  # its thread would save some of it sooner, and leave too little to be due
+    cluster.housekeeping.stop()  # its thread would save part of it early, leaving too little to be due
     for group in range(20):
         commit(cluster, 1_000, group=f"g{group}" if group else "g")
     cluster.housekeeping.save_folds()
@@ -178,7 +178,7 @@ def test_a_turn_writes_at_most_one_piece_of_the_image(
     again.close()
 
 
-def test_the_copy_of_an_image_stays_as_it_is(tmp_path: Path) -> None:
+def test_copy_of_an_image_is_unaffected_by_later_changes(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("a", 2, 1, {})
     offset, image = cluster.metadata.copy_image()
@@ -191,8 +191,8 @@ def test_the_copy_of_an_image_stays_as_it_is(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_the_background_saves_what_is_due(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The turn only wakes it."""
+def test_background_thread_saves_due_checkpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The turn only wakes the thread."""
     monkeypatch.setattr(coordinator_shard, "CHECKPOINT_EVERY_RECORDS", 10)
     cluster = opened(tmp_path / "c", **ONE_PARTITION)
     commit(cluster, 10)
@@ -201,11 +201,11 @@ def test_the_background_saves_what_is_due(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("what", ["compacted", "truncated", "truncated in the same turn"])
-def test_what_was_encoded_before_the_log_changed_is_not_stored_after_it(
+def test_checkpoint_is_discarded_if_the_log_changes_while_it_is_encoded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    """It would bring back offsets whose tombstones compaction has taken away."""
-    monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)  # its thread would be faster
+    """Storing it would restore offsets whose tombstones were removed by compaction."""
+    monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)  # or the cleaner saves first
     cluster = opened(tmp_path / "c", **ONE_PARTITION)
     monkeypatch.setattr(coordinator_shard, "CHECKPOINT_EVERY_RECORDS", 5)
     for value in (1, 2, 3):

@@ -1,4 +1,4 @@
-"""Records counted, where offsets are more."""
+"""Counting records in logs that have more offsets than records."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("batches_max", [1, 2, counting._BATCHES_MAX])
-def test_markers_are_no_records(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, batches_max: int) -> None:
-    """However many batches are looked at in one snapshot, and wherever the log begins."""
+def test_transaction_markers_are_not_counted(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, batches_max: int
+) -> None:
+    """The count is correct for any number of batches per snapshot and any log start offset."""
     monkeypatch.setattr(counting, "_BATCHES_MAX", batches_max)
     topic = cluster.create_topic("orders")
     with cluster.producer(transactional_id="t") as producer:
@@ -35,7 +37,7 @@ def test_markers_are_no_records(cluster: Cluster, monkeypatch: pytest.MonkeyPatc
     assert record_counts(topic) == {0: 0}
 
 
-def test_what_compaction_took_is_not_counted(cluster: Cluster) -> None:
+def test_records_removed_by_compaction_are_not_counted(cluster: Cluster) -> None:
     topic = cluster.create_topic("prices", cleanup_policy="compact")
     with cluster.producer() as producer:
         for number in range(20):
@@ -47,7 +49,7 @@ def test_what_compaction_took_is_not_counted(cluster: Cluster) -> None:
     assert record_counts(topic) == {0: len(topic[0].read())}, "the holes stay"
 
 
-def test_where_offsets_say_it_no_batch_is_looked_at(
+def test_no_batch_is_read_if_the_offsets_give_the_count(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = cluster.create_topic("logs")

@@ -1,4 +1,4 @@
-"""Deleting slice by slice, fairly, and on a store that has hardly any room."""
+"""Deleting logs in slices, fairly across partitions, and on a nearly full store."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from unittest.mock import patch
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions import deletion
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending, Tick, Turn
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import StoreFullError
 from streamlog.storage import log
@@ -26,7 +26,7 @@ from tests.broker.builders import opened, produce, values_of
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BrokerCluster]:
-    """One whose broker's thread sleeps: the tests tick."""
+    """Open a cluster whose broker thread stays asleep, so that the tests send the ticks."""
     monkeypatch.setattr(deletion, "SLICE_PAUSE_MS", 0)
     monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)
     cluster = opened(tmp_path / "c")
@@ -43,7 +43,7 @@ def stored(cluster: BrokerCluster, log_id: int) -> int:
         return sum(1 for _ in log.iterate_headers(snapshot, log_id))
 
 
-def test_what_is_deleted_is_invisible_at_once_and_gone_slice_by_slice(
+def test_deleted_records_are_hidden_immediately_and_removed_in_slices(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deletion, "SLICE_BATCHES", 4)
@@ -59,11 +59,11 @@ def test_what_is_deleted_is_invisible_at_once_and_gone_slice_by_slice(
     assert left == [8, 4, 2]
     batches = cluster.broker.reader.read(partition, 10, 1 << 20)[1]
     assert partition.state.size_bytes == sum(batch.size_bytes for batch in batches) < size_bytes
-    cluster.broker.call(Tick())  # the commit that lets the pages be used again
+    cluster.broker.call(Tick())  # the commit that makes the freed pages reusable
     assert cluster.broker.deletions.deadline_ms() is None
 
 
-def test_partitions_take_turns(cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slices_alternate_between_partitions(cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deletion, "SLICE_BATCHES", 6)
     for number in (0, 1):
         cluster.delete_records("t", number, 12)
@@ -72,10 +72,10 @@ def test_partitions_take_turns(cluster: BrokerCluster, monkeypatch: pytest.Monke
     assert [stored(cluster, log_id) for log_id in ids] == [6, 6]
 
 
-def test_a_turn_that_raises_the_start_deletes_nothing_that_readers_may_still_ask_for(
+def test_turn_that_advances_the_log_start_keeps_records_visible_in_the_old_view(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A reader between the commit and the new view would find a gap, and step over it."""
+    """Otherwise a reader between the commit and the new view would find a gap and skip it."""
     broker, partition = cluster.broker, cluster.partition("t", 0)
     cluster.delete_records("t", 0, 4)
     publish, seen = Partition.publish, []
@@ -95,7 +95,7 @@ def test_a_turn_that_raises_the_start_deletes_nothing_that_readers_may_still_ask
     assert stored(cluster, partition.log_id) == 2
 
 
-def test_a_deleted_topics_log_goes_with_its_checkpoints(cluster: BrokerCluster) -> None:
+def test_deleting_a_topic_removes_its_logs_and_checkpoints(cluster: BrokerCluster) -> None:
     ids = [cluster.partition("t", number).log_id for number in (0, 1)]
     cluster.delete_topic("t")
     assert set(cluster.broker.deletions.doomed) == set(ids)
@@ -105,10 +105,10 @@ def test_a_deleted_topics_log_goes_with_its_checkpoints(cluster: BrokerCluster) 
         assert not set(ids) & set(log.log_ids(snapshot))
 
 
-def test_deleting_a_topic_while_its_head_is_trimmed_ends(
+def test_deletion_terminates_if_the_topic_is_deleted_while_it_is_trimmed(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A partition that is not served any more must not stay in `trimming`: the thread would spin for ever."""
+    """A partition that is no longer served must leave `trimming`, or the thread would spin forever."""
     monkeypatch.setattr(deletion, "SLICE_BATCHES", 1)
     cluster.delete_records("t", 0, 12)
     cluster.delete_topic("t")
@@ -119,7 +119,7 @@ def test_deleting_a_topic_while_its_head_is_trimmed_ends(
     raise AssertionError(f"{cluster.broker.deletions} for ever")
 
 
-def test_a_turn_that_fails_forgets_nothing(cluster: BrokerCluster) -> None:
+def test_failed_turn_keeps_pending_deletions(cluster: BrokerCluster) -> None:
     broker = cluster.broker
     cluster.delete_records("t", 0, 12)
     before = dict(broker.deletions.trimming)
@@ -146,7 +146,7 @@ def test_slices_shrink_until_they_fit_and_grow_again(cluster: BrokerCluster) -> 
     assert grown == [1, 2, 4]
 
 
-def test_a_full_store_is_asked_again_with_a_pause_not_in_a_loop(
+def test_deletion_backs_off_when_the_store_is_full(
     cluster: BrokerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = cluster.broker
@@ -166,7 +166,7 @@ def test_a_full_store_is_asked_again_with_a_pause_not_in_a_loop(
     assert deadlines[-1] >= now_ms + deletion.FAILED_PAUSE_MS  # type: ignore[operator]
 
 
-def test_ticks_do_not_pile_up_while_somebody_else_has_the_turn(cluster: BrokerCluster) -> None:
+def test_ticks_do_not_pile_up_while_another_thread_holds_the_turn_lock(cluster: BrokerCluster) -> None:
     broker = cluster.broker
     cluster.delete_records("t", 0, 12)
     from tests.broker.builders import in_thread
@@ -177,8 +177,8 @@ def test_ticks_do_not_pile_up_while_somebody_else_has_the_turn(cluster: BrokerCl
         assert len(broker.inbox) == 1
 
 
-def test_slices_of_small_and_of_large_batches_take_about_a_millisecond(cluster: BrokerCluster) -> None:
-    """Law 8 allows 5 ms; measured here with room for a busy machine."""
+def test_deletion_slices_take_little_cpu_time(cluster: BrokerCluster) -> None:
+    """The budget for a slice is 5 ms; the limit here leaves a margin for a busy machine."""
     for _ in range(60):
         produce(cluster, "t", 0, b"x" * 60_000)
     cluster.delete_records("t", 0, cluster.partition("t", 0).state.log_end_offset)
@@ -190,8 +190,8 @@ def test_slices_of_small_and_of_large_batches_take_about_a_millisecond(cluster: 
     assert slowest < 0.1
 
 
-def test_a_store_that_one_slice_has_emptied_is_written_again() -> None:
-    """The engine uses freed pages from the second commit after the one that freed them, and a full store refuses all."""
+def test_full_store_accepts_writes_after_one_slice_empties_it() -> None:
+    """LMDB reuses pages from the second commit after they were freed, but a full store rejects all writes."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation, disk_bytes_max=4 << 20) as cluster:
         topic = cluster.create_topic("t")
@@ -205,7 +205,7 @@ def test_a_store_that_one_slice_has_emptied_is_written_again() -> None:
                 producer.send("t", b"y" * 500_000).result(10)
 
 
-def test_a_crash_before_freed_pages_could_be_used_takes_no_room(
+def test_crash_before_freed_pages_are_reusable_loses_no_capacity(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("streamlog.runtime.Service.wake", lambda self: None)

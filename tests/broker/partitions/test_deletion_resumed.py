@@ -1,19 +1,19 @@
-"""A replica that was given away, and whose broker died while it deleted it, does not come back without its beginning."""
+"""A reassigned replica whose deletion was interrupted by a crash does not return with records missing."""
 
 from __future__ import annotations
 
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions import deletion
-from streamlog.client.cluster.internals import brokers_of
 from tests.integration.replicas import assert_alike
 from tests.waiting import until
 
 RECORDS = 12
 
 
-def test_a_log_that_was_deleted_in_part_is_no_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partially_deleted_log_is_not_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     with streamlog.open(":memory:", brokers=3) as cluster:
         topic = cluster.create_topic("t", replication_factor=2)
         with cluster.producer(linger_ms=0) as producer:
@@ -23,7 +23,7 @@ def test_a_log_that_was_deleted_in_part_is_no_log(monkeypatch: pytest.MonkeyPatc
         [other] = {0, 1, 2} - {stays, leaves}
 
         monkeypatch.setattr(deletion, "SLICE_BATCHES", 2)
-        monkeypatch.setattr(deletion, "SLICE_PAUSE_MS", 3_600_000)  # after the first slice it dies
+        monkeypatch.setattr(deletion, "SLICE_PAUSE_MS", 3_600_000)  # the broker crashes after the first slice
         cluster.reassign("t", {0: [stays, other]})
         deletions = brokers_of(cluster).brokers[leaves].deletions
         until(lambda: deletions.doomed and deletions.next_slice_ms > 0, lambda: f"{deletions}")

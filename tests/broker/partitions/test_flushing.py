@@ -1,4 +1,4 @@
-"""When unsynced commits go to the disk: flush.messages and flush.ms of topics."""
+"""When unsynced commits are flushed to disk: the topic options flush.messages and flush.ms."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.errors import StorageError
 from streamlog.format.batch import seal_columnar
 from tests.broker.builders import opened
@@ -19,7 +19,7 @@ NEVER_MS = 10_000_000
 
 
 class Disk:
-    """Counts syncs and what each found committed; fails while told to."""
+    """A spy that counts syncs, records how many records were visible at each, and can make them fail."""
 
     def __init__(self, cluster: BrokerCluster, patch: pytest.MonkeyPatch) -> None:
         self.syncs = 0
@@ -59,7 +59,9 @@ def produce(cluster: BrokerCluster, topic: str, records: int = 1, partition: int
     return produced
 
 
-def test_flush_messages_syncs_before_the_answer_that_reaches_it(cluster: BrokerCluster, disk: Disk) -> None:
+def test_flush_messages_syncs_before_acknowledging_the_record_that_reaches_the_limit(
+    cluster: BrokerCluster, disk: Disk
+) -> None:
     cluster.create_topic("t", 2, 1, {"flush.messages": "3"})
     cluster.create_topic("other", 1, 1, {})
     counts = []
@@ -70,16 +72,14 @@ def test_flush_messages_syncs_before_the_answer_that_reaches_it(cluster: BrokerC
     assert counts == [0, 0, 1, 1, 1, 2, 3, 3], "each partition counts its own records"
 
 
-def test_a_record_is_synced_before_anybody_sees_it(cluster: BrokerCluster, disk: Disk) -> None:
+def test_record_is_synced_before_it_becomes_visible(cluster: BrokerCluster, disk: Disk) -> None:
     cluster.create_topic("t", 1, 1, {"flush.messages": "1"})
     for _ in range(3):
         produce(cluster, "t")
     assert disk.visible == [0, 1, 2]
 
 
-def test_what_is_cut_off_does_not_count_and_what_comes_in_its_place_does(
-    cluster: BrokerCluster, disk: Disk
-) -> None:
+def test_flush_messages_counts_records_written_after_a_truncation(cluster: BrokerCluster, disk: Disk) -> None:
     cluster.create_topic("t", 1, 1, {"flush.messages": "3"})
     produce(cluster, "t", 3)
     cluster.broker.call(api.TruncateTail("t", 0, 0))
@@ -89,7 +89,7 @@ def test_what_is_cut_off_does_not_count_and_what_comes_in_its_place_does(
     assert disk.syncs == 2
 
 
-def test_a_sync_that_fails_is_told_to_who_relies_on_it_and_tried_again(
+def test_failed_sync_fails_only_the_writes_that_need_it_and_is_retried(
     cluster: BrokerCluster, disk: Disk
 ) -> None:
     cluster.create_topic("t", 1, 1, {"flush.messages": "2"})
@@ -150,7 +150,7 @@ def test_altering_the_options_takes_effect_with_the_next_batch(cluster: BrokerCl
 
 
 @pytest.mark.parametrize("sync", ["full", "normal"])
-def test_commits_that_sync_themselves_need_none_of_it(
+def test_flush_options_add_no_syncs_if_commits_are_already_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sync: str
 ) -> None:
     cluster = opened(tmp_path / sync, sync=sync)
@@ -159,3 +159,15 @@ def test_commits_that_sync_themselves_need_none_of_it(
     produce(cluster, "t")
     assert disk.syncs == 0 and cluster.broker.flushing.deadline_ms is None
     cluster.close()
+
+
+def test_sync_that_runs_while_it_is_being_scheduled_does_not_stop_later_syncs(cluster, monkeypatch) -> None:
+    cluster.create_topic("t", 1, 1, {})
+    flushing = cluster.broker.flushing
+    flushing.flush()
+    with monkeypatch.context() as patched:
+        patched.setattr(type(cluster.broker), "due_by", lambda broker, deadline_ms: flushing.flush())
+        produce(cluster, "t")
+    assert flushing.deadline_ms is None
+    produce(cluster, "t")
+    assert flushing.deadline_ms is not None

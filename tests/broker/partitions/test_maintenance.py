@@ -1,4 +1,4 @@
-"""Requests of maintenance: what they do to the partition they name, and that they are void once it moved on."""
+"""Maintenance requests: their effect on a partition, and that stale requests are ignored."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions.maintenance import (
     DropLogs,
     DropTopic,
@@ -20,6 +19,7 @@ from streamlog.broker.partitions.maintenance import (
 )
 from streamlog.broker.partitions.reading import view_of
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.storage import cleaner, log
 from tests.broker.builders import values_of
 from tests.broker.threadless import opened_still, produce_now, tick_after
@@ -40,7 +40,9 @@ def cleaned_to(cluster: BrokerCluster) -> cleaner.CleanerCheckpoint | None:
         return cleaner.load_cleaner_checkpoint(snapshot, cluster.partition("t", 0).log_id)
 
 
-def test_raising_the_start_hides_at_once_and_never_goes_past_the_high_watermark(still: BrokerCluster) -> None:
+def test_raising_the_log_start_hides_records_immediately_and_stops_at_the_high_watermark(
+    still: BrokerCluster,
+) -> None:
     partition = still.partition("t", 0)
     still.broker.call(RaiseLogStart(partition, 1, partition.state.truncation_count))
     assert [offset for offset, _ in values_of(still, "t", 0)] == [1, 2]
@@ -50,7 +52,7 @@ def test_raising_the_start_hides_at_once_and_never_goes_past_the_high_watermark(
     assert view_of(partition).log_start_offset == view_of(partition).high_watermark == 3
 
 
-def test_raising_the_start_as_planned_before_a_cut_is_ignored(still: BrokerCluster) -> None:
+def test_raising_the_log_start_is_ignored_if_planned_before_a_truncation(still: BrokerCluster) -> None:
     partition = still.partition("t", 0)
     planned = RaiseLogStart(partition, 2, partition.state.truncation_count)
     still.broker.call(api.TruncateTail("t", 0, 2))
@@ -68,8 +70,8 @@ def test_a_cleaner_checkpoint_planned_before_a_truncation_is_not_saved(still: Br
     assert cleaned_to(still) == checkpoint
 
 
-def test_a_cleaner_checkpoint_behind_a_cut_of_the_same_turn_is_not_saved(still: BrokerCluster) -> None:
-    """What is appended where the log was cut would pass for cleaned, and its keys keep older values for ever."""
+def test_cleaner_checkpoint_after_a_truncation_in_the_same_turn_is_not_saved(still: BrokerCluster) -> None:
+    """Otherwise records appended after the truncation would count as cleaned, and old values would stay."""
     partition = still.partition("t", 0)
     saving = SaveCleanerCheckpoint(partition, partition.truncations, cleaner.CleanerCheckpoint(3))
     cut, late = still.broker.enqueue(api.TruncateTail("t", 0, 1)), still.broker.enqueue(saving)
@@ -79,7 +81,7 @@ def test_a_cleaner_checkpoint_behind_a_cut_of_the_same_turn_is_not_saved(still: 
     assert cleaned_to(still) is None
 
 
-def test_maintenance_of_a_deleted_topic_is_void(still: BrokerCluster) -> None:
+def test_maintenance_of_a_deleted_topic_is_ignored(still: BrokerCluster) -> None:
     partition = still.partition("t", 0)
     truncations = partition.truncations
     raising = RaiseLogStart(partition, 2, partition.state.truncation_count)
@@ -94,7 +96,7 @@ def test_maintenance_of_a_deleted_topic_is_void(still: BrokerCluster) -> None:
     assert still.broker.environment.last_transaction_id() == before
 
 
-def test_a_trim_deletes_only_what_lies_below_the_start(still: BrokerCluster) -> None:
+def test_trim_deletes_only_batches_below_the_log_start(still: BrokerCluster) -> None:
     partition = still.partition("t", 0)
     size_bytes = partition.state.size_bytes
     still.broker.call(TrimHead(partition))
@@ -104,7 +106,7 @@ def test_a_trim_deletes_only_what_lies_below_the_start(still: BrokerCluster) -> 
     assert still.broker.deletions.deadline_ms() is None
 
 
-def test_dropped_logs_go_and_their_partitions_are_no_longer_served(still: BrokerCluster) -> None:
+def test_dropped_logs_are_deleted_and_their_partitions_are_no_longer_served(still: BrokerCluster) -> None:
     partition = still.partition("t", 0)
     still.broker.call(DropLogs([partition.log_id]))
     assert partition.view is not None, "a log that is ours is no orphan (any more)"
@@ -117,7 +119,7 @@ def test_dropped_logs_go_and_their_partitions_are_no_longer_served(still: Broker
         assert partition.log_id not in log.log_ids(snapshot)
 
 
-def test_requests_are_values_that_do_not_change(still: BrokerCluster) -> None:
+def test_requests_are_immutable_values(still: BrokerCluster) -> None:
     request = RaiseLogStart(still.partition("t", 0), 1, 0)
     with pytest.raises(AttributeError):
         request.log_start_offset = 2  # type: ignore[misc]

@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions.partition import load_epochs, load_state
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
     CorruptStoreError,
@@ -24,7 +24,7 @@ from streamlog.storage.keys import CheckpointKind, checkpoint_key, pack_key
 from tests.broker.builders import batch_of, opened, produce, values_of
 
 
-def test_a_batch_larger_than_max_message_bytes_is_refused(cluster: BrokerCluster) -> None:
+def test_batch_larger_than_max_message_bytes_is_rejected(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {"max.message.bytes": "200"})
     with pytest.raises(RecordTooLargeError) as caught:
         produce(cluster, "t", 0, b"x" * 200)
@@ -40,7 +40,7 @@ def test_a_compacted_topic_needs_keys(cluster: BrokerCluster) -> None:
     assert values_of(cluster, "t", 0) == []
 
 
-def test_timestamps_out_of_range_are_refused(cluster: BrokerCluster) -> None:
+def test_timestamps_out_of_range_are_rejected(cluster: BrokerCluster) -> None:
     cluster.create_topic(
         "t", 1, 1, {"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000"}
     )
@@ -53,7 +53,7 @@ def test_timestamps_out_of_range_are_refused(cluster: BrokerCluster) -> None:
     produce(cluster, "t", 0, b"none", timestamp=-1)  # Kafka: LogValidator.validateTimestamp
 
 
-def test_one_record_too_old_refuses_its_batch_wherever_it_stands(cluster: BrokerCluster) -> None:
+def test_one_too_old_record_in_the_middle_rejects_the_whole_batch(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {"message.timestamp.before.max.ms": "1000"})
     now_ms = cluster.runtime.clock.wall_ms()
     batch = seal_columnar(None, [b"now", b"old", b"now"], timestamps=[now_ms, now_ms - 60_000, now_ms])
@@ -63,7 +63,7 @@ def test_one_record_too_old_refuses_its_batch_wherever_it_stands(cluster: Broker
     assert values_of(cluster, "t", 0) == []
 
 
-def test_log_append_time_replaces_the_producers(cluster: BrokerCluster) -> None:
+def test_log_append_time_replaces_the_producer_timestamp(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {"message.timestamp.type": "LogAppendTime"})
     produced = produce(cluster, "t", 0, b"a", timestamp=5)
     assert produced.log_append_time > 5
@@ -71,13 +71,13 @@ def test_log_append_time_replaces_the_producers(cluster: BrokerCluster) -> None:
     assert batch.records("t", 0)[0].timestamp == produced.log_append_time
 
 
-def test_internal_topics_are_closed_to_clients(cluster: BrokerCluster) -> None:
+def test_clients_cannot_write_to_internal_topics(cluster: BrokerCluster) -> None:
     cluster.ensure_offsets_topic()
     with pytest.raises(InvalidTopicError):
         produce(cluster, "__consumer_offsets", 0, b"x")
 
 
-def test_one_entry_that_is_refused_does_not_hold_up_the_others(cluster: BrokerCluster) -> None:
+def test_rejected_entry_does_not_affect_the_others_in_the_request(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 2, 1, {"max.message.bytes": "300"})
     results = cluster.broker.call(
         api.Produce(
@@ -95,7 +95,7 @@ def test_one_entry_that_is_refused_does_not_hold_up_the_others(cluster: BrokerCl
     ]  # fmt: skip
 
 
-def test_a_partition_that_stopped_serving_stays_so(cluster: BrokerCluster) -> None:
+def test_stopped_partition_does_not_resume_serving_on_publish(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {})
     partition = cluster.partition("t", 0)
     watcher = cluster.watcher()
@@ -106,7 +106,7 @@ def test_a_partition_that_stopped_serving_stays_so(cluster: BrokerCluster) -> No
     assert partition.view is None and partition.state.log_end_offset == 1
 
 
-def test_a_state_survives_its_checkpoint(cluster: BrokerCluster) -> None:
+def test_state_is_restored_from_its_checkpoint(cluster: BrokerCluster) -> None:
     cluster.create_topic("t", 1, 1, {})
     for value in (b"a", b"b", b"c"):
         produce(cluster, "t", 0, value)
@@ -131,10 +131,10 @@ def test_a_log_never_written_to_is_empty(cluster: BrokerCluster) -> None:
         ("torn", 0),
     ],
 )
-def test_a_checkpoint_that_the_newest_batch_contradicts_is_built_anew(
+def test_checkpoint_that_is_unusable_or_contradicts_the_newest_batch_is_rebuilt(
     cluster: BrokerCluster, field: str, wrong: int
 ) -> None:
-    """It is a cache. An append behind a wrong end would overwrite what was acknowledged."""
+    """The checkpoint is a cache. Appending at a wrong end offset would overwrite acknowledged records."""
     cluster.create_topic("t", 1, 1, {})
     for value in (b"a", b"b", b"c"):
         produce(cluster, "t", 0, value, timestamp=7)
@@ -154,7 +154,7 @@ def test_a_checkpoint_that_the_newest_batch_contradicts_is_built_anew(
 
 
 @pytest.mark.parametrize("stored", [None, b"\xc1"], ids=["missing", "damaged"])
-def test_leader_epochs_are_told_by_the_batches_that_can_be_read(
+def test_leader_epochs_are_rebuilt_from_the_readable_batches(
     cluster: BrokerCluster, stored: bytes | None
 ) -> None:
     cluster.create_topic("t", 1, 1, {})
@@ -170,8 +170,8 @@ def test_leader_epochs_are_told_by_the_batches_that_can_be_read(
         assert load_epochs(snapshot, partition.log_id, partition.state).entries == ((0, 0),)
 
 
-def test_a_senseless_checkpoint_without_a_batch_is_an_error(cluster: BrokerCluster) -> None:
-    """Nothing tells where such a log ended: to begin at 0 would give offsets out twice."""
+def test_inconsistent_checkpoint_of_a_log_without_batches_is_an_error(cluster: BrokerCluster) -> None:
+    """The end offset of such a log is unknown, and restarting at 0 would assign offsets twice."""
     transaction = cluster.broker.environment.write()
     log.put_checkpoint(transaction, 99, log.LogCheckpoint(5, 4, 4))
     transaction.commit()
@@ -179,7 +179,7 @@ def test_a_senseless_checkpoint_without_a_batch_is_an_error(cluster: BrokerClust
         load_state(cluster.broker.environment, 99, 0)
 
 
-def test_batches_a_crash_left_below_the_start_are_noticed_and_deleted(tmp_path: Path) -> None:
+def test_batches_left_below_the_log_start_by_a_crash_are_deleted(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     for value in (b"a", b"b", b"c"):

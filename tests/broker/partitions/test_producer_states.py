@@ -1,4 +1,4 @@
-"""Producers and their checkpoints: whatever was saved when, what is loaded is the fold of the log."""
+"""Producer state and its checkpoints: the loaded state always equals the fold of the log."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
-from streamlog.broker.coordinators.coordinator_client import call_transaction
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions import producer_states
 from streamlog.broker.partitions.maintenance import RaiseLogStart
 from streamlog.broker.partitions.producer_states import SAVE_BATCHES
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Tick
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.clock import ManualClock
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.transaction.producer_state import ProducerState, observed
 from streamlog.errors import OutOfOrderSequenceError
 from streamlog.format.batch import Batch, seal_columnar
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.storage import log
 from streamlog.storage.keys import CheckpointKind
 from streamlog.testing import Simulation
@@ -45,7 +45,7 @@ def produce(cluster: BrokerCluster, *batches: Batch) -> list[Any]:
 
 
 def folded(cluster: BrokerCluster) -> dict[int, ProducerState]:
-    """The producers as the log's headers tell them, from its first to its last batch."""
+    """Return the producer states computed from all batch headers of the log."""
     states: dict[int, ProducerState] = {}
     partition = cluster.broker.partition("t", 0)
     with cluster.broker.environment.snapshot() as snapshot:
@@ -87,7 +87,7 @@ def test_a_log_without_producers_has_no_checkpoint_and_no_table(path: Path) -> N
 
 
 @pytest.mark.parametrize("batches", [1, 3, SAVE_BATCHES - 1, SAVE_BATCHES + 1, 3 * SAVE_BATCHES + 5])
-def test_reopened_the_producers_are_the_fold_of_the_log(path: Path, batches: int) -> None:
+def test_producer_states_equal_the_fold_of_the_log_after_reopening(path: Path, batches: int) -> None:
     cluster = begun(path)
     for number in range(batches):
         produce(cluster, batch(number), *([batch(number // 10, 8)] if number % 10 == 0 else []))
@@ -104,7 +104,7 @@ def test_reopened_the_producers_are_the_fold_of_the_log(path: Path, batches: int
     cluster.close()
 
 
-def test_a_checkpoint_spares_reading_the_log(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoint_avoids_reading_the_whole_log(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = begun(path)
     produce(cluster, *[batch(number) for number in range(SAVE_BATCHES + 10)])
     cluster.close()
@@ -139,8 +139,8 @@ def test_without_a_usable_checkpoint_the_log_is_read_from_its_start(path: Path) 
 
 @pytest.mark.parametrize("written", [5, SAVE_BATCHES + 5, 2 * SAVE_BATCHES + 5])
 @pytest.mark.parametrize("left", [1, 3, SAVE_BATCHES // 2])
-def test_a_cut_tail_is_forgotten(path: Path, written: int, left: int) -> None:
-    """What is known then is the fold of what is left; what went may be written again, and is no duplicate."""
+def test_truncation_rolls_back_producer_state(path: Path, written: int, left: int) -> None:
+    """The state equals the fold of the remaining log, and a truncated batch is not a duplicate if resent."""
     cluster = begun(path)
     produce(cluster, *[batch(number) for number in range(written)], batch(0, 9))
     left = min(left, written - 1)
@@ -156,7 +156,7 @@ def test_a_cut_tail_is_forgotten(path: Path, written: int, left: int) -> None:
     cluster.close()
 
 
-def test_a_cut_that_leaves_nothing_leaves_nobody(path: Path) -> None:
+def test_truncating_the_whole_log_removes_all_producers(path: Path) -> None:
     cluster = begun(path)
     produce(cluster, batch(0), batch(1))
     cluster.broker.call(api.TruncateTail("t", 0, 0))
@@ -166,8 +166,8 @@ def test_a_cut_that_leaves_nothing_leaves_nobody(path: Path) -> None:
     cluster.close()
 
 
-def test_what_retention_deletes_is_remembered(path: Path) -> None:
-    """A checkpoint covers at least what is deleted, so a producer goes on where it was, also after a restart."""
+def test_producer_state_survives_retention(path: Path) -> None:
+    """A checkpoint covers at least the deleted records, so a producer can continue even after a restart."""
     cluster = begun(path)
     produce(cluster, *[batch(number) for number in range(10)])
     partition = cluster.broker.partition("t", 0)
@@ -185,8 +185,8 @@ def test_what_retention_deletes_is_remembered(path: Path) -> None:
     cluster.close()
 
 
-def test_a_transaction_whose_marker_retention_deleted_is_not_open_after_a_cut(path: Path) -> None:
-    """The newest checkpoint went with the tail, and the one before it ends in the middle of the transaction."""
+def test_transaction_whose_marker_was_deleted_by_retention_is_not_open_after_a_truncation(path: Path) -> None:
+    """The truncation removes the newest checkpoint, and the previous one ends inside the transaction."""
     cluster = begun(path)
     producer_id, epoch = call_transaction(
         cluster, "x", api.InitProducerId(60_000, cluster.metadata.new_producer_id())
@@ -206,7 +206,7 @@ def test_a_transaction_whose_marker_retention_deleted_is_not_open_after_a_cut(pa
     cluster.close()
 
 
-def test_who_expired_is_left_out_of_the_next_checkpoint(path: Path) -> None:
+def test_expired_producer_is_omitted_from_the_next_checkpoint(path: Path) -> None:
     cluster = begun(path)
     produce(cluster, batch(0, 3), *[batch(number) for number in range(SAVE_BATCHES // 2)])
     cluster.close()
@@ -220,8 +220,8 @@ def test_who_expired_is_left_out_of_the_next_checkpoint(path: Path) -> None:
     cluster.close()
 
 
-def test_old_timestamps_expire_nobody(path: Path) -> None:
-    """Kafka forgets by the records' timestamps; who sends the records of last year would never be known again."""
+def test_old_record_timestamps_do_not_expire_a_producer(path: Path) -> None:
+    """Kafka expires producers by record timestamp, which would keep evicting one that sends old records."""
     cluster = begun(path)
     one = seal_columnar(None, [b"x"], timestamps=17, producer_id=3, producer_epoch=0, base_sequence=0)
     produce(cluster, one, *[batch(number) for number in range(2 * SAVE_BATCHES)])
@@ -233,7 +233,7 @@ def test_old_timestamps_expire_nobody(path: Path) -> None:
 def test_a_marker_above_the_high_watermark_holds_the_stable_offset_after_loading(
     is_checkpointed: bool,
 ) -> None:
-    """Found by the hunt, seed 39: a broker that came back took the transaction for stable."""
+    """A restarted broker must not treat a transaction as stable before its marker is replicated."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -265,5 +265,5 @@ def test_a_marker_above_the_high_watermark_holds_the_stable_offset_after_loading
             assert after.last_stable_offset == after.high_watermark == after.log_end_offset
 
 
-def test_a_table_says_what_it_holds() -> None:
+def test_producer_table_repr_summarizes_its_contents() -> None:
     assert repr(producer_states.ProducerTable({}, 5)) == "ProducerTable(0 producers, saved up to 5)"

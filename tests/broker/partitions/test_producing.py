@@ -1,4 +1,4 @@
-"""Produce: what topics allow, what is answered, and that interrupts lose and repeat nothing."""
+"""Produce requests: topic rules, responses, and no loss or duplication under interrupts."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions import drafts
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import (
     InvalidRecordError,
@@ -47,7 +47,9 @@ LOG_APPEND_TIME = "the reply tells the broker's time"
         ({}, batch_of(b"x").with_log_append_time(1), LOG_APPEND_TIME),
     ],
 )
-def test_the_rules_of_a_topic_hold(tmp_path: Path, config: dict[str, str], sent: Any, error: Any) -> None:
+def test_topic_config_is_enforced_on_produce(
+    tmp_path: Path, config: dict[str, str], sent: Any, error: Any
+) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 1, 1, config)
@@ -63,7 +65,7 @@ def test_the_rules_of_a_topic_hold(tmp_path: Path, config: dict[str, str], sent:
         cluster.close()
 
 
-def test_each_entry_has_its_answer(tmp_path: Path) -> None:
+def test_each_entry_gets_its_own_result(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 1, 1, {})
@@ -81,7 +83,7 @@ def test_each_entry_has_its_answer(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_an_internal_topic_is_refused(tmp_path: Path) -> None:
+def test_produce_to_an_internal_topic_is_rejected(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.ensure_offsets_topic()
@@ -92,7 +94,7 @@ def test_an_internal_topic_is_refused(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_who_wants_no_ack_is_told_no_offset(tmp_path: Path) -> None:
+def test_acks_0_returns_no_offset(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 1, 1, {})
@@ -104,7 +106,7 @@ def test_who_wants_no_ack_is_told_no_offset(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_options_that_change_are_looked_at_again(tmp_path: Path) -> None:
+def test_config_changes_apply_to_the_next_produce_request(tmp_path: Path) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 1, 1, {})
@@ -120,7 +122,7 @@ def test_options_that_change_are_looked_at_again(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_a_store_that_is_full_is_told_and_nothing_is_kept(
+def test_produce_to_a_full_store_raises_and_stores_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = opened(tmp_path)
@@ -144,9 +146,7 @@ def test_a_store_that_is_full_is_told_and_nothing_is_kept(
         cluster.close()
 
 
-def test_what_cannot_be_applied_at_first_is_applied_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_apply_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = opened(tmp_path)
     try:
         cluster.create_topic("t", 1, 1, {})
@@ -210,17 +210,19 @@ def swept(tmp_path: Path, count: int, kind: type[BaseException]) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_interrupt_loses_and_repeats_nothing(tmp_path: Path, kind: type[BaseException]) -> None:
+def test_interrupt_neither_loses_nor_duplicates_records(tmp_path: Path, kind: type[BaseException]) -> None:
     swept(tmp_path, 60, kind)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_interrupt_loses_and_repeats_nothing_long(tmp_path: Path, kind: type[BaseException]) -> None:
+def test_interrupt_neither_loses_nor_duplicates_records_long(
+    tmp_path: Path, kind: type[BaseException]
+) -> None:
     swept(tmp_path, 10_000, kind)
 
 
-def test_a_refusal_that_nobody_keeps_is_let_go(tmp_path: Path) -> None:
+def test_unreferenced_produce_error_is_freed(tmp_path: Path) -> None:
     cluster = opened(tmp_path, ThreadedRuntime())
     try:
         [refused] = cluster.broker.call(api.Produce([("nowhere", 0, batch_of(b"x"))]))
@@ -234,8 +236,8 @@ def test_a_refusal_that_nobody_keeps_is_let_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_no_record_imports_anything(monkeypatch: pytest.MonkeyPatch, brokers: int) -> None:
-    """An `import` of what is there takes as long as appending the record: see `producing._producer_states`."""
+def test_producing_a_record_executes_no_import(monkeypatch: pytest.MonkeyPatch, brokers: int) -> None:
+    """Even a cached `import` takes as long as appending the record; see `producing._producer_states`."""
     with streamlog.open(":memory:", brokers=brokers, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=brokers)
         with cluster.producer(enable_idempotence=True) as producer:

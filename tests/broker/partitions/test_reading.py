@@ -1,4 +1,4 @@
-"""Reads beside the turn."""
+"""Reads, which run concurrently with turns."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from streamlog.broker.cluster.cluster import BrokerCluster
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.partitions.reading import end_for, same_log, view_of
 from streamlog.broker.requests import api
+from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
     IllegalStateError,
@@ -35,7 +35,7 @@ def test_reading_returns_whole_batches_and_at_least_one(filled: BrokerCluster) -
     assert len(filled.broker.reader.read(partition, 0, 1 << 20)[1]) == 10
 
 
-def test_the_end_is_empty_beyond_is_an_error(filled: BrokerCluster) -> None:
+def test_read_at_the_end_is_empty_and_read_out_of_range_raises(filled: BrokerCluster) -> None:
     partition = filled.partition("t", 0)
     assert filled.broker.reader.read(partition, 10, 100)[1] == []
     for wrong in (-1, 11):
@@ -59,7 +59,7 @@ def test_offsets_for_timestamps(filled: BrokerCluster) -> None:
     assert reader.offset_for_timestamp(partition, 0).offset == 6  # type: ignore[union-attr]
 
 
-def test_same_log() -> None:
+def test_same_log_ignores_appends_but_detects_other_changes() -> None:
     view = ReplicaState(1, 5, 5, 2, 100, 7, 3)
     assert same_log(view, view) and same_log(view, ReplicaState(1, 9, 9, 2, 200, 8, 3))
     assert not same_log(view, None)
@@ -78,7 +78,7 @@ def test_committed_reads_end_at_the_last_stable_offset() -> None:
     )
 
 
-def test_a_partition_not_served_is_named(filled: BrokerCluster) -> None:
+def test_error_for_an_unserved_partition_names_it(filled: BrokerCluster) -> None:
     partition = filled.partition("t", 0)
     partition.stop_serving()
     with pytest.raises(NotLeaderOrFollowerError) as caught:
@@ -86,7 +86,7 @@ def test_a_partition_not_served_is_named(filled: BrokerCluster) -> None:
     assert (caught.value.topic, caught.value.partition) == ("t", 0)
 
 
-def test_no_snapshot_outlives_the_call_whatever_it_raises(filled: BrokerCluster) -> None:
+def test_read_closes_its_snapshot_even_if_it_raises(filled: BrokerCluster) -> None:
     partition, environment = filled.partition("t", 0), filled.broker.environment
     filled.broker.reader.read(partition, 0, 100)
     with pytest.raises(OffsetOutOfRangeError):
@@ -94,7 +94,9 @@ def test_no_snapshot_outlives_the_call_whatever_it_raises(filled: BrokerCluster)
     assert environment.stats().snapshots == 0
 
 
-def test_readers_full_is_named_and_passes(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_readers_full_error_clears_once_snapshots_are_closed(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
     cluster = opened(tmp_path_factory.mktemp("c"), max_readers=8)
     cluster.create_topic("t", 1, 1, {})
     produce(cluster, "t", 0, b"a")
@@ -110,8 +112,8 @@ def test_readers_full_is_named_and_passes(tmp_path_factory: pytest.TempPathFacto
     cluster.close()
 
 
-def test_reading_while_the_log_is_cut_at_both_ends(filled: BrokerCluster) -> None:
-    """What a reader gets always belongs to one view: values fit their offsets, nothing below the start."""
+def test_reads_are_consistent_while_the_log_is_truncated_at_both_ends(filled: BrokerCluster) -> None:
+    """Each read belongs to one view: its offsets run from that view's log start to its high watermark."""
     partition, stop = filled.partition("t", 0), []
 
     def read() -> int:
@@ -142,10 +144,10 @@ def test_reading_while_the_log_is_cut_at_both_ends(filled: BrokerCluster) -> Non
         assert thread.result() >= 50
 
 
-def test_a_truncation_that_cannot_be_applied_does_not_keep_readers_trying(
+def test_readers_stop_retrying_if_a_truncation_cannot_be_applied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until its new view is there readers look again; a broker that broke never publishes it."""
+    """Readers retry until the new view is published, which a failed broker never does."""
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     for number in range(4):

@@ -1,4 +1,7 @@
-"""Markers for several partitions in one request: each succeeds or fails on its own. What they do: tests/spec."""
+"""WriteMarkers requests, whose partitions succeed or fail independently.
+
+The effects of markers are tested in tests/spec.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from tests.broker.builders import opened
 from tests.spec.replicas import replicated
 
 
-def test_each_partition_has_its_own_answer(tmp_path: Path) -> None:
+def test_each_partition_gets_its_own_result(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 2, 1, {})
     cluster.ensure_offsets_topic()
@@ -34,7 +37,7 @@ def test_each_partition_has_its_own_answer(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_they_are_answered_when_they_are_replicated() -> None:
+def test_markers_are_acknowledged_once_replicated() -> None:
     with replicated() as replicas:
         replicas.cluster.network.drop(0, 1)
         pending = replicas.broker(0).post(api.WriteMarkers(7, 1, 0, True, [("t", 0)]))
@@ -47,7 +50,7 @@ def test_they_are_answered_when_they_are_replicated() -> None:
         assert replicas.end(0) == 1
 
 
-def test_a_former_coordinator_does_not_end_the_next_transaction_of_who_keeps_its_epoch() -> None:
+def test_former_coordinator_cannot_end_the_next_transaction_of_the_same_epoch() -> None:
     with replicated() as replicas:
 
         def answered(request: object) -> api.Produced:
@@ -75,7 +78,7 @@ def test_a_former_coordinator_does_not_end_the_next_transaction_of_who_keeps_its
         assert end(4) is None
 
 
-def test_a_client_cannot_write_one(tmp_path: Path) -> None:
+def test_client_cannot_produce_a_control_batch(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "c")
     cluster.create_topic("t", 1, 1, {})
     marker = control_batch(ControlType.COMMIT, producer_id=7, producer_epoch=0, timestamp=1)

@@ -1,4 +1,4 @@
-"""The follower's side of a turn: what is taken over, and what comes too late to be."""
+"""The follower's side of replication: appending fetched data and ignoring stale responses."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.partition import load_epochs
 from streamlog.broker.requests.replica_requests import AppendAsFollower, CopiedPart, FetchPosition
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.core.replica.leader_epochs import EpochEnd
 from streamlog.storage import log
 from streamlog.testing import Simulation
@@ -36,8 +36,8 @@ def position_of(partition: Any, fetch_offset: int) -> FetchPosition:
     )
 
 
-def test_what_was_fetched_for_a_shorter_log_is_not_appended_again() -> None:
-    """Who fetched gave up waiting, and fetched again: the first answer comes last."""
+def test_stale_fetch_response_is_not_appended_again() -> None:
+    """The fetcher timed out and fetched again, and the first response arrives last."""
     cluster, simulation = opened(1)
     with cluster, cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(3):
@@ -52,7 +52,7 @@ def test_what_was_fetched_for_a_shorter_log_is_not_appended_again() -> None:
         assert partition.state == before
 
 
-def test_a_truncation_that_comes_late_cuts_nothing() -> None:
+def test_stale_truncation_is_ignored() -> None:
     cluster, simulation = opened(2)
     with cluster, cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(3):
@@ -69,9 +69,11 @@ def test_a_truncation_that_comes_late_cuts_nothing() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_who_cannot_write_its_epoch_does_not_lead_in_it(seed: int) -> None:
-    """The disk of the next leader is full when it is elected. Once it has room it leads, and its epochs are durable:
-    believed but not written they would be forgotten by a crash, and with them where its log parts from others'.
+def test_broker_does_not_lead_until_it_has_stored_its_leader_epoch(seed: int) -> None:
+    """The new leader's disk is full when it is elected, so it leads only once there is free space.
+
+    An epoch held only in memory would be lost in a crash, along with the offset where the log diverges from
+    other replicas.
     """
     cluster, simulation = opened(seed)
     with cluster, cluster.producer(acks="all", linger_ms=0) as producer:
@@ -91,8 +93,8 @@ def test_who_cannot_write_its_epoch_does_not_lead_in_it(seed: int) -> None:
         assert partition.epochs.latest_epoch == 1
 
 
-def test_a_log_is_cut_below_its_start_where_the_leader_ends_there() -> None:
-    """Records were deleted while the next leader, elected uncleanly, was down: it ends before the others begin."""
+def test_follower_truncates_below_its_log_start_if_the_leader_log_ends_there() -> None:
+    """An uncleanly elected leader was down during a deletion, so its log ends before the others start."""
     cluster, simulation = opened(4)
     with cluster, cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(9):
@@ -108,8 +110,8 @@ def test_a_log_is_cut_below_its_start_where_the_leader_ends_there() -> None:
         assert (state.log_start_offset, state.high_watermark, state.log_end_offset) == (4, 4, 4)
 
 
-def test_a_full_follower_deletes_what_its_leader_has_deleted() -> None:
-    """It fetches more records than it has room for, so the news of their start must not go with them."""
+def test_full_follower_applies_the_deletions_of_its_leader() -> None:
+    """The fetched records do not fit, so the new log start offset must be stored independently of them."""
     simulation = Simulation(5)
     with streamlog.open(
         ":memory:", brokers=2, sync="off", runtime=simulation, disk_bytes_max=4 << 20

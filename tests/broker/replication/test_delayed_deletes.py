@@ -1,4 +1,4 @@
-"""A deletion is answered when nobody who lives has the records any more."""
+"""DeleteRecords is acknowledged once all live replicas have deleted the records."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.maintenance import DropTopic
 from streamlog.broker.requests.api import DeleteRecords, DeleteTopic
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import (
     NetworkError,
     NotLeaderOrFollowerError,
@@ -37,7 +37,7 @@ def fill(cluster: Any) -> Any:
     return cluster.topic("t")[0]
 
 
-def test_it_comes_back_when_all_have_deleted() -> None:
+def test_delete_records_returns_after_all_replicas_have_deleted() -> None:
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
         assert fill(cluster).delete_records(3) == 3
         assert starts(cluster) == {0: 3, 1: 3, 2: 3}
@@ -45,7 +45,7 @@ def test_it_comes_back_when_all_have_deleted() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_in_no_virtual_time(seed: int) -> None:
+def test_delete_records_takes_almost_no_virtual_time(seed: int) -> None:
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         partition = fill(cluster)
@@ -55,7 +55,7 @@ def test_in_no_virtual_time(seed: int) -> None:
         assert simulation.now_ms - before_ms <= 10
 
 
-def test_a_leader_that_dies_after_the_answer_brings_nothing_back() -> None:
+def test_acknowledged_deletion_survives_a_leader_crash() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         partition = fill(cluster)
@@ -65,7 +65,7 @@ def test_a_leader_that_dies_after_the_answer_brings_nothing_back() -> None:
         assert partition.log_start_offset == 4
 
 
-def test_one_that_lives_and_does_not_fetch_is_named() -> None:
+def test_timeout_error_names_the_live_follower_that_does_not_fetch() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         partition = fill(cluster)
@@ -76,7 +76,7 @@ def test_one_that_lives_and_does_not_fetch_is_named() -> None:
         simulation.sleep(0.5)
         assert not pending.done and cluster.metrics().value(PARKED) == 1
         simulation.sleep(1)
-        with pytest.raises(StreamlogTimeoutError, match=f"brokers {follower};") as told:
+        with pytest.raises(StreamlogTimeoutError, match=f"brokers {follower} did not delete") as told:
             pending.result()
         assert told.value.facts["brokers"] == [follower]
         assert cluster.metrics().value(PARKED) == 0
@@ -85,7 +85,7 @@ def test_one_that_lives_and_does_not_fetch_is_named() -> None:
         assert set(starts(cluster).values()) == {2}
 
 
-def test_a_leader_that_crashes_meanwhile_answers() -> None:
+def test_pending_deletion_fails_when_the_leader_crashes() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         partition = fill(cluster)
@@ -98,7 +98,7 @@ def test_a_leader_that_crashes_meanwhile_answers() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_leader_that_learns_in_the_same_turn_that_others_have_the_partition_refuses(seed: int) -> None:
+def test_deletion_is_rejected_if_the_leader_learns_of_a_reassignment_in_the_same_turn(seed: int) -> None:
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=4, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -120,7 +120,7 @@ def test_a_leader_that_learns_in_the_same_turn_that_others_have_the_partition_re
 
 
 def parked_delete(cluster: Any, simulation: Simulation) -> Any:
-    """A deletion that waits for a follower that cannot fetch."""
+    """Return a deletion that waits for a follower that cannot fetch."""
     partition = fill(cluster)
     cluster.network.drop(0, 1)
     pending = brokers_of(cluster).peers.running(partition.leader).post(DeleteRecords("t", 0, 2))
@@ -129,7 +129,7 @@ def parked_delete(cluster: Any, simulation: Simulation) -> Any:
     return pending
 
 
-def test_a_topic_that_is_deleted_meanwhile_answers_at_once() -> None:
+def test_pending_deletion_fails_immediately_when_the_topic_is_deleted() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         pending = parked_delete(cluster, simulation)
@@ -138,7 +138,7 @@ def test_a_topic_that_is_deleted_meanwhile_answers_at_once() -> None:
             pending.result()
 
 
-def test_also_if_somebody_asked_for_the_topic_before_the_broker_dropped_it() -> None:
+def test_pending_deletion_fails_even_if_the_deleted_topic_is_looked_up_before_it_is_dropped() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         pending = parked_delete(cluster, simulation)
@@ -151,7 +151,7 @@ def test_also_if_somebody_asked_for_the_topic_before_the_broker_dropped_it() -> 
             pending.result()
 
 
-def test_a_leader_that_follows_from_now_on_answers_at_once() -> None:
+def test_pending_deletion_fails_immediately_when_the_leader_becomes_a_follower() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         pending = parked_delete(cluster, simulation)

@@ -1,4 +1,4 @@
-"""Who copies for the followers: callers that wait, the fetchers' threads, and the watch between the two."""
+"""Scheduling follower fetches: waiting callers, fetcher threads and the watchdog."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.replication.fetcher import ReplicaFetcher
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.testing import Simulation
 from tests.waiting import until
 
@@ -28,10 +28,9 @@ def high_watermarks(cluster: Any) -> list[int]:
     return [broker.partitions["t", 0].state.high_watermark for broker in brokers_of(cluster).brokers]
 
 
-def test_a_caller_that_waits_needs_four_turns_a_record(cluster: Any) -> None:
-    """Append at the leader, append at each follower, one turn of the leader that hears both acknowledge."""
+def test_waiting_caller_needs_four_turns_per_record(cluster: Any) -> None:
+    """The leader appends, each follower appends, and one leader turn processes both acknowledgements."""
     brokers = brokers_of(cluster).brokers
-    brokers_of(cluster).writer = None  # the compiled part leaves nothing to copy
     with cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(20):
             producer.send("t", b"x").result(10)
@@ -39,31 +38,32 @@ def test_a_caller_that_waits_needs_four_turns_a_record(cluster: Any) -> None:
         for _ in range(100):
             producer.send("t", b"x").result(10)
         turns = [broker.turns_total - was for broker, was in zip(brokers, before, strict=True)]
-    # Threads may take a step now and then (a look of the watch on a machine that stood still): then it is one turn more.
+    # A background thread occasionally adds a turn, for example when the watchdog runs after the machine
+    # stalls.
     assert sum(turns) <= 4 * 100 + 100, turns
     assert all(fetcher.is_left_to_callers for fetcher in brokers_of(cluster).peers.fetchers())
 
 
-def test_who_does_not_wait_is_served_by_threads(cluster: Any) -> None:
+def test_fetcher_threads_replicate_when_no_caller_waits(cluster: Any) -> None:
     acked: list[int] = []
     with cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(20):
             producer.send("t", b"x").result(10)
-        # The fetchers are left to callers now; none comes.
+        # The fetchers now rely on waiting callers, but no caller waits.
         for _ in range(50):
             producer.send("t", b"y").add_done_callback(lambda future: acked.append(future.result().offset))
         until(lambda: len(acked) == 50)
     assert acked == list(range(20, 70))
 
 
-def test_followers_learn_the_high_watermark_though_nobody_sends_any_more(cluster: Any) -> None:
+def test_followers_learn_the_high_watermark_after_the_last_send(cluster: Any) -> None:
     with cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(20):
             producer.send("t", b"x").result(10)
     until(lambda: high_watermarks(cluster) == [20, 20, 20])
 
 
-def test_the_watch_rests_when_nothing_happens(cluster: Any) -> None:
+def test_watchdog_sleeps_when_idle(cluster: Any) -> None:
     with cluster.producer(acks="all", linger_ms=0) as producer:
         for _ in range(20):
             producer.send("t", b"x").result(10)
@@ -74,10 +74,10 @@ def test_the_watch_rests_when_nothing_happens(cluster: Any) -> None:
         producer.send("t", b"x").result(10)
 
 
-def test_an_interrupted_step_leaves_its_marks_and_its_locks_free(
+def test_interrupted_fetch_step_leaves_no_locks_held_and_no_work_pending(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between a follower's turn and the leader's answer."""
+    """The interrupt arrives between a follower's turn and the leader's response."""
     with cluster.producer(acks="all", linger_ms=0) as producer:
         producer.send("t", b"x").result(10)
         struck: list[None] = []
@@ -102,8 +102,8 @@ def test_an_interrupted_step_leaves_its_marks_and_its_locks_free(
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_what_a_leader_owes_ends_with_its_leadership(seed: int) -> None:
-    """A follower that stood at the end of a leader's log asks anew when the epoch, or the leader's life, is another."""
+def test_pending_fetches_end_with_the_leadership(seed: int) -> None:
+    """A caught-up follower fetches again when the leader epoch changes or the leader restarts."""
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", partitions=1, replication_factor=3)

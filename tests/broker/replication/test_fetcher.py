@@ -1,15 +1,15 @@
-"""What keeps a follower from copying one partition keeps it from no other."""
+"""A failure to replicate one partition does not affect the follower's other partitions."""
 
 from __future__ import annotations
 
 import streamlog
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import CheckpointKind, checkpoint_key
 from streamlog.testing import Simulation
 
 
-def test_a_log_that_cannot_be_opened_does_not_keep_the_others_from_being_copied() -> None:
+def test_log_that_cannot_be_opened_does_not_block_replication_of_the_others() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         for name in ("damaged", "whole"):
@@ -18,7 +18,7 @@ def test_a_log_that_cannot_be_opened_does_not_keep_the_others_from_being_copied(
         simulation.sleep(2)
         with cluster.producer() as producer:
             producer.send("damaged", b"a").result(10)
-            cluster.topic("damaged")[0].delete_records(1)  # only its checkpoint knows where it ends
+            cluster.topic("damaged")[0].delete_records(1)  # only the checkpoint has the end offset now
             simulation.sleep(2)
             cluster.brokers[1].stop()
             backend = brokers_of(cluster)
@@ -36,8 +36,8 @@ def test_a_log_that_cannot_be_opened_does_not_keep_the_others_from_being_copied(
         assert set(topic[0].isr) == {0, 1}
 
 
-def test_a_thread_that_lost_hold_of_a_fetcher_gets_it_back() -> None:
-    """Two interrupts in a row may keep a caller from letting go. Its followers would copy nothing any more."""
+def test_thread_recovers_a_fetcher_lock_that_it_leaked() -> None:
+    """Two interrupts in a row can keep a caller from releasing the lock, which would stop replication."""
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
         cluster.create_topic("t", replication_factor=3)
         with cluster.producer() as producer:

@@ -1,4 +1,4 @@
-"""In-sync sets as their leader proposes them: sent until answered, and what a refusal takes back."""
+"""ISR proposals: the leader resends them until the controller responds, and handles rejections."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.replication.isr_proposals import IsrProposals
 from streamlog.broker.requests.replica_requests import IsrRefused
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import FencedLeaderEpochError, IneligibleReplicaError
 from streamlog.testing import Simulation
 
@@ -33,7 +33,7 @@ def led(cluster: Any, topic: str = "t") -> Any:
 
 
 def cut_a_follower_off(cluster: Any) -> int:
-    """Silence between the leader and one follower, and a record that the follower does not get."""
+    """Cut the link between the leader and one follower, then write a record that the follower misses."""
     partition = cluster.topic("t")[0]
     follower = min(set(partition.isr) - {partition.leader})
     cluster.network.drop(partition.leader, follower)
@@ -42,7 +42,7 @@ def cut_a_follower_off(cluster: Any) -> int:
     return follower
 
 
-def test_who_lags_is_proposed_out_and_comes_back(opened: Opened) -> None:
+def test_lagging_follower_leaves_the_isr_and_rejoins(opened: Opened) -> None:
     cluster, simulation = opened
     follower = cut_a_follower_off(cluster)
     simulation.sleep(5)
@@ -54,19 +54,19 @@ def test_who_lags_is_proposed_out_and_comes_back(opened: Opened) -> None:
     assert not sets.proposals and (sets.counts.isr_shrinks, sets.counts.isr_expands) == (1, 1)
 
 
-def test_a_proposal_that_gets_lost_is_sent_again(opened: Opened) -> None:
+def test_lost_proposal_is_resent(opened: Opened) -> None:
     cluster, simulation = opened
     leader = cluster.topic("t")[0].leader
     lost: list[Any] = []
     sets = led(cluster).home.replication.isr_proposals
-    tell = sets._peers.tell_controller
+    tell = sets._peers.send_to_controller
 
     def lose_the_first(*message: Any) -> None:
         if lost:
             tell(*message)
         lost.append(simulation.now_ms)
 
-    sets._peers.tell_controller = lose_the_first
+    sets._peers.send_to_controller = lose_the_first
     follower = cut_a_follower_off(cluster)
     simulation.sleep(10)
     assert cluster.topic("t")[0].leader == leader
@@ -74,8 +74,8 @@ def test_a_proposal_that_gets_lost_is_sent_again(opened: Opened) -> None:
     assert 500 <= lost[1] - lost[0] <= 1_000
 
 
-def test_an_older_refusal_takes_nothing_back(opened: Opened) -> None:
-    """What it refused has been sent again since, and may be accepted any moment."""
+def test_stale_rejection_does_not_withdraw_the_proposal(opened: Opened) -> None:
+    """The rejected proposal has been resent since and may still be accepted."""
     cluster, simulation = opened
     broker, partition = led(cluster).home, led(cluster)
     cluster.network.delay(broker.id, "metadata", ms=60_000)
@@ -95,8 +95,8 @@ def test_an_older_refusal_takes_nothing_back(opened: Opened) -> None:
     assert partition.leadership.proposed_isr is None
 
 
-def test_a_refused_proposal_that_was_made_before_still_counts(opened: Opened) -> None:
-    """The controller made it and forgot to say so: who joined by it holds the high watermark."""
+def test_rejected_proposal_still_counts_if_an_earlier_attempt_was_accepted(opened: Opened) -> None:
+    """The leader never saw the acceptance, but the new ISR member must hold back the high watermark."""
     cluster, simulation = opened
     cluster.create_topic("u", replication_factor=2, config={"min.insync.replicas": 2})
     partition = cluster.topic("u")[0]
@@ -119,10 +119,10 @@ def test_a_refused_proposal_that_was_made_before_still_counts(opened: Opened) ->
     assert counted > 0, "the proposal was sent again, and refused"
 
 
-def test_many_partitions_are_proposed_one_after_the_other_not_one_inside_the_other(
+def test_proposals_for_many_partitions_are_sent_iteratively(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nested they would go as deep as there are partitions, and beyond what Python allows: the broker would stop."""
+    """Recursing once per partition would exceed Python's recursion limit and stop the broker."""
     under_way, deepest, send = [0], [0], IsrProposals._send
 
     def counted(*given: Any) -> None:

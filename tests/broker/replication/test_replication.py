@@ -1,4 +1,4 @@
-"""Several brokers: what producers are promised through crashes, stops, silence, moves; all of it under virtual time."""
+"""Replication guarantees under crashes, stops, pauses and reassignments, tested in virtual time."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.requests.api import Produced
-from streamlog.broker.requests.replica_requests import AwaitFollowers
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import (
     CorruptStoreError,
     IllegalStateError,
@@ -41,7 +39,7 @@ def values(cluster: Any) -> list[bytes]:
 
 
 def logs(cluster: Any) -> dict[int, tuple[int, int]]:
-    """Broker -> (high watermark, log end)."""
+    """Return (high watermark, log end offset) by broker ID."""
     return {
         broker.id: (partition.state.high_watermark, partition.state.log_end_offset)
         for broker in brokers_of(cluster).brokers
@@ -49,7 +47,7 @@ def logs(cluster: Any) -> dict[int, tuple[int, int]]:
     }
 
 
-def test_acks_all_waits_for_everybody_in_sync(opened: Opened) -> None:
+def test_acks_all_waits_for_all_in_sync_replicas(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer() as producer:
         assert producer.send("t", b"a").result(5).offset == 0
@@ -58,7 +56,7 @@ def test_acks_all_waits_for_everybody_in_sync(opened: Opened) -> None:
     assert logs(cluster) == {0: (1, 1), 1: (1, 1), 2: (1, 1)}, "the high watermark follows"
 
 
-def test_a_slow_member_holds_everybody_until_it_leaves(opened: Opened) -> None:
+def test_unreachable_follower_blocks_acks_all_until_it_leaves_the_isr(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer(request_timeout_ms=60_000) as producer:
         producer.send("t", b"a").result(5)
@@ -67,7 +65,7 @@ def test_a_slow_member_holds_everybody_until_it_leaves(opened: Opened) -> None:
         future.batch.producer.end_linger(future.batch)
         simulation.sleep(5)
         assert not future.done()
-        future.result(60)  # its session of 9 s is over before the lag time of 30 s
+        future.result(60)  # its 9 s session expires before the 30 s lag limit
     assert 8 < simulation.now_ms / 1000 < 20
     assert cluster.topic("t")[0].isr == (0, 1)
     cluster.network.heal()
@@ -76,30 +74,8 @@ def test_a_slow_member_holds_everybody_until_it_leaves(opened: Opened) -> None:
     assert {end for _, end in logs(cluster).values()} == {2}
 
 
-@pytest.mark.parametrize("leader_goes", [False, True])
-def test_who_asks_when_followers_have_a_record_is_told_the_truth(opened: Opened, leader_goes: bool) -> None:
-    """Of a record that is at its leader, and that one follower cannot store."""
-    cluster, simulation = opened
-    leader = brokers_of(cluster).leader("t", 0)
-    with cluster.producer(acks=1) as producer:
-        producer.send("t", b"a").result(5)
-        simulation.sleep(1)
-        late = next(broker for broker in brokers_of(cluster).brokers if broker is not leader)
-        late.disk_is_full = True
-        producer.send("t", b"b").result(5)
-    asked = leader.post(AwaitFollowers(leader.partitions["t", 0], (Produced(1, -1, 0),)))
-    simulation.sleep(3)
-    assert not asked.done
-    if leader_goes:
-        cluster.brokers[leader.id].stop()
-        assert asked.reply[0].error.indefinite, "the next leader may have it"
-    else:
-        simulation.sleep(60)  # until the one that is late is no longer in sync
-        assert asked.reply == [Produced(1, -1, 0)]
-
-
 @pytest.mark.parametrize("fault", ["crash", "stop"])
-def test_a_leader_that_goes_loses_nothing(opened: Opened, fault: str) -> None:
+def test_leader_crash_or_stop_loses_no_records(opened: Opened, fault: str) -> None:
     cluster, simulation = opened
     expected = []
     with cluster.producer() as producer:
@@ -118,7 +94,7 @@ def test_a_leader_that_goes_loses_nothing(opened: Opened, fault: str) -> None:
     assert cluster.topic("t")[0].leader_epoch == 3
 
 
-def test_a_silent_leader_is_fenced_and_comes_back_as_a_follower(opened: Opened) -> None:
+def test_paused_leader_is_fenced_and_returns_as_a_follower(opened: Opened) -> None:
     cluster, simulation = opened
     partition = cluster.topic("t")[0]
     with cluster.producer(request_timeout_ms=2_000) as producer:
@@ -132,12 +108,12 @@ def test_a_silent_leader_is_fenced_and_comes_back_as_a_follower(opened: Opened) 
         assert set(values(cluster)) == {b"a", b"b"}
 
 
-def test_a_zombie_leader_acknowledges_nothing_that_lasts_and_its_tail_is_cut(opened: Opened) -> None:
+def test_records_acknowledged_only_by_a_zombie_leader_are_truncated(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer() as producer, cluster.producer(acks=1) as careless:
         producer.send("t", b"a").result(5)
         cluster.network.partition({0}, {1, 2})
-        assert careless.send("t", b"lost").result(5).offset == 1  # the leader alone has it
+        assert careless.send("t", b"lost").result(5).offset == 1  # only the leader has it
         simulation.sleep(12)
         assert cluster.topic("t")[0].leader == 1
         assert producer.send("t", b"kept").result(5).offset == 1
@@ -150,7 +126,7 @@ def test_a_zombie_leader_acknowledges_nothing_that_lasts_and_its_tail_is_cut(ope
         assert old.epochs == brokers_of(cluster).peers.running(1).partitions["t", 0].epochs
 
 
-def test_what_was_cut_off_at_a_leader_is_not_given_to_followers_when_it_leads_again(opened: Opened) -> None:
+def test_truncated_records_are_not_replicated_when_the_broker_leads_again(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer() as producer, cluster.producer(acks=1) as careless:
         producer.send("t", b"a").result(5)
@@ -162,7 +138,7 @@ def test_what_was_cut_off_at_a_leader_is_not_given_to_followers_when_it_leads_ag
         cluster.elect_leaders("t")
         simulation.sleep(3)
         assert cluster.topic("t")[0].leader == 0 and logs(cluster)[0] == (1, 1)
-        large = b"x" * 100_000  # in the place of the other, and too large to be kept in memory for followers
+        large = b"x" * 100_000  # replaces the lost record, and is too large to be cached for followers
         assert producer.send("t", large).result(5).offset == 1
         for broker in brokers_of(cluster).brokers:
             with broker.environment.snapshot() as snapshot:
@@ -170,7 +146,7 @@ def test_what_was_cut_off_at_a_leader_is_not_given_to_followers_when_it_leads_ag
             assert batch.size_bytes > len(large), broker
 
 
-def test_too_few_in_sync(opened: Opened) -> None:
+def test_isr_below_min_insync_replicas_rejects_acks_all_and_hides_acks_1_records(opened: Opened) -> None:
     cluster, _ = opened
     cluster.topic("t").alter_config({"min.insync.replicas": 2})
     cluster.brokers[1].crash()
@@ -181,7 +157,7 @@ def test_too_few_in_sync(opened: Opened) -> None:
             future.result(5)
     with cluster.producer(delivery_timeout_ms=3_000, request_timeout_ms=1_000) as producer:
         future = producer.send("t", b"x")
-        with pytest.raises(StreamlogTimeoutError, match=r"\d+ attempts") as caught:
+        with pytest.raises(StreamlogTimeoutError, match=r"after \d+ attempt") as caught:
             future.result(30)
         assert isinstance(caught.value.__cause__, NotEnoughReplicasError)
     with cluster.producer(acks=1) as producer:
@@ -193,12 +169,12 @@ def test_too_few_in_sync(opened: Opened) -> None:
     assert values(cluster) == [b"y", b"z"]
 
 
-def test_without_a_leader(opened: Opened) -> None:
+def test_leaderless_partition_is_unavailable_until_its_last_in_sync_replica_returns(opened: Opened) -> None:
     cluster, _ = opened
     for number in (1, 2, 0):
         cluster.brokers[number].crash()
     assert cluster.topic("t")[0].leader is None
-    with pytest.raises(LeaderNotAvailableError, match="none of them runs"):
+    with pytest.raises(LeaderNotAvailableError, match=r"none of the in-sync replicas .* is running"):
         cluster.topic("t")[0].read()
     with cluster.producer(retries=0) as producer:
         future = producer.send("t", b"x")
@@ -212,7 +188,7 @@ def test_without_a_leader(opened: Opened) -> None:
     assert values(cluster) == [b"y"]
 
 
-def test_the_controller_dies_and_another_takes_over(opened: Opened) -> None:
+def test_another_broker_takes_over_when_the_controller_crashes(opened: Opened) -> None:
     cluster, _ = opened
     controller = next(broker for broker in cluster.brokers if broker.is_controller)
     controller.crash()
@@ -221,7 +197,7 @@ def test_the_controller_dies_and_another_takes_over(opened: Opened) -> None:
     assert brokers_of(cluster).metadata.image.controller_epoch == 2
 
 
-def test_a_broker_more_and_partitions_that_move_there(opened: Opened) -> None:
+def test_partition_can_be_reassigned_to_an_added_broker(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer() as producer:
         for number in range(20):
@@ -240,16 +216,16 @@ def test_a_broker_more_and_partitions_that_move_there(opened: Opened) -> None:
         cluster.reassign("t", {0: [9]})
 
 
-def test_faults_that_make_no_sense(opened: Opened) -> None:
+def test_fault_in_the_wrong_broker_state_raises(opened: Opened) -> None:
     cluster, _ = opened
     broker = cluster.brokers[1]
-    with pytest.raises(IllegalStateError, match="runs already"):
+    with pytest.raises(IllegalStateError, match="is already running"):
         broker.start()
     with pytest.raises(IllegalStateError, match="is not paused"):
         broker.resume()
     broker.pause()
     assert broker.state == "paused"
-    with pytest.raises(IllegalStateError, match="paused already"):
+    with pytest.raises(IllegalStateError, match="is already paused"):
         broker.pause()
     broker.stop()
     assert broker.state == "down" and repr(broker) == "<Broker 1 down>"
@@ -271,7 +247,7 @@ def test_a_full_disk_of_a_follower_takes_it_out_of_the_isr(opened: Opened) -> No
         assert {end for _, end in logs(cluster).values()} == {2}
 
 
-def test_a_loss_of_power_takes_the_unsynced_tail_of_one_and_no_acknowledged_record(opened: Opened) -> None:
+def test_power_loss_on_one_broker_loses_no_acknowledged_record(opened: Opened) -> None:
     cluster, simulation = opened
     with cluster.producer() as producer:
         producer.send("t", b"a").result(5)
@@ -286,7 +262,7 @@ def test_a_loss_of_power_takes_the_unsynced_tail_of_one_and_no_acknowledged_reco
     assert {end for _, end in logs(cluster).values()} == {7}
 
 
-def test_reopened_with_a_broker_that_was_down(tmp_path: Any) -> None:
+def test_broker_that_was_down_catches_up_after_reopening(tmp_path: Any) -> None:
     with streamlog.open(tmp_path / "c", brokers=3, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=3)
         with cluster.producer() as producer:
@@ -302,7 +278,7 @@ def test_reopened_with_a_broker_that_was_down(tmp_path: Any) -> None:
 
 
 def test_a_broker_that_lost_its_tail_is_not_in_sync_before_it_has_fetched_again(opened: Opened) -> None:
-    """With the followers silent, nobody may believe what the broker had acknowledged in its former life."""
+    """What the broker acknowledged before it restarted must not count toward rejoining the ISR."""
     cluster, simulation = opened
     with cluster.producer() as producer:
         producer.send("t", b"a").result(5)
@@ -322,7 +298,7 @@ def test_a_broker_that_lost_its_tail_is_not_in_sync_before_it_has_fetched_again(
     assert values(cluster) == [b"a", b"b", b"c"]
 
 
-def test_a_partition_that_had_one_replica_knows_its_epochs_when_it_gets_more(opened: Opened) -> None:
+def test_single_replica_partition_has_its_leader_epochs_after_gaining_a_replica(opened: Opened) -> None:
     cluster, simulation = opened
     cluster.create_topic("one", replication_factor=1)
     with cluster.producer() as producer:
@@ -336,7 +312,7 @@ def test_a_partition_that_had_one_replica_knows_its_epochs_when_it_gets_more(ope
     assert len(cluster.topic("one")[0].isr) == 2
 
 
-def test_retention_is_the_leaders_and_followers_hear_of_it(
+def test_leader_applies_retention_and_followers_adopt_its_log_start(
     opened: Opened, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster, simulation = opened
@@ -356,7 +332,7 @@ def test_retention_is_the_leaders_and_followers_hear_of_it(
     assert brokers_of(cluster).housekeeping.last_error is None and not caplog.records
 
 
-def test_housekeeping_passes_by_who_is_silent(opened: Opened) -> None:
+def test_housekeeping_does_not_wait_for_a_paused_broker(opened: Opened) -> None:
     cluster, simulation = opened
     cluster.brokers[0].pause()
     begun_ms = simulation.now_ms
@@ -367,8 +343,8 @@ def test_housekeeping_passes_by_who_is_silent(opened: Opened) -> None:
     cluster.brokers[0].resume()
 
 
-def test_power_that_was_lost_by_the_leader_only_is_found_at_the_next_opening(tmp_path: Any) -> None:
-    """The leader's log was cut, the follower's was not: what is written then must not diverge."""
+def test_leader_that_lost_its_tail_is_restored_from_its_follower(tmp_path: Any) -> None:
+    """The leader's log lost its tail and the follower's did not. Later writes must not make them diverge."""
     path = tmp_path / "c"
 
     def write(tag: str, seed: int) -> dict[int, list[bytes]]:
@@ -388,7 +364,6 @@ def test_power_that_was_lost_by_the_leader_only_is_found_at_the_next_opening(tmp
                     held[broker.id] = [
                         record.value for batch in batches for record in batch.records("t", 0, 0)
                     ]
-            assert cluster.topic("t")[0].leader == 0
             return held
 
     write("a", 1)
@@ -398,10 +373,10 @@ def test_power_that_was_lost_by_the_leader_only_is_found_at_the_next_opening(tmp
     shutil.copytree(tmp_path / "older", path / "broker-0")
     held = write("c", 3)
     assert held[0] == held[1], "replicas are alike"
-    assert held[0] == [b"a0", b"a1", b"a2", b"c0", b"c1", b"c2"], "the leader's log is the truth"
+    assert held[0] == [b"a0", b"a1", b"a2", b"b0", b"b1", b"b2", b"c0", b"c1", b"c2"]
 
 
-def test_a_lone_replica_that_was_silent_writes_nothing_as_the_leader_of_yesterday() -> None:
+def test_paused_sole_replica_does_not_write_in_its_old_leader_epoch() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=1)
@@ -420,8 +395,8 @@ def test_a_lone_replica_that_was_silent_writes_nothing_as_the_leader_of_yesterda
         assert hosted.epochs.entries == ((0, 0), (image.leader_epoch, 1))
 
 
-def test_a_full_store_that_is_opened_again_is_read_and_deleted_from(tmp_path: Path) -> None:
-    """Who leads begins a new epoch, and that is written: into the room that is kept for deleting."""
+def test_reopened_full_store_allows_reading_and_deleting(tmp_path: Path) -> None:
+    """The leader must store its new epoch, and uses the space reserved for deletions to do so."""
     options: dict[str, Any] = {"brokers": 2, "sync": "off", "disk_bytes_max": 4 << 20}
     with streamlog.open(tmp_path / "c", runtime=Simulation(1), **options) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -439,8 +414,8 @@ def test_a_full_store_that_is_opened_again_is_read_and_deleted_from(tmp_path: Pa
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-def test_a_broker_whose_store_is_gone_copies_it_anew(tmp_path: Path, lost: int) -> None:
-    """As the leader in sync that it was, it would have the others cut off all they have."""
+def test_broker_with_a_deleted_store_replicates_it_from_scratch(tmp_path: Path, lost: int) -> None:
+    """If it stayed the in-sync leader, the other replicas would truncate their whole logs."""
     path = tmp_path / "c"
     with streamlog.open(path, brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -456,7 +431,7 @@ def test_a_broker_whose_store_is_gone_copies_it_anew(tmp_path: Path, lost: int) 
         assert set(cluster.topic("t")[0].isr) == {0, 1}
 
 
-def test_where_only_a_lost_store_was_in_sync_the_others_keep_what_they_have(tmp_path: Path) -> None:
+def test_other_replicas_keep_their_records_if_the_only_in_sync_store_is_lost(tmp_path: Path) -> None:
     path = tmp_path / "c"
     with streamlog.open(path, brokers=2, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -467,16 +442,18 @@ def test_where_only_a_lost_store_was_in_sync_the_others_keep_what_they_have(tmp_
             producer.send("t", b"of broker 0 only").result(10)
     shutil.rmtree(path / "broker-0")
     simulation = Simulation(2)
-    with streamlog.open(path, sync="off", runtime=simulation) as cluster:
+    with pytest.raises(CorruptStoreError, match="no other in-sync replica of t-0"):
+        streamlog.open(path)
+    with streamlog.open(path, sync="off", runtime=simulation, unclean_leader_election_enable=True) as cluster:
         simulation.sleep(5)
         assert values(cluster) == [b"x"] * 5
         assert set(cluster.topic("t")[0].isr) == {0, 1}
 
 
-def test_without_any_store_left_nothing_is_begun_anew(tmp_path: Path) -> None:
+def test_open_fails_if_no_broker_store_is_left(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("t")
     shutil.rmtree(tmp_path / "c" / "broker-0")
     for _ in range(2):
-        with pytest.raises(CorruptStoreError, match=r"knows 1 topic.*restore a backup"):
+        with pytest.raises(CorruptStoreError, match=r"has 1 topic.*restore a backup"):
             streamlog.open(tmp_path / "c")

@@ -1,4 +1,4 @@
-"""Several brokers and what happens beside producing: deletion, retention, compaction, reassignment, one broker more."""
+"""Maintenance with several brokers: deletion, retention, compaction, reassignment and adding a broker."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.controller.controller import BrokerLost
 from streamlog.broker.requests.replica_requests import Reconcile
 from streamlog.broker.turns.pending import Tick
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import NetworkError
 from streamlog.testing import Simulation
 
@@ -33,7 +33,7 @@ def running(cluster: Any, broker_id: int) -> Any:
 
 
 def starts(cluster: Any, topic: str = "t") -> dict[int, int]:
-    """Broker -> log start offset."""
+    """Return the log start offset by broker ID."""
     return {
         broker.id: partition.state.log_start_offset
         for broker in brokers_of(cluster).brokers
@@ -46,10 +46,10 @@ def send(cluster: Any, count: int, topic: str = "t") -> None:
         producer.send_many(topic, [(b"key", b"%d" % number) for number in range(count)])
 
 
-# -- one broker more, one replica more ---------------------------------------------------------------------------------
+# -- adding brokers and replicas -----------------------------------------------------------------------------
 
 
-def test_who_was_alone_lives_on_when_another_broker_is_added() -> None:
+def test_sole_broker_is_not_fenced_after_another_is_added() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", partitions=1)
@@ -62,7 +62,7 @@ def test_who_was_alone_lives_on_when_another_broker_is_added() -> None:
             producer.send("t", b"b").result(5)
 
 
-def test_a_single_broker_that_came_back_goes_on_deciding() -> None:
+def test_restarted_sole_broker_keeps_acting_as_controller() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.brokers[0].stop()
@@ -73,7 +73,7 @@ def test_a_single_broker_that_came_back_goes_on_deciding() -> None:
         assert simulation.now_ms < 41_000, "somebody waited for a controller"
 
 
-def test_a_replica_more_is_waited_for_from_the_turn_on_that_learns_of_it() -> None:
+def test_leader_waits_for_a_new_replica_as_soon_as_it_learns_of_it() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", partitions=1, replication_factor=1)
@@ -110,7 +110,7 @@ def test_a_new_replica_begins_in_the_middle_of_a_batch(opened: Opened) -> None:
     assert [record.offset for record in partition.read(5)] == [5, 6, 7, 8, 9]
 
 
-def test_what_a_broker_that_was_down_has_of_partitions_moved_away_is_deleted(opened: Opened) -> None:
+def test_broker_deletes_partitions_that_were_moved_away_while_it_was_down(opened: Opened) -> None:
     cluster, simulation = opened
     send(cluster, 10)
     cluster.brokers[2].stop()
@@ -125,10 +125,10 @@ def test_what_a_broker_that_was_down_has_of_partitions_moved_away_is_deleted(ope
     assert cluster.topic("t")[0].isr == (0, 1, 2)
 
 
-# -- logs get shorter ---------------------------------------------------------------------------------------------------
+# -- deletion, retention and compaction ----------------------------------------------------------------------
 
 
-def test_deleted_records_stay_deleted_when_the_leader_goes(opened: Opened) -> None:
+def test_deleted_records_stay_deleted_after_a_leader_crash(opened: Opened) -> None:
     cluster, simulation = opened
     send(cluster, 10)
     simulation.sleep(1)
@@ -161,7 +161,7 @@ def test_retention_and_compaction_on_leaders_and_followers(opened: Opened) -> No
     assert brokers_of(cluster).housekeeping.run_now().retained == 0, "who is silent is not waited for"
 
 
-# -- topics and groups go --------------------------------------------------------------------------------------------
+# -- deleted topics and moved groups -------------------------------------------------------------------------
 
 
 def test_a_deleted_topic_leaves_nothing_behind(opened: Opened) -> None:
@@ -186,7 +186,7 @@ def test_a_deleted_topic_leaves_nothing_behind(opened: Opened) -> None:
         assert not broker.partitions and not broker.deletions.doomed
 
 
-def test_a_group_leaves_a_broker_that_loses_its_replica(opened: Opened) -> None:
+def test_group_is_unloaded_from_a_broker_that_loses_its_offsets_replica(opened: Opened) -> None:
     cluster, simulation = opened
     group = cluster.consumer_group("g", ["t"])
     with group.consumer() as consumer:
@@ -201,7 +201,7 @@ def test_a_group_leaves_a_broker_that_loses_its_replica(opened: Opened) -> None:
         assert consumer.assignment
 
 
-def test_a_turn_that_ends_a_coordinator_s_role_writes_nothing_for_its_groups(
+def test_turn_that_ends_the_coordinator_role_writes_nothing_for_its_groups(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, _ = opened
@@ -220,8 +220,8 @@ def test_a_turn_that_ends_a_coordinator_s_role_writes_nothing_for_its_groups(
         broker.paused = True
         brokers_of(cluster).metadata.call(BrokerLost(old))
         broker.replication.mark([("__consumer_offsets", 0)], 1 << 40)
-        broker.slip_in(Reconcile())
-        broker.slip_in(Tick())
+        broker.force_enqueue(Reconcile())
+        broker.force_enqueue(Tick())
         broker.paused = False
         turns = broker.turns_total
         broker.advance()
@@ -231,7 +231,7 @@ def test_a_turn_that_ends_a_coordinator_s_role_writes_nothing_for_its_groups(
         monkeypatch.undo()
 
 
-def test_of_a_partition_without_a_leader_nobody_is_asked(opened: Opened) -> None:
+def test_leaderless_partition_has_no_fetcher(opened: Opened) -> None:
     cluster, simulation = opened
     for broker_id in (2, 1, 0):
         cluster.brokers[broker_id].crash()
@@ -242,10 +242,10 @@ def test_of_a_partition_without_a_leader_nobody_is_asked(opened: Opened) -> None
     assert brokers_of(cluster).peers.fetchers() == []
 
 
-def test_a_change_reaches_the_others_while_a_broker_is_stopping(
+def test_config_change_reaches_other_brokers_while_one_is_stopping(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between its last turn and the moment when the cluster no longer counts on it a broker refuses what it is told."""
+    """After its last turn, a stopping broker rejects requests while it is still listed as running."""
     cluster, simulation = opened
     send(cluster, 1)
     simulation.sleep(1)

@@ -1,4 +1,4 @@
-"""Roles, epochs and leases where they change at awkward moments: each found by the hunt, as small as it could be made."""
+"""Races in changes of roles, epochs and leases, minimized from failures in simulation runs."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.maintenance import DropTopic
 from streamlog.broker.requests.api import DeleteTopic
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.errors import NotCoordinatorError, NotLeaderOrFollowerError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.storage import log
@@ -33,21 +33,21 @@ def send(cluster: Any, count: int, acks: Any = "all", at_once: bool = False) -> 
             future.result(30)
 
 
-def test_what_was_written_alone_has_its_epoch_however_the_next_begins() -> None:
+def test_records_of_a_sole_replica_keep_their_epoch_after_it_is_fenced() -> None:
     simulation = Simulation(3)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=1)
         send(cluster, 3)
         leader = cluster.topic("t")[0].leader
         cluster.brokers[leader].pause()
-        simulation.sleep(15)  # fenced: nobody leads
+        simulation.sleep(15)  # the broker is fenced, so there is no leader
         cluster.brokers[leader].resume()
         simulation.sleep(5)
         assert replica(cluster, leader).epochs.entries == ((0, 0), (2, 3))
 
 
-def test_an_epoch_led_without_a_record_is_forgotten_where_the_log_goes_on_with_an_older_one() -> None:
-    """The next leader has more of an older epoch than who led an epoch without writing anything."""
+def test_empty_epoch_is_dropped_when_the_log_continues_with_an_older_epoch() -> None:
+    """The next leader has more records of an older epoch than the broker that led without writing."""
     from streamlog.broker.requests.replica_requests import AppendAsFollower, CopiedPart, FetchPosition
     from streamlog.storage import log
 
@@ -58,14 +58,14 @@ def test_an_epoch_led_without_a_record_is_forgotten_where_the_log_goes_on_with_a
         partition = cluster.topic("t")[0]
         first = partition.leader
         cluster.network.partition({first}, {1 - first, "metadata"})
-        send(cluster, 2, acks=1)  # the cut-off leader's own: of epoch 0
+        send(cluster, 2, acks=1)  # written only to the isolated leader, in epoch 0
         simulation.sleep(15)
         assert partition.leader == 1 - first
         source, follower = brokers_of(cluster).peers.running(first), replica(cluster, 1 - first)
         assert follower.epochs.entries == ((0, 0), (1, 2))
         with source.environment.snapshot() as snapshot:
             batches = log.read(snapshot, follower.log_id, 2, 4, 1 << 20)
-        # As if it had lost the leadership again, in epoch 2, to the broker that has those records.
+        # Simulate losing the leadership again, in epoch 2, to the broker that has those records.
         follower.leadership = None
         follower.take_role(first, 2, False, False)
         position = FetchPosition(1 - first, -1, "t", 0, follower.topic_id, 2, 0, 2, 0)
@@ -76,8 +76,8 @@ def test_an_epoch_led_without_a_record_is_forgotten_where_the_log_goes_on_with_a
         assert follower.state.log_end_offset == 4
 
 
-def test_a_reader_waits_while_a_slow_disk_takes_a_truncation() -> None:
-    """With one baton, a reader that looked again and again would never let the turn end."""
+def test_reader_waits_for_a_slow_truncation() -> None:
+    """The simulation runs one thread at a time, so a busy-waiting reader would never let the turn finish."""
     simulation = Simulation(6)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -96,7 +96,7 @@ def test_a_reader_waits_while_a_slow_disk_takes_a_truncation() -> None:
         assert simulation.now_ms >= 500
 
 
-def test_a_proposal_answered_in_the_turn_that_would_send_it_again() -> None:
+def test_proposal_is_not_resent_if_it_is_answered_in_the_same_turn() -> None:
     from streamlog.broker.turns.turn import Turn
 
     simulation = Simulation(7)
@@ -112,12 +112,12 @@ def test_a_proposal_answered_in_the_turn_that_would_send_it_again() -> None:
         turn = Turn(simulation.now_ms, 0)
         sets.on_tick(turn)
         sets.proposals.clear()
-        for effect in turn.effects * 2:  # an apply may be run again
+        for effect in turn.effects * 2:  # effects may be run twice
             effect()
         assert not sets.proposals
 
 
-def test_who_ceases_to_lead_a_lone_replica_takes_no_record_in_that_turn() -> None:
+def test_sole_replica_rejects_records_in_the_turn_that_ends_its_leadership() -> None:
     from streamlog.broker.requests.api import Produce
     from streamlog.broker.requests.replica_requests import Reconcile
     from streamlog.broker.turns.turn import Pending
@@ -137,7 +137,7 @@ def test_who_ceases_to_lead_a_lone_replica_takes_no_record_in_that_turn() -> Non
         assert cluster.topic("t")[0].leader is None
         produce = Pending(Produce([("t", 0, batches[0])], 1))
         broker.replication.mark([("t", 0)], 0)
-        broker.slip_in(Reconcile())
+        broker.force_enqueue(Reconcile())
         broker.put(produce)
         broker.paused = False
         broker.advance()
@@ -145,8 +145,8 @@ def test_who_ceases_to_lead_a_lone_replica_takes_no_record_in_that_turn() -> Non
         assert hosted.state.log_end_offset == 1
 
 
-def test_who_waits_for_followers_of_a_deleted_topic_is_told_at_once() -> None:
-    """Somebody asks for the topic after its deletion is committed, before the broker's DropTopic has come."""
+def test_produce_waiting_for_followers_fails_immediately_when_the_topic_is_deleted() -> None:
+    """The topic is looked up after its deletion is committed but before the broker receives DropTopic."""
     with replicated() as replicas:
         replicas.cluster.network.drop(0, 1)
         pending = replicas.post(b"a")
@@ -160,8 +160,8 @@ def test_who_waits_for_followers_of_a_deleted_topic_is_told_at_once() -> None:
         assert isinstance(replicas.outcome(pending).error, NotLeaderOrFollowerError)
 
 
-def test_a_lone_replica_that_was_silent_learns_its_role_before_it_decides_on_a_group() -> None:
-    """The request that waited is older than the news that nobody leads."""
+def test_paused_sole_replica_updates_its_role_before_deciding_group_requests() -> None:
+    """The queued request is older than the notification that the partition has no leader."""
     simulation = Simulation(3)
     with streamlog.open(
         ":memory:", sync="off", runtime=simulation, offsets_topic_num_partitions=1
@@ -192,8 +192,8 @@ def test_a_lone_replica_that_was_silent_learns_its_role_before_it_decides_on_a_g
             assert consumer.committed(("t", 0)) == 2
 
 
-def test_a_full_disk_that_hides_a_role_does_not_let_the_broker_run_in_circles() -> None:
-    """A transaction is to be aborted for its age, who leads its id was just decided, and nothing can be written."""
+def test_broker_does_not_spin_when_a_full_disk_blocks_a_role_change() -> None:
+    """A transaction times out just after its coordinator's role changed, while nothing can be written."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t")
@@ -202,7 +202,7 @@ def test_a_full_disk_that_hides_a_role_does_not_let_the_broker_run_in_circles() 
         producer.send("t", b"open")
         producer.flush()
         cluster.brokers[0].fill_disk()
-        cluster.add_broker()  # which is to have replicas of the coordinators' topics
+        cluster.add_broker()  # the new broker is assigned replicas of the internal topics
         switches = simulation.switches
         simulation.sleep(10)
         assert simulation.switches - switches < 2_000
@@ -215,7 +215,7 @@ def test_a_full_disk_that_hides_a_role_does_not_let_the_broker_run_in_circles() 
 
 
 def coordinated(cluster: Any) -> tuple[Any, dict[str, Any]]:
-    """The coordinators of a group that has committed, and of a transactional id; and where they are kept."""
+    """Commit an offset and register a transactional ID; return the coordinators and their partitions."""
     cluster.create_topic("t")
     with cluster.consumer(group_id="g", enable_auto_commit=False) as consumer:
         consumer.commit({("t", 0): 1})
@@ -226,10 +226,10 @@ def coordinated(cluster: Any) -> tuple[Any, dict[str, Any]]:
 
 
 @pytest.mark.parametrize("topic", ["__consumer_offsets", "__transaction_state"])
-def test_what_is_being_loaded_while_the_leadership_goes_is_not_kept(
+def test_shard_is_discarded_if_leadership_is_lost_while_it_loads(
     topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would be believed when the leadership comes back, whatever the leader in between has written."""
+    """Otherwise the stale shard would be used when the leadership returns, ignoring writes in between."""
     options = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
     with streamlog.open(":memory:", sync="off", **options) as cluster:
         coordinators, places = coordinated(cluster)
@@ -253,7 +253,7 @@ def test_what_is_being_loaded_while_the_leadership_goes_is_not_kept(
         partition.serves = True
 
 
-def test_a_group_whose_coordinator_moves_as_it_is_looked_up_has_not_lost_its_offsets(
+def test_group_keeps_its_offsets_if_its_coordinator_moves_during_a_lookup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with streamlog.open(":memory:", sync="off", offsets_topic_num_partitions=1) as cluster:
@@ -274,7 +274,7 @@ def test_a_group_whose_coordinator_moves_as_it_is_looked_up_has_not_lost_its_off
         assert groups.committed("g", None)[TopicPartition("t", 0)].offset == 1
 
 
-def test_a_partition_is_read_as_soon_as_its_new_leader_has_heard_of_it() -> None:
+def test_read_succeeds_as_soon_as_the_new_leader_serves_the_partition() -> None:
     simulation = Simulation(9)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -291,7 +291,7 @@ def test_a_partition_is_read_as_soon_as_its_new_leader_has_heard_of_it() -> None
         assert len(partition.read()) == 4
 
 
-def test_a_partition_takes_its_role_though_a_turn_comes_while_it_is_loaded(
+def test_partition_takes_its_role_even_if_a_turn_runs_while_it_loads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=Simulation(10)) as cluster:
@@ -307,15 +307,15 @@ def test_a_partition_takes_its_role_though_a_turn_comes_while_it_is_loaded(
 
         def then_another_turn(*given: Any) -> None:
             on_loaded(*given)
-            broker.advance()  # as another thread may
+            broker.advance()  # as another thread might
 
         monkeypatch.setattr(broker.replication, "on_loaded", then_another_turn)
         assert len(partition.read()) == 4
 
 
-def test_news_that_come_as_those_before_are_done_with_are_not_forgotten() -> None:
+def test_role_change_that_arrives_while_the_previous_one_is_cleared_is_kept() -> None:
     class Marks(dict[tuple[str, int], int]):
-        """Another thread marks as soon as this one has looked."""
+        """A dict that simulates another thread adding a mark right after each lookup."""
 
         def get(self, key: Any, default: Any = None) -> Any:
             found = super().get(key, default)
@@ -335,7 +335,7 @@ def test_news_that_come_as_those_before_are_done_with_are_not_forgotten() -> Non
         replication.dirty = {}
 
 
-def test_a_broker_that_does_not_hear_the_metadata_log_does_not_succeed_the_controller() -> None:
+def test_broker_cut_off_from_the_metadata_log_does_not_become_controller() -> None:
     simulation = Simulation(12)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         cluster.network.partition({1}, {0, 2})

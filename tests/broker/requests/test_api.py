@@ -1,4 +1,4 @@
-"""The broker's API: plain values, equal by content, never changed, with Kafka's numbers and defaults."""
+"""The broker's request and response types: immutable values with Kafka's constants and defaults."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ VALUES: list[Any] = [
 ]
 
 
-def test_every_request_and_response_is_here() -> None:
+def test_every_request_and_response_type_has_a_sample() -> None:
     defined = {
         name
         for name, kind in vars(api).items()
@@ -45,7 +45,7 @@ def test_every_request_and_response_is_here() -> None:
 
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
-def test_values_are_equal_by_content_and_never_change(value: Any) -> None:
+def test_values_are_immutable_and_compare_by_content(value: Any) -> None:
     fields = msgspec.structs.asdict(value)
     assert type(value)(**fields) == value
     for name in fields:
@@ -53,7 +53,7 @@ def test_values_are_equal_by_content_and_never_change(value: Any) -> None:
             setattr(value, name, None)
 
 
-def test_the_numbers_and_defaults_are_kafkas() -> None:
+def test_constants_and_defaults_match_kafka() -> None:
     assert (api.LATEST, api.EARLIEST, api.MAX_TIMESTAMP) == (-1, -2, -3)  # ListOffsetsRequest
     assert api.Produce([]).acks == -1
     topic = api.CreateTopic("t")

@@ -1,4 +1,4 @@
-"""Sequences as they are guessed, given and given again."""
+"""Producer sequence numbers: how they are predicted, assigned and reassigned."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def sealed(identity: ProducerIdentity, records: int = 1) -> Batch:
     )
 
 
-def test_guesses_are_right_while_nothing_fails() -> None:
+def test_predicted_sequences_are_correct_without_failures() -> None:
     identity = ProducerIdentity(count(7).__next__)
     for records, first in ((2, 0), (3, 2), (1, 5)):
         batch = sealed(identity, records)
@@ -31,17 +31,17 @@ def test_guesses_are_right_while_nothing_fails() -> None:
         identity.written(KEY, stamped)
 
 
-def test_batches_of_one_request_follow_one_another() -> None:
+def test_batches_of_one_request_get_consecutive_sequences() -> None:
     identity = ProducerIdentity(count().__next__)
     first, second = sealed(identity, 2), sealed(identity)
     sent = identity.stamped(KEY, first, None)
     assert identity.stamped(KEY, second, sent) is second
 
 
-def test_what_surely_was_not_written_leaves_its_sequences_to_those_behind() -> None:
+def test_sequences_of_a_rejected_batch_are_reused_by_later_batches() -> None:
     identity = ProducerIdentity(count().__next__)
     lost, behind, later = sealed(identity, 4), sealed(identity), sealed(identity)
-    identity.stamped(KEY, lost, None)  # too large: refused, and neither written nor in doubt
+    identity.stamped(KEY, lost, None)  # rejected as too large, so definitely not written
     assert not identity.expects(KEY, behind)
     again = identity.stamped(KEY, behind, None)
     assert again.base_sequence == 0 and again.crc != behind.crc and list(again.columns().values) == [b"x"]
@@ -52,7 +52,7 @@ def test_what_surely_was_not_written_leaves_its_sequences_to_those_behind() -> N
     assert identity.stamped(KEY, guessed, None) is guessed, "who is sealed from now on guesses right again"
 
 
-def test_a_doubt_begins_an_epoch_in_every_partition() -> None:
+def test_indefinite_failure_bumps_the_epoch_for_every_partition() -> None:
     identity = ProducerIdentity(count().__next__)
     other = ("t", 1)
     for key in (KEY, other):
@@ -66,7 +66,7 @@ def test_a_doubt_begins_an_epoch_in_every_partition() -> None:
     assert identity.stamped(KEY, sealed(identity), None).base_sequence == 1
 
 
-def test_a_late_answer_of_the_former_epoch_does_not_bring_it_back() -> None:
+def test_late_response_does_not_restore_the_previous_epoch() -> None:
     identity = ProducerIdentity(count().__next__)
     late = identity.stamped(KEY, sealed(identity), None)
     identity.in_doubt()
@@ -76,7 +76,7 @@ def test_a_late_answer_of_the_former_epoch_does_not_bring_it_back() -> None:
     assert (stamped.producer_epoch, stamped.base_sequence) == (1, 0)
 
 
-def test_after_the_last_epoch_comes_another_id() -> None:
+def test_exhausted_epoch_gets_a_new_producer_id() -> None:
     identity = ProducerIdentity(count(7).__next__)
     identity.producer_epoch = PRODUCER_EPOCH_MAX
     identity.in_doubt()

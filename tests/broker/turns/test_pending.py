@@ -1,4 +1,4 @@
-"""A request on its way, and the turn that answers it."""
+"""Pending requests and the turns that complete them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from streamlog.errors import InvalidRequestError
 from streamlog.runtime import ThreadedRuntime
 
 
-def test_a_pending_says_where_it_is() -> None:
+def test_pending_repr_shows_its_state() -> None:
     pending = Pending("request", cost_bytes=7)
     assert repr(pending) == "Pending(str, waiting)" and pending.cost_bytes == 7
     pending.taken = True
@@ -18,7 +18,7 @@ def test_a_pending_says_where_it_is() -> None:
     assert repr(pending) == "Pending(str, done)"
 
 
-def test_the_result_is_the_reply_or_raises_the_very_error() -> None:
+def test_result_returns_the_reply_or_raises_the_same_error_object() -> None:
     pending = Pending(None)
     pending.reply = [1]
     assert pending.result() is pending.reply
@@ -28,12 +28,12 @@ def test_the_result_is_the_reply_or_raises_the_very_error() -> None:
     assert caught.value is pending.error
 
 
-def test_requests_are_told_apart_by_identity() -> None:
+def test_pending_requests_compare_by_identity() -> None:
     one, other = Pending("same"), Pending("same")
     assert one != other and len({one, other}) == 2 and one not in (other,)
 
 
-def test_answering_in_a_turn_tells_nobody_yet() -> None:
+def test_reply_in_a_turn_does_not_complete_the_request_yet() -> None:
     turn, good, bad = Turn(1, 2), Pending("good"), Pending("bad")
     error = InvalidRequestError("no")
     turn.reply(good, "value")
@@ -54,12 +54,12 @@ def test_turns_share_nothing() -> None:
     assert (other.now_ms, other.wall_ms, other.transaction, other.committed) == (1, 2, None, False)
 
 
-def test_only_the_first_who_waits_is_woken_by_the_turn_each_wakes_the_next() -> None:
+def test_turn_wakes_only_the_first_waiter_and_each_waiter_wakes_the_next() -> None:
     pendings = [Pending(number) for number in range(4)]
     waiters = [ThreadedRuntime().waiter() for _ in pendings]
     for pending, waiter in zip(pendings, waiters, strict=True):
         pending.waiter = waiter
-    pendings[1].waiter = None  # nobody waits for it
+    pendings[1].waiter = None  # this request has no waiter
     chain([(pending, None, None) for pending in pendings])
     assert [pending.is_chained for pending in pendings] == [False, False, True, True]
     assert [pending.following for pending in pendings] == [waiters[2], None, waiters[3], None]

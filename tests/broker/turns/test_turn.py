@@ -1,4 +1,4 @@
-"""The turn: riding along, deferring, faults, room, stopping, and interrupts at every bytecode."""
+"""Turns: batching, deferral, failures, inbox capacity, stopping, and interrupts at every bytecode."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_requests_in_the_inbox_share_one_turn(ledger: Ledger) -> None:
     assert ledger.environment.last_transaction_id() == before + 1
 
 
-def test_a_request_that_is_put_in_again_is_decided_once(ledger: Ledger) -> None:
+def test_request_that_is_enqueued_twice_is_decided_once(ledger: Ledger) -> None:
     pending = Pending(Add("once"))
     for _ in range(2):
         ledger.put(pending)
@@ -74,7 +74,7 @@ def test_deferred_requests_keep_their_order(ledger: Ledger) -> None:
     ledger.values = ()
 
 
-def test_an_error_of_one_request_is_its_own(ledger: Ledger) -> None:
+def test_error_in_one_request_fails_only_that_request(ledger: Ledger) -> None:
     def refuse(*_: object) -> None:
         raise InvalidRequestError("no")
 
@@ -86,7 +86,7 @@ def test_an_error_of_one_request_is_its_own(ledger: Ledger) -> None:
     ledger.check()
 
 
-def test_an_unexpected_error_of_one_request_harms_no_other(ledger: Ledger) -> None:
+def test_unexpected_error_in_one_request_does_not_affect_the_others(ledger: Ledger) -> None:
     seen = []
 
     def broken(handler: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -105,7 +105,7 @@ def test_an_unexpected_error_of_one_request_harms_no_other(ledger: Ledger) -> No
     ledger.check()
 
 
-def test_out_of_memory_while_deciding_is_told_to_that_request(ledger: Ledger) -> None:
+def test_memory_error_while_deciding_fails_only_that_request(ledger: Ledger) -> None:
     def hungry(*_: object) -> None:
         raise MemoryError
 
@@ -116,7 +116,7 @@ def test_out_of_memory_while_deciding_is_told_to_that_request(ledger: Ledger) ->
         bad.result()
 
 
-def test_a_commit_that_fails_is_told_to_all_who_wrote_and_nothing_is_kept(ledger: Ledger) -> None:
+def test_failed_commit_fails_all_writers_and_stores_nothing(ledger: Ledger) -> None:
     ledger.call(Add("before"))
     fail = [True]
 
@@ -135,7 +135,7 @@ def test_a_commit_that_fails_is_told_to_all_who_wrote_and_nothing_is_kept(ledger
     ledger.check()
 
 
-def test_who_frees_room_is_not_told_that_another_write_found_none(ledger: Ledger) -> None:
+def test_request_that_frees_space_is_not_failed_by_another_that_finds_the_store_full(ledger: Ledger) -> None:
     def full(turn: turns.Turn) -> None:
         if "values" in turn.partition_drafts:
             raise StoreFullError("full")
@@ -149,7 +149,7 @@ def test_who_frees_room_is_not_told_that_another_write_found_none(ledger: Ledger
     ledger.before_commit = lambda turn: None
 
 
-def test_a_store_that_refuses_every_turn_ends_in_errors_not_in_a_loop(ledger: Ledger) -> None:
+def test_store_that_fails_every_turn_causes_errors_instead_of_a_loop(ledger: Ledger) -> None:
     def broken(turn: turns.Turn) -> None:
         raise StorageError("EIO")
 
@@ -161,7 +161,7 @@ def test_a_store_that_refuses_every_turn_ends_in_errors_not_in_a_loop(ledger: Le
     assert ledger.call(Add(1)) == 0
 
 
-def test_a_transaction_that_cannot_begin_fails_only_who_needs_it(ledger: Ledger) -> None:
+def test_transaction_that_cannot_begin_fails_only_the_requests_that_need_it(ledger: Ledger) -> None:
     write = ledger.environment.write
 
     def refuse(*, reclaiming: bool = False) -> object:
@@ -182,7 +182,7 @@ def test_a_transaction_that_cannot_begin_fails_only_who_needs_it(ledger: Ledger)
     del ledger.transaction
 
 
-def test_writers_leave_a_turn_that_uses_the_room_kept_for_deleting(ledger: Ledger) -> None:
+def test_writes_are_deferred_from_a_turn_that_uses_the_space_reserved_for_deletion(ledger: Ledger) -> None:
     freeing, writing = ledger.enqueue(Frees()), ledger.enqueue(Add(1))
     ledger.advance()
     assert freeing.result() == "freed" and writing.result() == 0
@@ -190,7 +190,7 @@ def test_writers_leave_a_turn_that_uses_the_room_kept_for_deleting(ledger: Ledge
 
 
 @pytest.mark.parametrize("error", [MemoryError(), RuntimeError("dictionary changed size during iteration")])
-def test_applying_is_tried_again(ledger: Ledger, error: Exception) -> None:
+def test_failed_apply_is_retried(ledger: Ledger, error: Exception) -> None:
     fail = [error, error]
 
     def flaky(turn: turns.Turn) -> None:
@@ -202,7 +202,7 @@ def test_applying_is_tried_again(ledger: Ledger, error: Exception) -> None:
     ledger.check()
 
 
-def test_what_cannot_be_applied_stops_the_owner_with_a_named_error(tmp_path: Path) -> None:
+def test_persistent_apply_failure_stops_the_handler_with_illegal_state_error(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     ledger.call(Add("kept"))
 
@@ -222,7 +222,7 @@ def test_what_cannot_be_applied_stops_the_owner_with_a_named_error(tmp_path: Pat
     ledger.environment.close()
 
 
-def test_reentrant_posts_are_enqueued_and_waiting_for_them_is_refused(ledger: Ledger) -> None:
+def test_reentrant_posts_are_enqueued_and_waiting_for_them_raises(ledger: Ledger) -> None:
     inner: list[Pending] = []
 
     def nested(handler: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -238,7 +238,7 @@ def test_reentrant_posts_are_enqueued_and_waiting_for_them_is_refused(ledger: Le
     assert ledger.values == ("nested",)
 
 
-def test_the_runner_of_one_owner_runs_no_turn_of_its_sibling(tmp_path: Path) -> None:
+def test_runner_of_one_handler_does_not_run_turns_of_a_sibling(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir(), (tmp_path / "b").mkdir()
     one, other = Ledger(tmp_path / "a"), Ledger(tmp_path / "b")
     one.busy = other.busy
@@ -257,7 +257,7 @@ def test_the_runner_of_one_owner_runs_no_turn_of_its_sibling(tmp_path: Path) -> 
     one.close(), other.close()
 
 
-def test_a_full_inbox_makes_callers_help(tmp_path: Path) -> None:
+def test_caller_runs_a_turn_when_the_inbox_is_full(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path, requests_max=3)
     pendings = [ledger.enqueue(Add(value)) for value in range(10)]
     assert len(ledger.inbox) <= 3
@@ -266,7 +266,7 @@ def test_a_full_inbox_makes_callers_help(tmp_path: Path) -> None:
     ledger.close()
 
 
-def test_callers_wait_for_room_while_another_thread_runs_the_turn(tmp_path: Path) -> None:
+def test_callers_wait_for_inbox_capacity_while_another_thread_runs_the_turn(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path, requests_max=2)
     entered, go = threading.Event(), threading.Event()
 
@@ -287,7 +287,7 @@ def test_callers_wait_for_room_while_another_thread_runs_the_turn(tmp_path: Path
     ledger.close()
 
 
-def test_offers_never_wait_a_full_inbox_drops_them(tmp_path: Path) -> None:
+def test_offer_drops_the_request_instead_of_waiting_when_the_inbox_is_full(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path, requests_max=1)
     offered = ledger.offer(Add(1))
     assert offered is not None and offered.result() == 0
@@ -299,7 +299,7 @@ def test_offers_never_wait_a_full_inbox_drops_them(tmp_path: Path) -> None:
     assert ledger.offer(Add("closed")) is None
 
 
-def test_nobody_waits_for_room_at_an_owner_that_is_paused(tmp_path: Path) -> None:
+def test_call_to_a_paused_handler_with_a_full_inbox_times_out(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path, requests_max=1)
     ledger.paused = True
     waiting = ledger.post(Add(1))
@@ -325,14 +325,14 @@ def test_the_runner_may_post_into_a_full_inbox(tmp_path: Path) -> None:
     ledger.close()
 
 
-def test_a_timeout_leaves_nobody_behind(ledger: Ledger) -> None:
-    """The runner hands over to a caller that has just given up: somebody else must still be served."""
+def test_timed_out_caller_does_not_strand_later_requests(ledger: Ledger) -> None:
+    """Other callers must still be served if the runner hands over to a caller that has just timed out."""
     held: list[Pending] = []
 
     def park(handler: Ledger, turn: turns.Turn, pending: Pending) -> None:
         held.append(pending)
 
-    with pytest.raises(StreamlogTimeoutError, match="Do was not answered by the ledger within 20 ms"):
+    with pytest.raises(StreamlogTimeoutError, match="the ledger did not respond to Do within 20 ms"):
         ledger.call(Do(park), timeout_ms=20)
     assert held[0].waiter is None
     assert ledger.call(Add(1)) == 0
@@ -354,7 +354,7 @@ def test_on_done_runs_outside_the_turn(ledger: Ledger) -> None:
     assert owned == [False]
 
 
-def test_an_on_done_that_fails_is_nobody_elses_trouble(ledger: Ledger) -> None:
+def test_failing_on_done_callback_does_not_affect_other_requests(ledger: Ledger) -> None:
     def broken(pending: Pending) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -364,10 +364,10 @@ def test_an_on_done_that_fails_is_nobody_elses_trouble(ledger: Ledger) -> None:
     assert first.result() == 0 and told == [second]
 
 
-# -- stopping ------------------------------------------------------------------------------------------------------------
+# -- stopping ------------------------------------------------------------------------------------------------
 
 
-def test_stopping_finishes_what_was_taken_and_refuses_the_rest(tmp_path: Path) -> None:
+def test_stop_finishes_accepted_requests_and_rejects_new_ones(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     taken = ledger.enqueue(Add(1))
     ledger.stop(lambda: None)
@@ -378,7 +378,7 @@ def test_stopping_finishes_what_was_taken_and_refuses_the_rest(tmp_path: Path) -
     ledger.environment.close()
 
 
-def test_stopping_answers_who_is_parked(tmp_path: Path) -> None:
+def test_stop_fails_parked_requests(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     entered = threading.Event()
     waiting = in_thread(
@@ -393,11 +393,11 @@ def test_stopping_answers_who_is_parked(tmp_path: Path) -> None:
     ledger.environment.close()
 
 
-def test_a_request_that_slips_in_behind_the_end_is_refused_not_stranded(tmp_path: Path) -> None:
+def test_request_that_races_with_stop_is_rejected_instead_of_stranded(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     ledger.stop(lambda: None)
     late = Pending(Add("late"))
-    ledger.inbox.append(late)  # as a caller does that looked at `closed` before it was set
+    ledger.inbox.append(late)  # like a caller that checked `closed` before it was set
     with pytest.raises(ClosedError):
         in_thread(lambda: (ledger.wait(late), late.result())).result()
     assert ledger.stored() == []
@@ -407,7 +407,7 @@ def test_a_request_that_slips_in_behind_the_end_is_refused_not_stranded(tmp_path
     ledger.environment.close()
 
 
-def test_stopping_in_the_middle_of_contention_answers_everybody(tmp_path: Path) -> None:
+def test_stop_under_contention_answers_every_caller(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     acked: list[list[int]] = [[] for _ in range(8)]
     started = threading.Barrier(9)
@@ -434,7 +434,7 @@ def test_stopping_in_the_middle_of_contention_answers_everybody(tmp_path: Path) 
     ledger.environment.close()
 
 
-# -- contention ----------------------------------------------------------------------------------------------------------
+# -- contention ----------------------------------------------------------------------------------------------
 
 
 def contend(ledger: Ledger, threads: int, each: int) -> None:
@@ -459,8 +459,8 @@ def test_contended_callers_are_all_served_long(ledger: Ledger) -> None:
     contend(ledger, 32, 500)
 
 
-def test_the_runner_serves_others_only_for_some_turns(ledger: Ledger) -> None:
-    """A caller that others keep busy is let go; who waits runs the next turn."""
+def test_runner_serves_other_callers_for_a_limited_number_of_turns(ledger: Ledger) -> None:
+    """A runner that other callers keep busy eventually returns, and a waiting caller runs the next turn."""
     go = threading.Event()
     served = in_thread(
         lambda: ledger.call(Do(lambda handler, turn, pending: (go.wait(60), turn.reply(pending, None))[1]))
@@ -474,7 +474,7 @@ def test_the_runner_serves_others_only_for_some_turns(ledger: Ledger) -> None:
 
 
 class Bell:
-    """A waiter that notes that it was set, and does something while it is waited for."""
+    """A waiter that counts calls of `set` and runs a callback in `wait`."""
 
     def __init__(self, meanwhile: Callable[[], object] = lambda: None) -> None:
         self.rung = 0
@@ -491,7 +491,7 @@ class Bell:
 def riding(
     ledger: Ledger, meanwhile: Callable[[], object] = lambda: None
 ) -> tuple[list[Pending], list[Bell]]:
-    """Three requests somebody waits for, in the inbox."""
+    """Enqueue three requests that each have a waiter."""
     pendings = [ledger.enqueue(Add(number)) for number in range(3)]
     bells = [Bell(meanwhile) for _ in pendings]
     for pending, bell in zip(pendings, bells, strict=True):
@@ -499,7 +499,7 @@ def riding(
     return pendings, bells
 
 
-def test_riders_wake_each_other_in_turn(ledger: Ledger) -> None:
+def test_waiters_wake_each_other_in_order(ledger: Ledger) -> None:
     pendings, bells = riding(ledger)
     in_thread(ledger.advance).result()
     assert [bell.rung for bell in bells] == [1, 0, 0]
@@ -508,14 +508,16 @@ def test_riders_wake_each_other_in_turn(ledger: Ledger) -> None:
         assert [bell.rung > 0 for bell in bells] == [True] * min(number + 2, 3) + [False] * max(1 - number, 0)
 
 
-def test_a_rider_that_is_answered_before_it_waits_wakes_the_next(ledger: Ledger) -> None:
+def test_waiter_that_is_answered_before_it_blocks_wakes_the_next(ledger: Ledger) -> None:
     pendings, bells = riding(ledger)
     ledger.wait(pendings[0])  # runs the turn itself
     assert bells[1].rung == 1 and not bells[2].rung
 
 
 @pytest.mark.parametrize("timeout_ms", [None, 0])
-def test_a_rider_that_leaves_wakes_the_next(ledger: Ledger, timeout_ms: int | None) -> None:
+def test_interrupted_or_timed_out_waiter_does_not_break_the_wakeup_chain(
+    ledger: Ledger, timeout_ms: int | None
+) -> None:
     def answered_and_struck() -> None:
         in_thread(ledger.advance).result()
         raise Interrupt
@@ -541,13 +543,13 @@ def test_a_rider_that_leaves_wakes_the_next(ledger: Ledger, timeout_ms: int | No
     assert not bells[2].rung
 
 
-# -- interrupts ----------------------------------------------------------------------------------------------------------
+# -- interrupts ----------------------------------------------------------------------------------------------
 
 SEED = 20_261
 
 
 def sweep(ledger: Ledger, count: int, kind: type[BaseException]) -> None:
-    ledger.call(Add("first"))  # has a place more on Python 3.10
+    ledger.call(Add("first"))  # the first call has one more interrupt point on Python 3.10
     total = count_places(lambda: ledger.call(Add("measured")))
     assert total > 30
     print(f"seed {SEED}, {total} places")
@@ -565,23 +567,19 @@ def sweep(ledger: Ledger, count: int, kind: type[BaseException]) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_turn_interrupted_anywhere_is_whole_or_did_not_happen(
-    ledger: Ledger, kind: type[BaseException]
-) -> None:
+def test_turn_is_atomic_under_sampled_interrupts(ledger: Ledger, kind: type[BaseException]) -> None:
     sweep(ledger, 150, kind)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_turn_interrupted_at_every_bytecode_is_whole_or_did_not_happen(
-    ledger: Ledger, kind: type[BaseException]
-) -> None:
+def test_turn_is_atomic_under_an_interrupt_at_every_point(ledger: Ledger, kind: type[BaseException]) -> None:
     sweep(ledger, 10**9, kind)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_strikes_one_caller_costs_nobody_an_answer(ledger: Ledger, kind: type[BaseException]) -> None:
-    """Struck at any place, the runner still calls back who asked to be called."""
+def test_interrupt_of_the_runner_loses_no_callback(ledger: Ledger, kind: type[BaseException]) -> None:
+    """Wherever the runner is interrupted, the `on_done` callback of a stored request is still called."""
     told: list[int] = []
 
     def run(number: int) -> None:
@@ -595,8 +593,10 @@ def test_what_strikes_one_caller_costs_nobody_an_answer(ledger: Ledger, kind: ty
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_strikes_one_caller_concerns_no_other(ledger: Ledger, kind: type[BaseException]) -> None:
-    """Struck while the request of another is decided: that one is answered, and the runner is told."""
+def test_interrupt_of_one_caller_does_not_affect_the_others(
+    ledger: Ledger, kind: type[BaseException]
+) -> None:
+    """An interrupt while deciding another caller's request is raised only in the runner."""
     strikes = [kind("from a signal's handler")]
 
     def struck(handler: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -613,11 +613,11 @@ def test_what_strikes_one_caller_concerns_no_other(ledger: Ledger, kind: type[Ba
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_strikes_who_finds_the_lock_taken_leaves_the_turn_alone(
+def test_interrupt_after_a_failed_lock_attempt_does_not_disturb_the_running_turn(
     ledger: Ledger, kind: type[BaseException]
 ) -> None:
     class StruckLock:
-        """As another thread meets the lock, with a signal behind its look."""
+        """The lock as another thread sees it, with a signal arriving right after the failed attempt."""
 
         _is_owned = ledger.turn_lock._is_owned
 
@@ -637,10 +637,10 @@ def test_what_strikes_who_finds_the_lock_taken_leaves_the_turn_alone(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_who_is_struck_while_it_takes_the_lock_runs_the_turn_as_any_other(
+def test_caller_interrupted_while_acquiring_the_lock_still_runs_the_turn_as_runner(
     ledger: Ledger, kind: type[BaseException]
 ) -> None:
-    """What a handler of another signal asks for inside of that turn waits for the next, as ever."""
+    """Requests that another signal handler makes during that turn wait for the next turn, as usual."""
     strikes, seen = [kind()], []
 
     class StruckLock:
@@ -665,7 +665,7 @@ def test_who_is_struck_while_it_takes_the_lock_runs_the_turn_as_any_other(
     ledger.check()
 
 
-def test_a_stop_that_is_interrupted_and_done_again_answers_everybody(tmp_path: Path) -> None:
+def test_repeating_an_interrupted_stop_fails_all_pending_requests(tmp_path: Path) -> None:
     def struck(place: int) -> str | None:
         ledger, told = Ledger(tmp_path), []
         waiting = [ledger.enqueue(Add(number), on_done=told.append) for number in range(3)]
@@ -684,7 +684,7 @@ def test_a_stop_that_is_interrupted_and_done_again_answers_everybody(tmp_path: P
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_callback_that_is_struck_twice_is_called_all_the_same(
+def test_callback_that_is_interrupted_twice_is_still_called(
     ledger: Ledger, kind: type[BaseException]
 ) -> None:
     strikes, told = [kind(), kind()], []
@@ -702,7 +702,7 @@ def test_a_callback_that_is_struck_twice_is_called_all_the_same(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_strikes_a_callback_comes_out_and_all_callbacks_run(
+def test_interrupt_in_a_callback_propagates_and_all_callbacks_run(
     ledger: Ledger, kind: type[BaseException]
 ) -> None:
     strikes, told = [kind()], []
@@ -718,8 +718,8 @@ def test_what_strikes_a_callback_comes_out_and_all_callbacks_run(
     assert told == [first, second]
 
 
-def test_what_is_to_follow_a_turn_runs_when_it_is_over(ledger: Ledger) -> None:
-    """As a signal's handler that closes, and then ends the program."""
+def test_after_own_turn_callback_runs_once_the_turn_has_finished(ledger: Ledger) -> None:
+    """This models a signal handler that closes the cluster and then exits the program."""
     seen: list[object] = []
 
     def handled(handler: Ledger, turn: turns.Turn, pending: Pending) -> None:
@@ -740,7 +740,7 @@ def test_what_is_to_follow_a_turn_runs_when_it_is_over(ledger: Ledger) -> None:
 @pytest.mark.parametrize(
     "reached", [False, True], ids=["before the engine's commit", "after the engine's commit"]
 )
-def test_an_interrupt_in_the_commit_has_either_outcome_exactly(
+def test_turn_interrupted_during_the_commit_is_applied_exactly_once(
     ledger: Ledger, reached: bool, kind: type[BaseException]
 ) -> None:
     ledger.call(Add("first"))
@@ -786,14 +786,14 @@ def test_an_interrupt_in_apply_leaves_the_turn_to_be_applied_again(ledger: Ledge
             raise Interrupt
 
     ledger.on_apply = interrupted
-    with pytest.raises(Interrupt):  # twice: in the turn, and in finishing it on the way out
+    with pytest.raises(Interrupt):  # interrupted in the turn, and again while finishing it
         ledger.call(Add(1))
     assert ledger.values == () and ledger.unfinished is not None
     assert in_thread(lambda: ledger.call(Add(2))).result() == 1
     assert ledger.values == (1, 2)
 
 
-def test_two_time_limits_in_apply_do_not_stop_the_owner(ledger: Ledger) -> None:
+def test_two_time_limit_exceptions_in_apply_do_not_stop_the_handler(ledger: Ledger) -> None:
     strikes = [1, 1]
 
     def struck(turn: turns.Turn) -> None:
@@ -807,7 +807,7 @@ def test_two_time_limits_in_apply_do_not_stop_the_owner(ledger: Ledger) -> None:
     assert ledger.values == (1,) and ledger.call(Add(2)) == 1
 
 
-def test_who_lost_hold_of_the_lock_may_close(tmp_path: Path) -> None:
+def test_thread_that_leaked_the_turn_lock_can_stop_the_handler(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
     assert ledger.turn_lock.acquire(False)
     ledger.busy[ledger] = None
@@ -817,16 +817,16 @@ def test_who_lost_hold_of_the_lock_may_close(tmp_path: Path) -> None:
     ledger.environment.close()
 
 
-def test_a_thread_that_lost_hold_of_its_lock_gets_it_back(ledger: Ledger) -> None:
-    """Two interrupts in a row may keep a runner from letting go; its next call notices that no turn is on its stack."""
+def test_thread_recovers_a_turn_lock_that_it_leaked(ledger: Ledger) -> None:
+    """Two interrupts in a row can leave the lock held. The next call notices that no turn is on the stack."""
     ledger.turn_lock.acquire()
     ledger.busy[ledger] = None
     assert ledger.call(Add(1)) == 0
     ledger.check()
 
 
-def test_waiters_look_up_now_and_then(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A runner interrupted between its last look and letting go strands nobody for long."""
+def test_waiters_periodically_retry_the_turn_lock(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A runner interrupted just before it releases the lock delays the waiters only briefly."""
     monkeypatch.setattr(turns, "STRANDED_WAIT_MS", 5)
     pending = Pending(Add(1))
     ledger.turn_lock.acquire()
@@ -834,12 +834,12 @@ def test_waiters_look_up_now_and_then(ledger: Ledger, monkeypatch: pytest.Monkey
     ledger.inbox.append(pending)
     waiting.thread.join(0.03)
     assert waiting.thread.is_alive()
-    ledger.turn_lock.release()  # nobody is told
+    ledger.turn_lock.release()  # without waking the waiter
     waiting.result()
     assert pending.result() == 0
 
 
-def test_what_became_of_a_turn_is_told_by_the_engines_transaction_id(ledger: Ledger) -> None:
+def test_turn_outcome_is_determined_from_the_storage_transaction_id(ledger: Ledger) -> None:
     turn = turns.Turn(0, 0)
     ledger.transaction(turn).put(b"\0\0\0\x08" + bytes(8), b"x")
     assert not ledger._is_committed(turn)
@@ -849,7 +849,7 @@ def test_what_became_of_a_turn_is_told_by_the_engines_transaction_id(ledger: Led
     assert ledger._is_committed(turn)
 
 
-def test_a_turn_takes_no_more_than_its_budgets(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_turn_respects_its_request_and_byte_limits(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(turns, "TURN_REQUESTS_MAX", 4)
     for value in range(10):
         ledger.enqueue(Add(value))
@@ -862,7 +862,7 @@ def test_a_turn_takes_no_more_than_its_budgets(ledger: Ledger, monkeypatch: pyte
     assert [len(requests) for requests in ledger.turns] == [2, 2]
 
 
-def test_a_turn_takes_no_longer_than_its_time(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_turn_respects_its_time_limit(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(turns, "TURN_MS_MAX", 0)
     for value in range(100):
         ledger.enqueue(Add(value))
@@ -870,7 +870,7 @@ def test_a_turn_takes_no_longer_than_its_time(ledger: Ledger, monkeypatch: pytes
     assert [len(requests) for requests in ledger.turns] == [32, 32, 32, 4]
 
 
-def test_repr_of_a_pending_says_where_it_is(ledger: Ledger) -> None:
+def test_pending_repr_shows_its_state(ledger: Ledger) -> None:
     pending = ledger.enqueue(Add(1))
     assert repr(pending) == "Pending(Add, waiting)"
     ledger.advance()

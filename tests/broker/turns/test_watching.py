@@ -1,4 +1,4 @@
-"""Waiting for news without missing any."""
+"""Watchers wait for notifications from their sources without missing any."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ def taken(watcher: Watcher) -> list[Any]:
     return found
 
 
-def test_what_a_source_has_already_counts_as_news() -> None:
+def test_newly_watched_source_is_ready_immediately() -> None:
     source = Numbered()
     assert taken(watcher_of(source)) == [source]
 
 
-def test_only_sources_with_news_are_taken_each_once_the_oldest_first() -> None:
+def test_ready_sources_are_taken_once_each_in_notification_order() -> None:
     sources = [Numbered() for _ in range(4)]
     watcher = watcher_of(*sources)
     taken(watcher)
@@ -56,7 +56,7 @@ def test_only_sources_with_news_are_taken_each_once_the_oldest_first() -> None:
     assert taken(watcher) == []
 
 
-def test_a_reader_that_never_looks_makes_nothing_grow() -> None:
+def test_ready_queue_does_not_grow_if_the_reader_never_takes() -> None:
     source = Numbered()
     watcher = watcher_of(source)
     for view in range(100):
@@ -64,7 +64,7 @@ def test_a_reader_that_never_looks_makes_nothing_grow() -> None:
     assert len(watcher.ready) == 1
 
 
-def test_news_after_the_mark_was_taken_set_it_again() -> None:
+def test_notification_after_take_marks_the_source_again() -> None:
     source = Numbered()
     watcher = watcher_of(source)
     assert watcher.take() is not None
@@ -72,7 +72,7 @@ def test_news_after_the_mark_was_taken_set_it_again() -> None:
     assert watcher.wait(0) and taken(watcher) == [source]
 
 
-def test_waiting_returns_at_once_when_there_is_news_and_is_woken_by_it() -> None:
+def test_wait_returns_immediately_if_ready_and_is_woken_by_a_notification() -> None:
     source = Numbered()
     watcher = watcher_of(source)
     assert watcher.wait(0)
@@ -85,14 +85,14 @@ def test_waiting_returns_at_once_when_there_is_news_and_is_woken_by_it() -> None
     assert waiting.result() is True
 
 
-def test_wake_ends_a_wait_without_news() -> None:
+def test_wake_ends_a_wait_without_a_notification() -> None:
     watcher = watcher_of()
     waiting = in_thread(lambda: watcher.wait(None))
     watcher.wake()
     assert waiting.result() is True and taken(watcher) == []
 
 
-def test_a_cancelled_subscription_hears_no_more_and_the_others_do() -> None:
+def test_unwatch_stops_notifications_for_that_watcher_only() -> None:
     source = Numbered()
     first, second = watcher_of(source), watcher_of(source)
     watch = first.take()
@@ -115,8 +115,8 @@ def test_marking_and_putting_back() -> None:
     assert taken(watcher) == [source]
 
 
-def test_interrupts_anywhere_in_notify_cost_no_wake_up_when_the_turn_publishes_again() -> None:
-    """A turn that is cut short is applied again: then everybody must have been told, or be told now."""
+def test_repeating_an_interrupted_notify_loses_no_wakeup() -> None:
+    """An interrupted turn is applied again, and one of the two attempts must notify every watcher."""
     sources = (Numbered(), Numbered())
     watcher = watcher_of(*sources)
     for place in range(1, 40):
@@ -145,7 +145,7 @@ def test_interrupts_anywhere_in_take_lose_no_mark() -> None:
 
 
 @pytest.mark.parametrize("threads", [3])
-def test_no_news_are_lost_between_threads(threads: int) -> None:
+def test_no_notification_is_lost_between_threads(threads: int) -> None:
     sources = [Numbered() for _ in range(threads)]
     watcher = watcher_of(*sources)
     rounds = 2_000

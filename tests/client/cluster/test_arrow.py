@@ -1,4 +1,4 @@
-"""Topics as Arrow tables, and what DuckDB, Polars and pandas make of them."""
+"""Tests for reading topics as Arrow tables, and for passing them to DuckDB, Polars and pandas."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def test_the_fields_of_the_values_are_columns(cluster: Cluster, single: Topic) -
     table = single.to_arrow()
     assert table.column_names == [*RECORDS, "item", "price", "day", "to", "tags", "sent"]
     first, second = table.to_pylist()
-    moment = datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc)
-    assert [first[name] for name in RECORDS[:4]] == [0, 0, moment, b"ann"]
+    timestamp = datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc)
+    assert [first[name] for name in RECORDS[:4]] == [0, 0, timestamp, b"ann"]
     assert first["headers"] == [{"key": "trace", "value": b"1"}, {"key": "trace", "value": None}]
     assert [first[name] for name in table.column_names[5:]] == [
         "tea",
@@ -48,7 +48,7 @@ def test_the_fields_of_the_values_are_columns(cluster: Cluster, single: Topic) -
     assert [second[name] for name in table.column_names[5:]] == ["cup", 7.5, None, None, ["a", "b"], None]
 
 
-def test_a_field_named_as_a_column_of_all_records_keeps_its_values(cluster: Cluster, single: Topic) -> None:
+def test_field_that_clashes_with_a_record_column_is_prefixed(cluster: Cluster, single: Topic) -> None:
     send(cluster, b'{"key":"k","offset":7,"value_key":1}')
     [row] = single.to_arrow().to_pylist()
     assert (row["offset"], row["key"], row["value_offset"]) == (0, None, 7)
@@ -57,23 +57,25 @@ def test_a_field_named_as_a_column_of_all_records_keeps_its_values(cluster: Clus
 
 @pytest.mark.parametrize("way", ["to_arrow", "arrow_batches"])
 @pytest.mark.parametrize("many", [1, 30_000], ids=["one block", "several"])
-def test_a_number_here_and_text_there_is_told_with_the_first_offset_that_differs(
+def test_type_conflict_reports_the_first_conflicting_offset(
     cluster: Cluster, single: Topic, way: str, many: int
 ) -> None:
     send(cluster, *[b'{"amount":%d}' % number for number in range(many)])
     send(cluster, b'{"amount":1.5}', b'{"amount":"12"}', b'{"amount":3}')
-    with pytest.raises(DeserializationError, match=r'amount.*value="str" leaves') as caught:
+    with pytest.raises(DeserializationError, match=r'amount.*value="str" to read') as caught:
         getattr(single, way)()
     assert caught.value.offset == many + 1 and caught.value.next_offset == many + 2
     assert single.to_arrow(end=many + 1).column("amount").type == arrow.float64()
-    texts = single.to_arrow(value="str").column("value").to_pylist()
-    assert texts[-2:] == ['{"amount":"12"}', '{"amount":3}']
+    strings = single.to_arrow(value="str").column("value").to_pylist()
+    assert strings[-2:] == ['{"amount":"12"}', '{"amount":3}']
 
 
 @pytest.mark.parametrize(
     "broken", [b'{"a":1', b'1}\n{"value":2', b'{"a":1} {"a":2}', b"", b"\xff", b'{"a":1,"a":2}']
 )
-def test_a_broken_value_is_told_and_never_read_as_two(cluster: Cluster, single: Topic, broken: bytes) -> None:
+def test_malformed_value_raises_and_is_never_parsed_as_two_rows(
+    cluster: Cluster, single: Topic, broken: bytes
+) -> None:
     send(cluster, b'{"a":0}', broken, b'"b":3}', b'{"a":4}')
     with pytest.raises(DeserializationError) as caught:
         single.to_arrow()
@@ -99,15 +101,15 @@ def test_tombstones_are_rows_of_nulls_and_latest_keeps_the_newest_of_each_key(
     for found in (orders.to_arrow(latest=True), orders.arrow_batches(latest=True).read_all()):
         assert {row["key"]: row["n"] for row in found.to_pylist()} == {b"a": 4, b"c": 5}
         assert found.num_rows == 2
-    # elsewhere by hand, and younger
+    # The same key is sent to two partitions explicitly; the newer timestamp wins.
     send(cluster, b'{"n":6}', topic="orders", keys=[b"a"], timestamps=99, partition=0)
     send(cluster, b'{"n":7}', topic="orders", keys=[b"a"], timestamps=1, partition=1)
     [newest] = [row["n"] for row in orders.to_arrow(latest=True).to_pylist() if row["key"] == b"a"]
-    places = {row["n"]: row["partition"] for row in orders.to_arrow().to_pylist()}
-    assert newest == 6 and places[7] == 1, "older, though it came last"
+    partition_of = {row["n"]: row["partition"] for row in orders.to_arrow().to_pylist()}
+    assert newest == 6 and partition_of[7] == 1, "older, though it came last"
 
 
-def test_bytes_that_are_no_text(cluster: Cluster, single: Topic) -> None:
+def test_invalid_utf8_can_only_be_read_as_bytes(cluster: Cluster, single: Topic) -> None:
     send(cluster, "ä".encode(), b"\xff\xfe", keys=[b"k", b"\xff"])
     with pytest.raises(DeserializationError, match='value="bytes"') as caught:
         single.to_arrow(value="str")
@@ -118,7 +120,7 @@ def test_bytes_that_are_no_text(cluster: Cluster, single: Topic) -> None:
         single.to_arrow(value="bytes", key="str")
 
 
-def test_a_reader_gives_the_same_a_block_at_a_time(cluster: Cluster, orders: Topic) -> None:
+def test_arrow_batches_returns_the_same_data_in_blocks(cluster: Cluster, orders: Topic) -> None:
     send(cluster, *[b'{"n":%d}' % number for number in range(50_000)], topic="orders")
     send(cluster, b'{"n":0.5,"late":"x"}', topic="orders")
     reader = orders.arrow_batches()
@@ -130,7 +132,7 @@ def test_a_reader_gives_the_same_a_block_at_a_time(cluster: Cluster, orders: Top
     )
 
 
-def test_a_part_of_a_topic(cluster: Cluster, single: Topic) -> None:
+def test_start_and_end_select_a_range(cluster: Cluster, single: Topic) -> None:
     send(
         cluster,
         *[b"%d" % number for number in range(10)],
@@ -146,7 +148,7 @@ def test_a_part_of_a_topic(cluster: Cluster, single: Topic) -> None:
             single.to_arrow(**wrong)
 
 
-def test_only_what_was_committed(cluster: Cluster, single: Topic) -> None:
+def test_aborted_records_are_excluded(cluster: Cluster, single: Topic) -> None:
     assert single.to_arrow().column_names == RECORDS and single.arrow_batches().read_all().num_rows == 0
     with cluster.producer(transactional_id="t") as producer:
         for number in range(4):
@@ -157,7 +159,7 @@ def test_only_what_was_committed(cluster: Cluster, single: Topic) -> None:
     assert single.to_arrow().column("n").to_pylist() == [0, 2]
 
 
-def test_duckdb_polars_and_pandas_take_it(cluster: Cluster, single: Topic) -> None:
+def test_duckdb_polars_and_pandas_accept_the_result(cluster: Cluster, single: Topic) -> None:
     send(
         cluster,
         b'{"page":"/","ms":3}',
@@ -180,7 +182,7 @@ def test_duckdb_polars_and_pandas_take_it(cluster: Cluster, single: Topic) -> No
     del clicks
 
 
-def test_without_pyarrow_it_says_what_to_install(
+def test_missing_pyarrow_error_names_the_extra(
     cluster: Cluster, single: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyarrow", None)

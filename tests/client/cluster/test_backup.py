@@ -1,6 +1,4 @@
-"""`Cluster.backup` and `ReaderCluster.backup` (streamlog/broker/readonly/backup.py): a copy of a cluster in use, whole
-or not there.
-"""
+"""Tests for `Cluster.backup` and `ReaderCluster.backup`, which copy a running cluster atomically."""
 
 from __future__ import annotations
 
@@ -15,9 +13,9 @@ import pytest
 
 import streamlog
 from streamlog import TopicPartition
-from streamlog.broker.readonly import backup
-from streamlog.broker.readonly.verification import verify_directory
-from streamlog.client.cluster.reader_cluster import ReaderCluster
+from streamlog.backends.local.reader_cluster import ReaderCluster
+from streamlog.cluster.readonly import backup
+from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.errors import ClosedError, ClusterLockedError, DiskFullError, StorageError
 from streamlog.storage.env import Environment
 
@@ -38,7 +36,7 @@ def write(cluster: Any, start: int, count: int, topic: str = "t") -> None:
             producer.send(topic, b"%d" % number, partition=0)
 
 
-def test_the_copy_is_the_cluster(cluster: streamlog.Cluster, tmp_path: Path) -> None:
+def test_backup_contains_records_config_and_offsets(cluster: streamlog.Cluster, tmp_path: Path) -> None:
     write(cluster, 0, 100)
     with cluster.consumer_group("g", ["t"]).consumer() as consumer:
         while consumer.position(T0) < 100 if T0 in consumer.assignment else True:
@@ -63,9 +61,10 @@ def test_the_copy_is_the_cluster(cluster: streamlog.Cluster, tmp_path: Path) -> 
     assert cluster.topic("t")[0].high_watermark == 101, "the original goes its own way"
 
 
-def test_copies_taken_while_it_is_written(cluster: streamlog.Cluster, tmp_path: Path) -> None:
-    """Producers, commits, deletions and the cleaner at work: every copy is a prefix of each partition, and
-    sound.
+def test_backups_during_writes_are_consistent(cluster: streamlog.Cluster, tmp_path: Path) -> None:
+    """Each backup is valid and holds a prefix of each partition, despite concurrent activity.
+
+    Producers, offset commits, topic deletions and the cleaner all run during the backups.
     """
     cluster.create_topic("c", config={"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01})
     done = threading.Event()
@@ -124,7 +123,7 @@ def test_copies_taken_while_it_is_written(cluster: streamlog.Cluster, tmp_path: 
     assert failures == []
 
 
-def test_a_reader_copies_too(cluster: streamlog.Cluster, tmp_path: Path) -> None:
+def test_read_only_cluster_can_take_a_backup(cluster: streamlog.Cluster, tmp_path: Path) -> None:
     write(cluster, 0, 10)
     with streamlog.open(cluster.path, mode="r") as reader:
         reader.backup(tmp_path / "copy")
@@ -137,13 +136,13 @@ def test_a_reader_copies_too(cluster: streamlog.Cluster, tmp_path: Path) -> None
             assert copied.topic("t")[0].high_watermark == 10
 
 
-def test_an_empty_directory_will_do(cluster: streamlog.Cluster, tmp_path: Path) -> None:
+def test_destination_can_be_an_empty_directory(cluster: streamlog.Cluster, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     cluster.backup(tmp_path / "empty")
     assert verify_directory(tmp_path / "empty").is_sound
 
 
-def test_a_mount_point_or_a_link_is_refused_at_once(
+def test_mount_point_or_symlink_is_rejected_before_copying(
     cluster: streamlog.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     volume, link = tmp_path / "volume", tmp_path / "link"
@@ -151,9 +150,9 @@ def test_a_mount_point_or_a_link_is_refused_at_once(
     link.symlink_to(volume)
     monkeypatch.setattr(os.path, "ismount", lambda path: Path(path) == volume)
     monkeypatch.setattr(backup, "_copy_instant", lambda *_: pytest.fail("copied for nothing"))
-    for place in (volume, link):
-        with pytest.raises(StorageError, match=f"name a new directory in it: {place}/copy"):
-            cluster.backup(place)
+    for location in (volume, link):
+        with pytest.raises(StorageError, match=f"choose a new directory inside it, such as {location}/copy"):
+            cluster.backup(location)
 
 
 def test_nothing_is_overwritten(cluster: streamlog.Cluster, tmp_path: Path) -> None:
@@ -170,10 +169,10 @@ def test_nothing_is_overwritten(cluster: streamlog.Cluster, tmp_path: Path) -> N
     cluster.topic("t")
 
 
-def test_a_copy_that_fails_is_not_there(
+def test_failed_backup_leaves_no_files(
     cluster: streamlog.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The disk fills up behind the first environment."""
+    """The disk fills up after the first LMDB environment has been copied."""
     whole = Environment.backup
 
     def fails(self: Environment, path: Path, snapshot: Any) -> None:
@@ -188,7 +187,7 @@ def test_a_copy_that_fails_is_not_there(
     assert [entry.name for entry in tmp_path.iterdir()] == ["data"]
 
 
-def test_what_has_the_name_of_a_partial_copy_is_not_removed(
+def test_unrelated_directory_named_like_a_partial_backup_is_kept(
     cluster: streamlog.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backup.os, "getpid", lambda: 7)
@@ -200,8 +199,8 @@ def test_what_has_the_name_of_a_partial_copy_is_not_removed(
     assert (partial / "mine").read_text() == "precious"
 
 
-def test_what_a_killed_backup_has_left_is_removed(cluster: streamlog.Cluster, tmp_path: Path) -> None:
-    """In a container the next one may well have its pid."""
+def test_leftovers_of_a_killed_backup_are_removed(cluster: streamlog.Cluster, tmp_path: Path) -> None:
+    """In a container, the next backup may well run with the same PID."""
     for pid in (4711, os.getpid()):
         streamlog.open(tmp_path / f"copy.partial-{pid}").close()
     cluster.backup(tmp_path / "copy")
@@ -215,7 +214,7 @@ def test_a_closed_cluster_is_not_copied(cluster: streamlog.Cluster, tmp_path: Pa
     assert not (tmp_path / "copy").exists()
 
 
-def test_a_second_backup_to_the_same_place_leaves_the_first_alone(
+def test_concurrent_backup_to_the_same_path_does_not_disturb_the_first(
     cluster: streamlog.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(cluster, 0, 10)
@@ -239,7 +238,10 @@ COPIES = 5
 
 
 def transact(cluster: Any, ended: queue.Queue[int], done: threading.Event) -> None:
-    """Transactions of one record in each partition, each fifth aborted at first, with the offsets they were made from."""
+    """Copy each input record to every output partition in a transaction that also commits its offset.
+
+    Every fifth transaction is aborted on its first attempt.
+    """
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     aborted = set()
     with group.consumer() as consumer, cluster.producer(transactional_id="t") as producer:
@@ -256,8 +258,11 @@ def transact(cluster: Any, ended: queue.Queue[int], done: threading.Event) -> No
 
 
 @pytest.mark.parametrize("factor", [1, 3])
-def test_no_transaction_is_torn(tmp_path: Path, factor: int) -> None:
-    """Each copy opens, ends what was decided, and its readers reach the end; offsets and records agree."""
+def test_backup_contains_no_partial_transaction(tmp_path: Path, factor: int) -> None:
+    """Each backup opens, completes decided transactions, and has records that match its offsets.
+
+    Its `read_committed` consumers can read to the end.
+    """
     done, ended = threading.Event(), queue.Queue[int]()
     with streamlog.open(tmp_path / "data", brokers=3, sync="off") as cluster:
         cluster.create_topic("in", replication_factor=factor)
@@ -282,12 +287,12 @@ def test_no_transaction_is_torn(tmp_path: Path, factor: int) -> None:
 
 def check_whole(copied: Any) -> None:
     with copied.consumer_group("g", ["in"], enable_auto_commit=False).consumer() as successor:
-        committed = successor.poll(5, max_records=1)[0].offset  # asked for until no transaction holds it
+        committed = successor.poll(5, max_records=1)[0].offset  # waits for pending transactional offsets
     for partition in range(3):
         tp, seen = TopicPartition("out", partition), []
         with copied.consumer(isolation_level="read_committed") as reader:
             reader.assign(tp)
-            for _ in range(100):  # what was open is aborted soon after the opening
+            for _ in range(100):  # open transactions are aborted soon after startup
                 seen += [record.value for record in reader.poll(0.1)]
                 if reader.end_offsets(tp)[tp] == copied.topic("out")[partition].high_watermark:
                     break
@@ -321,7 +326,9 @@ def read_both(cluster: Any) -> list[bytes]:
         return sorted(record.value for record in reader)
 
 
-def test_a_broker_starts_once_its_store_is_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broker_start_waits_until_its_store_is_copied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     copy_environment, begun, go_on = Environment.backup, threading.Event(), threading.Event()
 
     def slow(environment: Environment, path: Any, snapshot: Any) -> None:

@@ -1,4 +1,4 @@
-"""Brokers are known by id; one broker alone can be stopped and started, too; beside an owner all of it is refused."""
+"""Tests for broker handles: lookup by ID, stopping and starting, and restrictions outside the owner."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from streamlog.testing import Simulation
 
 @pytest.mark.parametrize("fault", ["stop", "crash"])
 @pytest.mark.parametrize("with_threads", [True, False])
-def test_the_only_broker_goes_and_comes_back(fault: str, with_threads: bool) -> None:
+def test_single_broker_can_be_restarted(fault: str, with_threads: bool) -> None:
     with streamlog.open(":memory:", runtime=None if with_threads else Simulation(1)) as cluster:
         cluster.create_topic("t")
         with cluster.producer() as producer:
@@ -37,7 +37,7 @@ def test_the_only_broker_goes_and_comes_back(fault: str, with_threads: bool) -> 
 
 
 @pytest.mark.parametrize("with_threads", [True, False])
-def test_a_second_broker_for_a_cluster_in_use(with_threads: bool) -> None:
+def test_broker_can_be_added_to_a_running_cluster(with_threads: bool) -> None:
     with streamlog.open(":memory:", runtime=None if with_threads else Simulation(1)) as cluster:
         cluster.create_topic("t")
         consumer = cluster.consumer_group("g", ["t"]).consumer()
@@ -54,16 +54,19 @@ def test_a_second_broker_for_a_cluster_in_use(with_threads: bool) -> None:
         consumer.close()
 
 
-def test_beside_an_owner_faults_are_refused_by_name() -> None:
+def test_fault_injection_is_rejected_outside_the_owning_process() -> None:
     for operation in ("stop", "start", "crash", "pause", "resume", "fill_disk"):
-        with pytest.raises(UnsupportedOperationError, match="run by the process that owns"):
+        with pytest.raises(UnsupportedOperationError, match="runs in the process that owns"):
             getattr(BrokerHandle(1), operation)()
     assert BrokerHandle(1).state == "elsewhere" and not BrokerHandle(1).is_controller
 
 
 @pytest.mark.parametrize("ms", [-1, 60_001, 1.5, True])
-def test_a_disk_cannot_be_slowed_by_anything(ms: Any) -> None:
-    with streamlog.open(":memory:") as cluster, pytest.raises(ConfigError, match="allowed: 0 to 60000"):
+def test_slow_disk_rejects_invalid_delays(ms: Any) -> None:
+    with (
+        streamlog.open(":memory:") as cluster,
+        pytest.raises(ConfigError, match="expected an integer from 0 to 60000"),
+    ):
         cluster.brokers[0].slow_disk(ms)
 
 
@@ -73,7 +76,7 @@ def test_handles_are_equal_by_id() -> None:
     assert repr(BrokerHandle(3)) == "<Broker 3>"
 
 
-def test_what_topics_and_partitions_show_of_their_replicas() -> None:
+def test_topic_and_partition_reprs_show_replica_state() -> None:
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=Simulation(seed=1)) as cluster:
         alone, topic = cluster.create_topic("alone"), cluster.create_topic("t", 3, 3)
         assert repr(alone) == "<Topic 'alone' 1 partition>" and repr(alone[0]) == "<Partition alone-0 [0, 0)>"
@@ -89,19 +92,19 @@ def test_what_topics_and_partitions_show_of_their_replicas() -> None:
         assert repr(topic) == f"<Topic 't' 3 partitions led by {left[0]}, {left[1]}, 3 not in sync>"
         for broker in left:
             cluster.brokers[broker].crash()
-        assert repr(topic) == "<Topic 't' 3 partitions led by nobody, 3 not in sync, 3 without a leader>"
-        assert repr(first).startswith("<Partition t-0 not served at the moment leader=None isr=[")
+        assert repr(topic) == "<Topic 't' 3 partitions led by no broker, 3 not in sync, 3 without a leader>"
+        assert repr(first).startswith("<Partition t-0 unavailable leader=None isr=[")
         assert repr(cluster.brokers[0]).startswith("<Broker 0 down")
 
 
 @pytest.mark.parametrize("is_on", [True, False])
-def test_leaderships_go_back_in_time_if_that_is_wanted(is_on: bool) -> None:
+def test_preferred_leaders_are_restored_if_auto_rebalance_is_enabled(is_on: bool) -> None:
     simulation = Simulation(seed=2)
     options = {"auto.leader.rebalance.enable": is_on, "leader.imbalance.check.interval.seconds": 60}
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation, config=options) as cluster:
         topic = cluster.create_topic("t", 6, 3)
         preferred = [partition.replicas[0] for partition in topic]
-        simulation.sleep(70)  # between two looks
+        simulation.sleep(70)  # between two imbalance checks
         lost = preferred[0]
         cluster.brokers[lost].stop()
         cluster.brokers[lost].start()
@@ -125,21 +128,23 @@ def test_an_imbalance_within_the_percentage_is_left_alone() -> None:
         cluster.brokers[0].start()
         simulation.sleep(1)
         mine = [partition for partition in topic if partition.replicas[0] == 0]
-        cluster.elect_leaders("t", [mine[0].number])  # it lacks one of two now: not more than half
+        cluster.elect_leaders("t", [mine[0].number])  # the imbalance is now 50%, which is within the limit
         simulation.sleep(30)
         assert [partition.leader for partition in mine] == [0, 1]
 
 
-def test_a_broker_that_is_not_there_is_named() -> None:
+def test_unknown_broker_id_is_named_in_the_error() -> None:
     with streamlog.open(":memory:", brokers=2) as cluster:
         assert cluster.brokers[-1].id == 1 and [broker.id for broker in cluster.brokers[:1]] == [0]
-        with pytest.raises(BrokerIdNotRegisteredError, match="there is no broker 2; allowed: 0 to 1") as told:
+        with pytest.raises(
+            BrokerIdNotRegisteredError, match="broker 2 does not exist; valid ids are 0 to 1"
+        ) as raised:
             cluster.brokers[2].stop()
-        assert told.value.facts["broker_id"] == 2
+        assert raised.value.facts["broker_id"] == 2
 
 
-def test_stopping_one_after_the_other_leaves_no_partition_without_a_leader() -> None:
-    """A rolling restart by who does not wait in between: a stop waits for those who have just come back."""
+def test_rolling_restart_leaves_no_partition_without_a_leader() -> None:
+    """The caller does not pause between restarts, so `stop` waits for restarted brokers to catch up."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, runtime=simulation) as cluster:
         topic = cluster.create_topic("t", replication_factor=2)
@@ -165,7 +170,9 @@ def test_stopping_one_after_the_other_leaves_no_partition_without_a_leader() -> 
         (lambda cluster: cluster.brokers[1].crash(), 0),
     ],
 )
-def test_a_stop_waits_only_for_who_may_come_and_not_for_ever(hindered: Any, waited_ms: int) -> None:
+def test_stop_waits_a_bounded_time_and_only_for_replicas_that_can_catch_up(
+    hindered: Any, waited_ms: int
+) -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, runtime=simulation) as cluster:
         topic = cluster.create_topic("t", replication_factor=2)
@@ -179,7 +186,7 @@ def test_a_stop_waits_only_for_who_may_come_and_not_for_ever(hindered: Any, wait
         assert topic[0].leader is None
 
 
-def test_a_stop_that_waits_does_not_stop_the_next_life() -> None:
+def test_pending_stop_does_not_stop_the_restarted_broker() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)

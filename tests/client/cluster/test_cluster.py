@@ -1,4 +1,4 @@
-"""Opening, sharing and closing clusters; topics and clients as a cluster hands them out."""
+"""Tests for opening, sharing and closing clusters, and for creating their topics and clients."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def test_a_path_opened_twice_is_one_cluster_until_the_last_close(tmp_path: Path)
         assert again.topics == ["t", "u"]
 
 
-def test_a_cluster_is_not_sent_to_other_processes(cluster: Cluster) -> None:
-    with pytest.raises(TypeError, match="give others the path"):
+def test_cluster_cannot_be_pickled(cluster: Cluster) -> None:
+    with pytest.raises(TypeError, match="pass its path to other processes"):
         pickle.dumps(cluster)
 
 
@@ -77,14 +77,14 @@ def test_the_same_directory_by_another_name_is_the_same_cluster(tmp_path: Path) 
         ({"sync": "off", "config": {"auto.create.topics.enable": True}}, "config"),
     ],
 )
-def test_opening_again_with_other_options_is_refused(
+def test_reopening_with_different_options_is_rejected(
     tmp_path: Path, other: dict[str, object], option: str
 ) -> None:
     with streamlog.open(tmp_path / "d", sync="off"):
         with pytest.raises(ConfigError) as caught:
             streamlog.open(tmp_path / "d", **other)  # type: ignore[arg-type]
         assert caught.value.option == option
-    with streamlog.open(tmp_path / "d", sync="full"):  # the refused opening left nothing behind
+    with streamlog.open(tmp_path / "d", sync="full"):  # the rejected open left no state behind
         pass
 
 
@@ -103,7 +103,7 @@ def test_memory_is_private_and_named_memory_is_shared() -> None:
         assert later.topics == []
 
 
-def test_memory_is_gone_on_close() -> None:
+def test_in_memory_cluster_is_deleted_on_close() -> None:
     with streamlog.open(":memory:") as cluster:
         path = cluster.path
         assert path.is_dir()
@@ -111,7 +111,7 @@ def test_memory_is_gone_on_close() -> None:
 
 
 @pytest.mark.parametrize("brokers", [0, -1, True, "1", 1.0])
-def test_impossible_numbers_of_brokers(tmp_path: Path, brokers: object) -> None:
+def test_invalid_broker_counts_are_rejected(tmp_path: Path, brokers: object) -> None:
     with pytest.raises(ConfigError) as caught:
         streamlog.open(tmp_path / "d", brokers=brokers)  # type: ignore[arg-type]
     assert caught.value.option == "brokers"
@@ -119,8 +119,8 @@ def test_impossible_numbers_of_brokers(tmp_path: Path, brokers: object) -> None:
         pass
 
 
-def test_the_legacy_rule_of_messages_warns_once_an_opening() -> None:
-    with pytest.warns(UserWarning, match="replica_lag_time_max_ms decides") as caught:
+def test_legacy_replica_lag_max_messages_warns_once_per_open() -> None:
+    with pytest.warns(UserWarning, match="rely on replica_lag_time_max_ms") as caught:
         streamlog.open(":memory:", replica_lag_max_messages=4_000).close()
     assert len(caught) == 1 and caught[0].filename == __file__
     with warnings.catch_warnings():
@@ -128,10 +128,10 @@ def test_the_legacy_rule_of_messages_warns_once_an_opening() -> None:
         streamlog.open(":memory:").close()
 
 
-def test_a_tilde_that_nobody_expanded_is_told_where_it_makes_a_directory(
+def test_unexpanded_tilde_warns_when_the_directory_is_created(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is a name as any other, as for Python's `open`."""
+    """The tilde is treated as an ordinary name, as in Python's `open`."""
     monkeypatch.chdir(tmp_path)
     with pytest.warns(UserWarning, match="expanduser") as caught:
         streamlog.open("~/data").close()
@@ -142,7 +142,7 @@ def test_a_tilde_that_nobody_expanded_is_told_where_it_makes_a_directory(
     assert (tmp_path / "~" / "data" / "FORMAT").exists()
 
 
-def test_another_number_of_brokers_on_an_existing_directory(tmp_path: Path) -> None:
+def test_existing_directory_rejects_a_different_broker_count(tmp_path: Path) -> None:
     streamlog.open(tmp_path / "d").close()
     with pytest.raises(ConfigError, match="add_broker"):
         streamlog.open(tmp_path / "d", brokers=2)
@@ -163,14 +163,14 @@ def test_wrong_options_of_open_create_nothing(tmp_path: Path, wrong: dict[str, o
 
 
 @pytest.mark.parametrize("path", ["", b"x", 7, None])
-def test_what_is_no_path(path: object) -> None:
+def test_invalid_paths_are_rejected(path: object) -> None:
     with pytest.raises(ConfigError) as caught:
         streamlog.open(path)  # type: ignore[call-overload]
     assert caught.value.option == "path"
 
 
 @pytest.mark.parametrize("url", ["kafka://localhost:9092", "streamlog:///logs"])
-def test_a_url_makes_no_directory_of_that_name(
+def test_url_is_rejected_without_creating_a_directory(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -207,7 +207,7 @@ def test_topic_options_are_keywords_or_a_mapping(cluster: Cluster) -> None:
     assert cluster.topics == ["t"]
 
 
-def test_exist_ok_takes_what_is_there_only_if_it_is_what_was_asked(cluster: Cluster) -> None:
+def test_exist_ok_requires_matching_partitions_and_replication_factor(cluster: Cluster) -> None:
     cluster.create_topic("t", partitions=2)
     with pytest.raises(TopicAlreadyExistsError):
         cluster.create_topic("t", partitions=2)
@@ -219,14 +219,14 @@ def test_exist_ok_takes_what_is_there_only_if_it_is_what_was_asked(cluster: Clus
 
 
 @pytest.mark.parametrize("count", [0, -1, -5, True, 1.5, "2"])
-def test_impossible_partition_counts(cluster: Cluster, count: object) -> None:
+def test_invalid_partition_counts_are_rejected(cluster: Cluster, count: object) -> None:
     with pytest.raises((InvalidPartitionsError, ConfigError)):
         cluster.create_topic("t", partitions=count)  # type: ignore[arg-type]
     assert cluster.topics == []
 
 
 @pytest.mark.parametrize("factor", [0, -1, 2, "1"])
-def test_impossible_replication_factors(cluster: Cluster, factor: object) -> None:
+def test_invalid_replication_factors_are_rejected(cluster: Cluster, factor: object) -> None:
     with pytest.raises((InvalidReplicationFactorError, ConfigError)):
         cluster.create_topic("t", replication_factor=factor)  # type: ignore[arg-type]
     assert cluster.topics == []
@@ -239,7 +239,7 @@ def test_cluster_defaults_for_topics() -> None:
         assert topic.config["retention.ms"] == "77"
 
 
-def test_topics_on_first_use_only_where_asked_for(cluster: Cluster) -> None:
+def test_topics_are_auto_created_only_if_enabled(cluster: Cluster) -> None:
     with cluster.producer() as producer, pytest.raises(UnknownTopicOrPartitionError):
         producer.send("new", b"x")
     with streamlog.open(":memory:", auto_create_topics=True) as generous:
@@ -261,13 +261,13 @@ def test_groups_are_listed(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("group_id", ["", None, 7])
-def test_impossible_group_names(cluster: Cluster, group_id: object) -> None:
+def test_invalid_group_ids_are_rejected(cluster: Cluster, group_id: object) -> None:
     with pytest.raises(InvalidGroupIdError):
         cluster.consumer_group(group_id, ["t"])  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("topics", [7, b"t", {"t": 1}, [7], ["a b"], [None]])
-def test_impossible_topics_of_a_group(cluster: Cluster, topics: object) -> None:
+def test_invalid_group_topics_are_rejected(cluster: Cluster, topics: object) -> None:
     with pytest.raises(streamlog.StreamlogError):
         cluster.consumer_group("g", topics)  # type: ignore[arg-type]
 
@@ -282,7 +282,7 @@ def test_config_takes_dotted_names_and_keywords_win_over_it(cluster: Cluster) ->
 # -- closing -----------------------------------------------------------------------------------------------
 
 
-def test_closing_flushes_forgotten_producers(tmp_path: Path) -> None:
+def test_closing_flushes_unclosed_producers(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d", sync="off") as cluster:
         cluster.create_topic("t")
         cluster.producer(linger_ms=60_000).send("t", b"kept")
@@ -291,9 +291,9 @@ def test_closing_flushes_forgotten_producers(tmp_path: Path) -> None:
         assert [record.value for record in cluster.topic("t")[0].read()] == [b"kept"]
 
 
-@pytest.mark.parametrize("strike", [KeyboardInterrupt, TimeoutError])
-def test_closing_flushes_what_an_interrupt_kept_from_being_flushed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, strike: type[BaseException]
+@pytest.mark.parametrize("interrupt_type", [KeyboardInterrupt, TimeoutError])
+def test_closing_flushes_all_producers_despite_an_interrupt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupt_type: type[BaseException]
 ) -> None:
     cluster = streamlog.open(tmp_path / "c")
     cluster.create_topic("t")
@@ -301,22 +301,20 @@ def test_closing_flushes_what_an_interrupt_kept_from_being_flushed(
     for producer in producers:
         producer.send("t", b"lingers")
 
-    def struck(timeout_ms: int) -> None:
+    def interrupting(timeout_ms: int) -> None:
         monkeypatch.undo()
-        raise strike
+        raise interrupt_type
 
-    monkeypatch.setattr(backend_of(producers[0]), "flush", struck)
-    with pytest.raises(strike):
+    monkeypatch.setattr(backend_of(producers[0]), "flush", interrupting)
+    with pytest.raises(interrupt_type):
         cluster.close()
     with streamlog.open(tmp_path / "c") as cluster:
         assert cluster.topic("t")[0].high_watermark == 3
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_cluster_whose_closing_was_interrupted_is_closed_by_closing_it_again(
-    tmp_path: Path, kind: type[BaseException]
-) -> None:
-    """Nothing is lost, and the directory is free: for this process, too."""
+def test_interrupted_close_is_completed_by_closing_again(tmp_path: Path, kind: type[BaseException]) -> None:
+    """No records are lost, and the directory can be reopened, even by this process."""
 
     def opened(number: int) -> Cluster:
         cluster = streamlog.open(tmp_path / f"{number}", sync="off")
@@ -325,15 +323,15 @@ def test_a_cluster_whose_closing_was_interrupted_is_closed_by_closing_it_again(
         return cluster
 
     total = count_places(opened(0).close)
-    for place in places(total, 30, seed=8):
-        cluster = opened(place)
-        where = interrupted_at(place, cluster.close, kind)
+    for point in places(total, 30, seed=8):
+        cluster = opened(point)
+        where = interrupted_at(point, cluster.close, kind)
         cluster.close()
-        with streamlog.open(tmp_path / f"{place}") as again:
+        with streamlog.open(tmp_path / f"{point}") as again:
             assert again.topic("t")[0].high_watermark == 1, where
 
 
-def test_closing_reports_what_nobody_read() -> None:
+def test_closing_reports_unretrieved_delivery_errors() -> None:
     with pytest.raises(DeliveryError) as caught, streamlog.open(":memory:") as cluster:
         cluster.create_topic("t", config={"cleanup.policy": "compact"})
         cluster.producer(linger_ms=60_000).send("t", b"no key")
@@ -342,7 +340,7 @@ def test_closing_reports_what_nobody_read() -> None:
         cluster.topics  # noqa: B018
 
 
-def test_an_exception_in_flight_stays_the_news() -> None:
+def test_exception_in_flight_takes_precedence_over_delivery_errors() -> None:
     with pytest.raises(KeyError) as caught, streamlog.open(":memory:") as cluster:
         cluster.create_topic("t", config={"cleanup.policy": "compact"})
         cluster.producer(linger_ms=60_000).send("t", b"no key")
@@ -350,7 +348,7 @@ def test_an_exception_in_flight_stays_the_news() -> None:
     assert isinstance(caught.value.__context__, DeliveryError)
 
 
-def test_an_exception_in_flight_keeps_forgotten_consumers_from_committing(tmp_path: Path) -> None:
+def test_exception_in_flight_prevents_unclosed_consumers_from_committing(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d", sync="off") as cluster:
         cluster.create_topic("t")
         with cluster.producer() as producer:
@@ -363,7 +361,7 @@ def test_an_exception_in_flight_keeps_forgotten_consumers_from_committing(tmp_pa
         assert cluster.consumer_group("g", ["t"]).offsets() == {}
 
 
-def test_everything_of_a_closed_cluster_raises_at_once() -> None:
+def test_all_calls_on_a_closed_cluster_raise_closed_error() -> None:
     cluster = streamlog.open(":memory:")
     topic = cluster.create_topic("t")
     producer, consumer = cluster.producer(), cluster.consumer()
@@ -426,16 +424,17 @@ def run_script(script: str, *arguments: str) -> subprocess.CompletedProcess[str]
     )
 
 
-def test_the_interpreters_exit_flushes_and_says_so(tmp_path: Path) -> None:
+def test_interpreter_exit_flushes_and_warns(tmp_path: Path) -> None:
     script = (
         "import streamlog, sys\n"
         "cluster = streamlog.open(sys.argv[1], sync='off')\n"
         "cluster.create_topic('t')\n"
-        "cluster.producer(linger_ms=60000).send('t', b'kept')\n"
+        "producer = cluster.producer(linger_ms=60000)\n"
+        "producer.send('t', b'kept')\n"
     )
     ended = run_script(script, str(tmp_path / "d"))
     assert ended.returncode == 0, ended.stderr
-    assert "1 record still on the way" in ended.stderr
+    assert "had 1 record pending" in ended.stderr
     with streamlog.open(tmp_path / "d", sync="off") as cluster:
         assert [record.value for record in cluster.topic("t")[0].read()] == [b"kept"]
 
@@ -445,13 +444,14 @@ def test_the_interpreters_exit_closes_clusters_before_their_directories() -> Non
         "import streamlog\n"
         "cluster = streamlog.open(':memory:')\n"
         "cluster.create_topic('t')\n"
-        "cluster.producer(linger_ms=60000).send('t', b'kept')\n"
+        "producer = cluster.producer(linger_ms=60000)\n"
+        "producer.send('t', b'kept')\n"
     )
-    assert "now. Use `with`" in run_script(script).stderr
+    assert "now sent at exit; use a with block" in run_script(script).stderr
 
 
-def test_the_interpreters_exit_commits_no_record_in_hand(tmp_path: Path) -> None:
-    """Nobody closed the consumer: the exception that ends the program came while a record was in hand."""
+def test_interpreter_exit_does_not_commit_an_unfinished_record(tmp_path: Path) -> None:
+    """The consumer is never closed, and an exception ends the program while it processes a record."""
     ended = run_script(
         """
 import sys

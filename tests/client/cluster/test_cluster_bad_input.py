@@ -1,4 +1,4 @@
-"""What makes no sense of several brokers gets a named error that says what was given, what is allowed, what to do."""
+"""Tests that invalid multi-broker operations raise errors that give the value, the limits and the fix."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import (
     ConfigError,
     ElectionNotNeededError,
@@ -112,7 +112,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], type[StreamlogError], str]] = {
         UnknownTopicOrPartitionError,
         "7",
     ),
-    "starting who runs": (lambda c: c.brokers[1].start(), IllegalStateError, "broker 1 runs already"),
+    "starting who runs": (lambda c: c.brokers[1].start(), IllegalStateError, "broker 1 is already running"),
     "resuming who is not paused": (
         lambda c: c.brokers[1].resume(),
         IllegalStateError,
@@ -122,7 +122,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], type[StreamlogError], str]] = {
     "a network of unknown brokers": (
         lambda c: c.network.partition({0}, {1, 9}),
         ConfigError,
-        r"no broker 9; there are 0, 1, 2 and 'metadata'",
+        r"unknown broker 9; valid nodes: 0, 1, 2 and 'metadata'",
     ),
     "a network in one piece": (lambda c: c.network.partition({0, 1, 2}), ConfigError, "two or more groups"),
     "a broker in two pieces": (
@@ -130,15 +130,25 @@ WRONG: dict[str, tuple[Callable[[Any], object], type[StreamlogError], str]] = {
         ConfigError,
         "1 is in two groups",
     ),
-    "a delay of the past": (lambda c: c.network.delay(0, 1, -1), ConfigError, "ms=-1.*allowed: 0 to"),
-    "a link with one end": (lambda c: c.network.delay(0, 0, 1), ConfigError, "two ends"),
-    "more than everything lost": (lambda c: c.network.drop(0, 1, 1.5), ConfigError, "1.5.*allowed: 0 to 1"),
-    "a link to nobody": (lambda c: c.network.drop(0, 9), ConfigError, "no broker 9"),
+    "a delay of the past": (
+        lambda c: c.network.delay(0, 1, -1),
+        ConfigError,
+        "ms=-1.*expected an integer from 0 to",
+    ),
+    "a link with one end": (lambda c: c.network.delay(0, 0, 1), ConfigError, "two different nodes"),
+    "more than everything lost": (
+        lambda c: c.network.drop(0, 1, 1.5),
+        ConfigError,
+        "1.5.*expected a number from 0 to 1",
+    ),
+    "a link to nobody": (lambda c: c.network.drop(0, 9), ConfigError, "unknown broker 9"),
 }
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_what_makes_no_sense(cluster: Any, simulation: Simulation, name: str) -> None:
+def test_invalid_operation_raises_and_changes_nothing(
+    cluster: Any, simulation: Simulation, name: str
+) -> None:
     call, kind, text = WRONG[name]
     before = repr(brokers_of(cluster).metadata.image.topics)
     with pytest.raises(kind, match=text):
@@ -148,12 +158,12 @@ def test_what_makes_no_sense(cluster: Any, simulation: Simulation, name: str) ->
 
 
 @pytest.mark.parametrize("brokers", [0, -1, 2.0, "three", True])
-def test_impossible_numbers_of_brokers(brokers: object) -> None:
+def test_invalid_broker_counts_are_rejected(brokers: object) -> None:
     with pytest.raises(ConfigError, match="brokers="):
         streamlog.open(":memory:", brokers=brokers)  # type: ignore[arg-type]
 
 
-def test_a_factor_above_the_brokers_that_live(cluster: Any) -> None:
+def test_replication_factor_above_the_live_broker_count_is_rejected(cluster: Any) -> None:
     cluster.brokers[2].crash()
     with pytest.raises(InvalidReplicationFactorError, match=r"3.*\b2\b"):
         cluster.create_topic("u", replication_factor=3)
@@ -163,10 +173,10 @@ def test_a_factor_above_the_brokers_that_live(cluster: Any) -> None:
 
 @pytest.mark.parametrize("fault", ["stop", "crash", "pause", "fill_disk"])
 @pytest.mark.parametrize("first", ["stop", "crash"])
-def test_a_fault_of_who_is_down_already(cluster: Any, first: str, fault: str) -> None:
+def test_fault_injection_on_a_stopped_broker_is_rejected(cluster: Any, first: str, fault: str) -> None:
     getattr(cluster.brokers[1], first)()
     with pytest.raises(
-        IllegalStateError, match=r"broker 1 does not run; start it with cluster\.brokers\[1\]\.start\(\)"
+        IllegalStateError, match=r"broker 1 is not running; start it with cluster\.brokers\[1\]\.start\(\)"
     ):
         getattr(cluster.brokers[1], fault)()
     assert cluster.brokers[1].state == "down"
@@ -174,14 +184,16 @@ def test_a_fault_of_who_is_down_already(cluster: Any, first: str, fault: str) ->
     assert cluster.brokers[1].state == "running"
 
 
-def test_more_faults_than_replicas(cluster: Any, simulation: Simulation) -> None:
+def test_calls_fail_while_all_replicas_are_down_and_recover_after_restart(
+    cluster: Any, simulation: Simulation
+) -> None:
     with cluster.producer() as producer:
         producer.send("t", b"a").result(5)
         for broker in cluster.brokers:
             broker.crash()
-        with pytest.raises(IllegalStateError, match="does not run"):
+        with pytest.raises(IllegalStateError, match="is not running"):
             cluster.brokers[0].crash()
-        with pytest.raises(LeaderNotAvailableError, match=r"t-0.*none of them runs"):
+        with pytest.raises(LeaderNotAvailableError, match=r"t-0.*none of the in-sync replicas .* is running"):
             cluster.topic("t")[0].read()
         begun_ms = simulation.now_ms
         with pytest.raises((NotControllerError, InvalidReplicationFactorError)):
@@ -194,7 +206,7 @@ def test_more_faults_than_replicas(cluster: Any, simulation: Simulation) -> None
     assert [record.value for record in cluster.topic("t")[0].read()] == [b"a", b"b"] and len(last) == 1
 
 
-def test_elections_that_find_nobody(cluster: Any) -> None:
+def test_elections_without_a_candidate_fail(cluster: Any) -> None:
     preferred = cluster.topic("t")[0].replicas[0]
     cluster.brokers[preferred].crash()
     with pytest.raises(PreferredLeaderNotAvailableError, match=str(preferred)):
@@ -206,11 +218,11 @@ def test_elections_that_find_nobody(cluster: Any) -> None:
         cluster.elect_leaders("one", election="unclean")
 
 
-def test_without_a_controller_everything_that_asks_for_one_ends(cluster: Any, simulation: Simulation) -> None:
+def test_controller_requests_time_out_without_a_controller(cluster: Any, simulation: Simulation) -> None:
     cluster.network.partition({0, 1, 2}, {"metadata"})
     simulation.sleep(30)
     begun_ms = simulation.now_ms
-    with pytest.raises(NotControllerError, match="one that runs takes over as soon as") as caught:
+    with pytest.raises(NotControllerError, match="a running broker will take over when") as caught:
         cluster.create_topic("u")
     assert caught.value.retriable and 50_000 < simulation.now_ms - begun_ms <= 61_000
     cluster.network.heal()
@@ -218,8 +230,8 @@ def test_without_a_controller_everything_that_asks_for_one_ends(cluster: Any, si
 
 
 @pytest.mark.parametrize("name", ["__consumer_offsets", "__transaction_state"])
-def test_internal_topics_are_not_made_by_hand(name: str) -> None:
-    """With options of a user's, retention say, committed offsets would be lost."""
+def test_internal_topics_cannot_be_created_by_users(name: str) -> None:
+    """User-supplied options, such as retention, could cause committed offsets to be lost."""
     with streamlog.open(":memory:") as cluster:
         for exist_ok in (False, True):
             with pytest.raises(InvalidTopicError, match="internal"):

@@ -1,4 +1,4 @@
-"""The socket in a cluster's directory."""
+"""Tests for the control socket in a cluster's directory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 import streamlog
 from streamlog.client.cluster import control_socket
-from streamlog.client.cluster.control_socket import NobodyAnswersError, answering, ask
+from streamlog.client.cluster.control_socket import NoListenerError, answering, ask
 from tests import waiting
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -25,9 +25,9 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_each_one_that_answers_is_asked(directory) -> None:
+def test_request_reaches_every_registered_handler(directory) -> None:
     with streamlog.open(directory) as cluster, streamlog.open(directory) as again:
-        with pytest.raises(NobodyAnswersError):
+        with pytest.raises(NoListenerError):
             ask(directory, {})
         ends = [
             answering(cluster, lambda request: request["n"] + 1),
@@ -43,7 +43,7 @@ def test_each_one_that_answers_is_asked(directory) -> None:
         assert not (directory / "CONTROL").exists()
 
 
-def test_what_goes_wrong_there_is_said_here(directory) -> None:
+def test_handler_error_is_raised_in_the_client(directory) -> None:
     with streamlog.open(directory) as cluster:
         answering(cluster, lambda request: {}["gone"])
         for _ in range(2):
@@ -51,24 +51,24 @@ def test_what_goes_wrong_there_is_said_here(directory) -> None:
                 ask(directory, {})
 
 
-def test_clients_that_are_silent_endless_or_strange(directory, monkeypatch) -> None:
+def test_silent_oversized_and_malformed_requests_are_disconnected(directory, monkeypatch) -> None:
     monkeypatch.setattr(control_socket, "REQUEST_MS_MAX", 50)
     with streamlog.open(directory) as cluster:
         end = answering(cluster, lambda request: "here")
-        for said in (b"", b"{" * 100_000, b"no JSON\n", b"[1]\n"):
+        for request in (b"", b"{" * 100_000, b"no JSON\n", b"[1]\n"):
             with socket.socket(socket.AF_UNIX) as client:
                 client.connect(os.path.relpath(directory / "CONTROL"))
                 assert ask(directory, {}) == ["here"], "others need not wait for it"
                 client.settimeout(20)
                 try:
-                    client.sendall(said)
+                    client.sendall(request)
                     assert client.recv(1) == b""
                 except (BrokenPipeError, ConnectionResetError):
                     pass
         end()
 
 
-def test_more_clients_than_there_is_room_for(directory, monkeypatch) -> None:
+def test_socket_recovers_after_the_client_limit_is_exceeded(directory, monkeypatch) -> None:
     monkeypatch.setattr(control_socket, "CLIENTS_MAX", 2)
     monkeypatch.setattr(control_socket, "REQUEST_MS_MAX", 1_000)
     with streamlog.open(directory) as cluster:
@@ -88,7 +88,7 @@ def test_more_clients_than_there_is_room_for(directory, monkeypatch) -> None:
             client.close()
 
 
-def test_a_path_longer_than_an_address(tmp_path) -> None:
+def test_path_longer_than_the_socket_address_limit_works(tmp_path) -> None:
     if not os.path.exists("/proc/self/fd"):
         pytest.skip("needs /proc")
     directory = tmp_path / ("d" * 200)
@@ -97,14 +97,14 @@ def test_a_path_longer_than_an_address(tmp_path) -> None:
         assert ask(directory, {}) == ["here"]
 
 
-def test_where_no_socket_can_be(directory, caplog) -> None:
+def test_failure_to_create_the_socket_is_logged(directory, caplog) -> None:
     with streamlog.open(directory) as cluster:
         (directory / "CONTROL").mkdir()
         answering(cluster, lambda request: "here")()
-        assert "other processes cannot ask what runs in" in caplog.text
+        assert "cannot create a control socket in" in caplog.text
 
 
-def test_a_cluster_in_memory_and_a_reader_have_none(directory) -> None:
+def test_in_memory_and_read_only_clusters_have_no_control_socket(directory) -> None:
     with streamlog.open(":memory:") as memory:
         answering(memory, lambda request: "here")
         assert not (memory.path / "CONTROL").exists()
@@ -112,7 +112,7 @@ def test_a_cluster_in_memory_and_a_reader_have_none(directory) -> None:
         pass
     with streamlog.open(directory, mode="r") as reader:
         answering(reader, lambda request: "here")
-        with pytest.raises(NobodyAnswersError):
+        with pytest.raises(NoListenerError):
             ask(directory, {})
 
 
@@ -132,7 +132,7 @@ OWNER = """
 
 
 @pytest.mark.parametrize("how", ["alone", "fork"])
-def test_an_owner_that_was_killed_answers_no_more(directory, how) -> None:
+def test_stale_socket_of_a_killed_owner_is_detected_and_replaced(directory, how) -> None:
     process = subprocess.Popen(
         [sys.executable, "-c", textwrap.dedent(OWNER), str(directory), how],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
@@ -141,13 +141,13 @@ def test_an_owner_that_was_killed_answers_no_more(directory, how) -> None:
     )
     assert process.stdout is not None
     try:
-        said = {process.stdout.readline() for _ in range(2 if how == "fork" else 1)}
-        assert b"here\n" in said
+        lines = {process.stdout.readline() for _ in range(2 if how == "fork" else 1)}
+        assert b"here\n" in lines
         assert ask(directory, {}) == [process.pid]
         process.kill()
         process.wait()
         assert (directory / "CONTROL").exists()
-        with pytest.raises(NobodyAnswersError):
+        with pytest.raises(NoListenerError):
             ask(directory, {})
         with streamlog.open(directory) as cluster:
             answering(cluster, lambda request: "newer")

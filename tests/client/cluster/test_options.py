@@ -1,4 +1,4 @@
-"""Topic options from the user into the metadata log."""
+"""Tests for converting user-supplied topic options into the form stored in the metadata log."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from streamlog.client.cluster.options import topic_overrides
 from streamlog.errors import ConfigError, TopicAlreadyExistsError
 
 
-def test_nothing_given_is_nothing_set() -> None:
+def test_no_options_give_no_overrides() -> None:
     assert topic_overrides(None) == {} == topic_overrides({})
 
 
-def test_values_become_text_under_dotted_names() -> None:
+def test_values_become_strings_under_dotted_names() -> None:
     given = {"retention.ms": 3_600_000, "cleanup_policy": "compact"}
     assert topic_overrides(given) == {"retention.ms": "3600000", "cleanup.policy": "compact"}
 
@@ -38,12 +38,12 @@ def test_the_wrong_option_is_named(wrong: dict[str, object]) -> None:
 
 
 @pytest.mark.parametrize("wrong", ["retention.ms", ["retention.ms"], 5])
-def test_what_is_no_mapping_is_refused(wrong: object) -> None:
+def test_non_mapping_is_rejected(wrong: object) -> None:
     with pytest.raises(ConfigError, match=r"topic options .* a mapping of option names to values"):
         topic_overrides(wrong)  # type: ignore[call-overload]
 
 
-def test_a_mapping_may_stand_first_as_in_other_clients(cluster: Cluster) -> None:
+def test_config_mapping_can_be_the_first_positional_argument(cluster: Cluster) -> None:
     assert cluster.producer({"linger.ms": 7}).config.linger_ms == 7
     assert cluster.consumer({"group.id": "g"}).config.group_id == "g"
     with pytest.raises(ConfigError, match="no server to bootstrap from"):
@@ -52,7 +52,7 @@ def test_a_mapping_may_stand_first_as_in_other_clients(cluster: Cluster) -> None
         cluster.consumer("orders")  # type: ignore[arg-type]
 
 
-def test_exist_ok_accepts_a_topic_whose_options_are_as_they_were_asked_for(cluster: Cluster) -> None:
+def test_exist_ok_accepts_a_topic_with_matching_options(cluster: Cluster) -> None:
     cluster.create_topic("t", config={"retention.ms": 1000, "cleanup.policy": "compact"})
     for config in (
         None,
@@ -64,29 +64,29 @@ def test_exist_ok_accepts_a_topic_whose_options_are_as_they_were_asked_for(clust
         assert cluster.create_topic("t", exist_ok=True, config=config).name == "t"
 
 
-def test_and_names_the_one_that_is_not(cluster: Cluster) -> None:
+def test_exist_ok_reports_the_option_that_differs(cluster: Cluster) -> None:
     cluster.create_topic("t", config={"retention.ms": 1000})
-    for config, wanted, there in (
+    for config, wanted, effective in (
         ({"retention.ms": 5}, 5, 1000),
         ({"retention.ms": 1000, "max.message.bytes": 7}, 7, 1_048_588),
     ):
-        with pytest.raises(TopicAlreadyExistsError, match="exists with") as told:
+        with pytest.raises(TopicAlreadyExistsError, match="exists with") as raised:
             cluster.create_topic("t", exist_ok=True, config=config)
-        assert (told.value.value, told.value.existing) == (wanted, there)
+        assert (raised.value.value, raised.value.existing) == (wanted, effective)
     assert cluster.topic("t").config["retention.ms"] == "1000"
 
 
 @pytest.mark.parametrize("brokers", [1, 2])
-def test_options_that_contradict_each_other_are_refused_before_they_are_stored(brokers: int) -> None:
+def test_conflicting_options_are_rejected_before_they_are_stored(brokers: int) -> None:
     with streamlog.open(":memory:", brokers=brokers) as cluster, cluster.producer() as producer:
         topic = cluster.create_topic("t", config={"max.compaction.lag.ms": 50})
         both = {"min.compaction.lag.ms": 100, "max.compaction.lag.ms": 50}
-        for refused in (
+        for invalid_call in (
             lambda: topic.alter_config({"min.compaction.lag.ms": 100}),
             lambda: cluster.create_topic("u", config=both),
             lambda: cluster.alter_config({"log.cleaner.min.compaction.lag.ms": 100}),
         ):
             with pytest.raises(ConfigError, match=r"max\.compaction\.lag\.ms = 50"):
-                refused()
+                invalid_call()
         assert cluster.topics == ["t"] and topic.config["min.compaction.lag.ms"] == "0"
         assert producer.send("t", b"still served").result().offset == 0

@@ -1,4 +1,4 @@
-"""Topics and partitions as users hold them."""
+"""Tests for the public `Topic` and `Partition` handles."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def fill(cluster: Cluster, topic: str, count: int, partition: int = 0, batch: in
                 producer.flush()
 
 
-def test_what_a_partition_says_of_itself(cluster: Cluster, orders: Topic) -> None:
+def test_partition_attributes_and_repr(cluster: Cluster, orders: Topic) -> None:
     partition = orders[1]
     assert (partition.topic, partition.number, partition.topic_partition) == (
         "orders",
@@ -54,7 +54,7 @@ def test_unknown_partitions(orders: Topic, number: int) -> None:
 
 
 @pytest.mark.parametrize("number", ["0", 0.0, None, True, slice(0, 1)])
-def test_what_is_no_partition_number(orders: Topic, number: object) -> None:
+def test_invalid_partition_numbers_are_rejected(orders: Topic, number: object) -> None:
     with pytest.raises(ConfigError):
         orders[number]  # type: ignore[index]
 
@@ -80,7 +80,7 @@ def test_config(cluster: Cluster) -> None:
         topic.alter_config(retention=3)
 
 
-def test_growing(orders: Topic) -> None:
+def test_add_partitions_only_increases_the_count(orders: Topic) -> None:
     orders.add_partitions(5)
     assert len(orders) == 5
     for total in (5, 4, 0, -1, True, "6", 6.0):
@@ -121,13 +121,13 @@ def test_read_from_any_offset(cluster: Cluster, orders: Topic, offset: int, coun
 
 
 @pytest.mark.parametrize("most", [1, 2, 10, 11, 24, 1000])
-def test_read_at_most(cluster: Cluster, orders: Topic, most: int) -> None:
+def test_read_respects_max_records(cluster: Cluster, orders: Topic, most: int) -> None:
     fill(cluster, "orders", 25)
     assert len(orders[0].read(1, max_records=most)) == min(most, 24)
     assert len(orders[0].read()) == 25
 
 
-def test_reading_above_the_end(cluster: Cluster, orders: Topic) -> None:
+def test_read_past_the_end_raises_offset_out_of_range(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 5)
     with pytest.raises(OffsetOutOfRangeError) as caught:
         orders[0].read(6)
@@ -138,7 +138,7 @@ def test_reading_above_the_end(cluster: Cluster, orders: Topic) -> None:
 @pytest.mark.parametrize(
     "arguments", [{"offset": -1}, {"offset": "0"}, {"offset": True}, {"max_records": 0}, {"max_records": 1.0}]
 )
-def test_impossible_arguments_of_read(orders: Topic, arguments: dict[str, object]) -> None:
+def test_invalid_read_arguments_are_rejected(orders: Topic, arguments: dict[str, object]) -> None:
     with pytest.raises(ConfigError) as caught:
         orders[0].read(**arguments)  # type: ignore[arg-type]
     assert caught.value.option == next(iter(arguments))
@@ -147,28 +147,29 @@ def test_impossible_arguments_of_read(orders: Topic, arguments: dict[str, object
 # -- deleting records --------------------------------------------------------------------------------------
 
 
-def test_deleted_records_are_gone_at_once(cluster: Cluster, orders: Topic) -> None:
+def test_delete_records_takes_effect_immediately(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 25)
     assert orders[0].delete_records(13) == 13
     assert orders[0].log_start_offset == 13
     assert [record.offset for record in orders[0].read(13)] == list(range(13, 25))
-    assert [record.offset for record in orders[0].read()] == list(range(13, 25))  # 0: from wherever it begins
+    # offset 0 means the log start
+    assert [record.offset for record in orders[0].read()] == list(range(13, 25))
     with pytest.raises(OffsetOutOfRangeError):
         orders[0].read(12)
-    assert orders[0].delete_records(5) == 13  # never back
+    assert orders[0].delete_records(5) == 13  # the log start offset never decreases
     assert orders[0].delete_records(-1) == 25
     assert orders[0].read() == []
 
 
 @pytest.mark.parametrize("before", [26, -2, "3", True, 1.0, None])
-def test_impossible_deletions_change_nothing(cluster: Cluster, orders: Topic, before: object) -> None:
+def test_invalid_deletions_change_nothing(cluster: Cluster, orders: Topic, before: object) -> None:
     fill(cluster, "orders", 25)
     with pytest.raises(StreamlogError):
         orders[0].delete_records(before)  # type: ignore[arg-type]
     assert orders[0].log_start_offset == 0
 
 
-def test_compacted_topics_refuse_deletions(cluster: Cluster) -> None:
+def test_compacted_topics_reject_delete_records(cluster: Cluster) -> None:
     topic = cluster.create_topic("t", config={"cleanup.policy": "compact"})
     fill(cluster, "t", 3)
     with pytest.raises(PolicyViolationError):

@@ -1,4 +1,4 @@
-"""One assigned partition: the invariants of position, buffer and fetch offset under any sequence of steps."""
+"""Tests for the position, buffer and fetch offset invariants of an assigned partition."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from streamlog.errors import DeserializationError, OffsetOutOfRangeError
 
 @pytest.fixture
 def assigned(cluster: Cluster, single: Topic) -> AssignedPartition:
-    """Of a partition with 100 records in batches of 10."""
+    """An assigned partition with 100 records in batches of 10."""
     with cluster.producer(linger_ms=10_000) as producer:
         for number in range(100):
             producer.send("single", b"%d" % number)
@@ -26,12 +26,12 @@ def fetch(cluster: Cluster, assigned: AssignedPartition, bytes_max: int = 1) -> 
     return assigned.fetch(cluster._backend.broker.reader, bytes_max, "read_uncommitted", True)
 
 
-def test_it_begins_nowhere(assigned: AssignedPartition) -> None:
+def test_initial_position_is_unknown(assigned: AssignedPartition) -> None:
     assert assigned.position == assigned.fetch_offset == UNKNOWN_OFFSET and assigned.buffered == 0
     assert "single" in repr(assigned)
 
 
-def test_a_fetch_fills_the_buffer_with_whole_batches_from_the_position_on(
+def test_fetch_buffers_whole_batches_starting_at_the_position(
     cluster: Cluster, assigned: AssignedPartition
 ) -> None:
     assigned.seek(13)
@@ -43,9 +43,7 @@ def test_a_fetch_fills_the_buffer_with_whole_batches_from_the_position_on(
     assert assigned.position == assigned.fetch_offset == 20
 
 
-def test_at_the_end_there_is_nothing_and_behind_it_an_error(
-    cluster: Cluster, assigned: AssignedPartition
-) -> None:
+def test_fetch_is_empty_at_the_end_and_raises_past_it(cluster: Cluster, assigned: AssignedPartition) -> None:
     assigned.seek(100)
     assert not fetch(cluster, assigned) and assigned.buffered == 0
     assigned.seek(101)
@@ -54,7 +52,7 @@ def test_at_the_end_there_is_nothing_and_behind_it_an_error(
     assert (assigned.position, assigned.fetch_offset) == (101, 101)
 
 
-def test_fetches_begin_small_and_grow_to_what_is_allowed(cluster: Cluster, single: Topic) -> None:
+def test_fetch_size_starts_small_and_grows_to_the_limit(cluster: Cluster, single: Topic) -> None:
     size = FIRST_FETCH_BYTES // 2
     with cluster.producer(linger_ms=0) as producer:
         for _ in range(16):
@@ -67,33 +65,33 @@ def test_fetches_begin_small_and_grow_to_what_is_allowed(cluster: Cluster, singl
 
     assigned.seek(0)
     assert [batches_fetched(8 * size) for _ in range(3)] == [1, 7, 7]
-    assigned.seek(0)  # somebody waits for a first record again
+    assigned.seek(0)  # after a seek, the first record should again arrive quickly
     assert [batches_fetched(1 << 30) for _ in range(3)] == [1, 7, 8]
     assigned.seek(0)
     assert [batches_fetched(1) for _ in range(3)] == [1, 1, 1]
 
 
-def test_any_sequence_of_steps_hands_out_each_record_once(
+def test_any_sequence_of_steps_returns_each_record_once(
     cluster: Cluster, assigned: AssignedPartition
 ) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     for _ in range(30):
-        start = chance.randrange(100)
+        start = rng.randrange(100)
         assigned.seek(start)
         got: list[int] = []
         while assigned.position < 100:
             if not assigned.buffered:
-                fetch(cluster, assigned, chance.choice([1, 500, 10**6]))
-            got += [record.offset for record in assigned.take(chance.randrange(1, 15), None, None)]
+                fetch(cluster, assigned, rng.choice([1, 500, 10**6]))
+            got += [record.offset for record in assigned.take(rng.randrange(1, 15), None, None)]
             assigned._check()
             assert assigned.position == (got[-1] + 1 if got else start)
         assert got == list(range(start, 100))
 
 
-def test_what_is_put_back_comes_first_again(cluster: Cluster, assigned: AssignedPartition) -> None:
+def test_records_that_are_put_back_are_returned_first(cluster: Cluster, assigned: AssignedPartition) -> None:
     assigned.seek(10)
     fetch(cluster, assigned)
-    for start, count in ((10, 3), (13, 7), (20, 1)):  # some, the rest, and the first behind that
+    for start, count in ((10, 3), (13, 7), (20, 1)):  # part of a batch, its rest, then the next record
         if not assigned.buffered:
             fetch(cluster, assigned)
         for _ in range(2):
@@ -107,26 +105,26 @@ def test_what_is_put_back_comes_first_again(cluster: Cluster, assigned: Assigned
         assigned.take(count, None, None)
 
 
-def test_an_unreadable_record_ends_what_is_taken_before_it_and_then_raises(
+def test_take_stops_before_an_undeserializable_record_and_then_raises(
     cluster: Cluster, assigned: AssignedPartition
 ) -> None:
-    def refuse(data: bytes) -> int:
+    def failing_deserializer(data: bytes) -> int:
         if data == b"5":
             raise DeserializationError("no")
         return int(data)
 
     assigned.seek(0)
     fetch(cluster, assigned)
-    assert [record.value for record in assigned.take(99, None, refuse)] == [0, 1, 2, 3, 4]
+    assert [record.value for record in assigned.take(99, None, failing_deserializer)] == [0, 1, 2, 3, 4]
     for _ in range(2):
         with pytest.raises(DeserializationError) as caught:
-            assigned.take(99, None, refuse)
+            assigned.take(99, None, failing_deserializer)
         assert (caught.value.offset, caught.value.next_offset, assigned.position) == (5, 6, 5)
     assert caught.value.record.value == b"5"  # type: ignore[attr-defined]
     assert [record.value for record in assigned.take(2, None, None)] == [b"5", b"6"], (
         "the bytes are still there"
     )
-    assert [record.value for record in assigned.take(99, None, refuse)] == [7, 8, 9]
+    assert [record.value for record in assigned.take(99, None, failing_deserializer)] == [7, 8, 9]
 
 
 def test_an_interrupt_while_deserializing_loses_nothing(
@@ -149,7 +147,7 @@ def test_an_interrupt_while_deserializing_loses_nothing(
     assert [record.offset for record in assigned.take(99, None, interrupted)] == list(range(10))
 
 
-def test_seek_drops_what_was_decoded(cluster: Cluster, assigned: AssignedPartition) -> None:
+def test_seek_discards_buffered_records(cluster: Cluster, assigned: AssignedPartition) -> None:
     assigned.seek(0)
     fetch(cluster, assigned)
     assigned.take(3, None, None)

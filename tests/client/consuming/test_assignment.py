@@ -1,6 +1,4 @@
-"""What a consumer reads: the rules of `checked_topics` and of handing partitions over. Groups are in
-test_membership.py.
-"""
+"""Tests for `checked_topics` and partition assignment. `test_membership.py` covers groups."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, InvalidTopicError
 
 
-def test_topics_in_every_spelling() -> None:
+def test_checked_topics_accepts_a_name_an_iterable_or_a_pattern() -> None:
     pattern = re.compile("a.*")
     assert checked_topics("a") == ("a",)
     assert checked_topics(["b", "a"]) == ("b", "a") == checked_topics(iter(("b", "a")))
@@ -22,14 +20,14 @@ def test_topics_in_every_spelling() -> None:
 
 
 @pytest.mark.parametrize("wrong", [7, None, b"a", {"a": 1}, re.compile(b"a")])
-def test_what_are_no_topics(wrong: object) -> None:
+def test_checked_topics_rejects_invalid_types(wrong: object) -> None:
     with pytest.raises(ConfigError) as caught:
         checked_topics(wrong)  # type: ignore[arg-type]
     assert caught.value.option == "topics"
 
 
 @pytest.mark.parametrize("wrong", ["", "a b", [""], [7], ["ok", "a/b"]])
-def test_what_is_no_topic_name(wrong: object) -> None:
+def test_checked_topics_rejects_invalid_names(wrong: object) -> None:
     with pytest.raises(InvalidTopicError):
         checked_topics(wrong)  # type: ignore[arg-type]
 
@@ -43,7 +41,7 @@ def test_a_pattern_is_matched_again_only_when_topics_changed(cluster: Cluster, s
     assert engine_of(consumer).assignment.topics_wanted() == ("single", "two")
 
 
-def test_what_is_dropped_is_handed_out_no_more(cluster: Cluster, single: Topic) -> None:
+def test_unassigned_partition_yields_no_more_records(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         producer.send_many("single", [(None, b"%d" % i) for i in range(10)])
     consumer = cluster.consumer(stop_at_end=True)
@@ -56,7 +54,7 @@ def test_what_is_dropped_is_handed_out_no_more(cluster: Cluster, single: Topic) 
     assert got == [0, 1, 2]
 
 
-def test_a_partition_that_is_gone_by_the_time_it_is_assigned_is_left_out(
+def test_partition_that_no_longer_exists_is_left_out_of_the_assignment(
     cluster: Cluster, single: Topic
 ) -> None:
     consumer = cluster.consumer_group("g", ["single"]).consumer()
@@ -66,25 +64,25 @@ def test_a_partition_that_is_gone_by_the_time_it_is_assigned_is_left_out(
     assert consumer.assignment == {("single", 0)}
 
 
-def test_text_that_looks_like_a_pattern_is_told_so() -> None:
+def test_string_that_resembles_a_pattern_suggests_re_compile() -> None:
     with pytest.raises(InvalidTopicError, match=re.escape("did you mean re.compile('orders.*')?")) as caught:
         checked_topics(["^orders.*"])
     assert caught.value.suggestion == "re.compile('orders.*')"
 
 
-def test_subscribing_to_what_does_not_exist_warns(
+def test_subscribing_to_a_missing_topic_warns(
     cluster: Cluster, single: Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.consumer_group("g", ["single", "sinlge"]).consumer()
     assert [record.getMessage() for record in caplog.records] == [
-        "subscribed to 'sinlge', which does not exist; records come once somebody creates it"
+        "subscribed to 'sinlge', which does not exist; records will arrive once it is created"
     ]
     caplog.clear()
     cluster.consumer_group("g", ["single"]).consumer()
     assert not caplog.records
 
 
-def test_partitions_of_a_topic_can_be_assigned_as_they_are(cluster: Cluster, orders: Topic) -> None:
+def test_partition_handles_can_be_assigned_directly(cluster: Cluster, orders: Topic) -> None:
     consumer = cluster.consumer()
     consumer.assign(orders.partitions)
     assert consumer.assignment == {TopicPartition("orders", 0), TopicPartition("orders", 1)}

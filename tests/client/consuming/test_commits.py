@@ -1,4 +1,4 @@
-"""Committing: on request and by itself."""
+"""Tests for manual and automatic offset commits."""
 
 from __future__ import annotations
 
@@ -35,14 +35,17 @@ def filled(cluster: Cluster, single: Topic) -> Topic:
 
 
 def due(consumer: Consumer) -> None:
-    """As if auto_commit_interval_ms were over."""
+    """Make an auto-commit due, as if `auto_commit_interval_ms` had elapsed."""
     engine_of(consumer).commits._due_ms = 0
 
 
-def sharing_anew(
+def rebalancing_group(
     cluster: Cluster, **options: Any
 ) -> tuple[Any, Consumer, Consumer, Consumer, set[TopicPartition]]:
-    """A group, three members, and what the first owns: it has 30 records in hand, and has joined the next generation."""
+    """Start a rebalance, and return the group, its three members and the first member's partitions.
+
+    The first member has 30 uncommitted records and has joined the next generation.
+    """
     cluster.create_topic("six", partitions=6)
     group = cluster.consumer_group("g", ["six"], partition_assignment_strategy="cooperative-sticky")
     first = group.consumer(**options)
@@ -54,16 +57,16 @@ def sharing_anew(
         for number in range(60):
             producer.send("six", b"x", partition=number % 6)
     third.poll(0)
-    in_hand: list[Record] = []
-    while len(in_hand) < 30:
-        in_hand += first.poll(0)
+    received: list[Record] = []
+    while len(received) < 30:
+        received += first.poll(0)
     return group, first, second, third, set(first.assignment)
 
 
-# -- on request --------------------------------------------------------------------------------------------
+# -- manual commits ----------------------------------------------------------------------------------------
 
 
-def test_commit_stores_what_was_handed_out(cluster: Cluster, filled: Topic) -> None:
+def test_commit_stores_the_position_after_the_returned_records(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"], enable_auto_commit=False)
     consumer = group.consumer()
     assert len(consumer.poll(1, max_records=7)) == 7
@@ -82,7 +85,7 @@ def test_a_commit_for_a_topic_that_does_not_exist_names_it(cluster: Cluster, fil
 
 
 @pytest.mark.parametrize("automatic", [False, True])
-def test_a_topic_deleted_under_a_consumer_does_not_keep_the_others_from_being_committed(
+def test_deleted_topic_does_not_prevent_committing_other_topics(
     cluster: Cluster, filled: Topic, automatic: bool
 ) -> None:
     cluster.create_topic("gone")
@@ -102,7 +105,7 @@ def test_a_topic_deleted_under_a_consumer_does_not_keep_the_others_from_being_co
 
 
 @pytest.mark.parametrize("how", ["close", "poll", "commit"])
-def test_positions_in_a_deleted_topic_are_none_in_the_one_made_anew(
+def test_positions_in_a_deleted_topic_do_not_apply_to_the_recreated_topic(
     cluster: Cluster, filled: Topic, how: str
 ) -> None:
     group = cluster.consumer_group("g", ["single"])
@@ -147,7 +150,7 @@ def test_a_seek_is_committed(cluster: Cluster, filled: Topic) -> None:
 
 
 @pytest.mark.parametrize("how", ["commit", "run", "process"])
-def test_who_begins_at_the_end_and_finds_nothing_yet_is_followed_from_there(
+def test_position_resolved_from_latest_is_committed_without_any_records(
     cluster: Cluster, filled: Topic, how: str
 ) -> None:
     group = cluster.consumer_group("g", ["single"], auto_offset_reset="latest", enable_auto_commit=False)
@@ -176,7 +179,7 @@ def test_commit_of_given_offsets(cluster: Cluster, filled: Topic, given: Any) ->
 
 
 @pytest.mark.parametrize("wrong", [{T0: -1}, {T0: "5"}, {T0: True}, {T0: None}, {"single": 5}, {T0: 1.0}])
-def test_impossible_offsets(cluster: Cluster, filled: Topic, wrong: Any) -> None:
+def test_invalid_offsets_are_rejected(cluster: Cluster, filled: Topic, wrong: Any) -> None:
     group = cluster.consumer_group("g", ["single"], enable_auto_commit=False)
     consumer = group.consumer()
     consumer.poll(1)
@@ -185,7 +188,7 @@ def test_impossible_offsets(cluster: Cluster, filled: Topic, wrong: Any) -> None
     assert group.offsets() == {}
 
 
-def test_metadata_that_is_too_long(cluster: Cluster, filled: Topic) -> None:
+def test_oversized_metadata_is_rejected(cluster: Cluster, filled: Topic) -> None:
     consumer = cluster.consumer_group("g", ["single"]).consumer()
     consumer.poll(1)
     with pytest.raises(OffsetMetadataTooLargeError) as caught:
@@ -196,7 +199,7 @@ def test_metadata_that_is_too_long(cluster: Cluster, filled: Topic) -> None:
     assert consumer.committed_metadata(T0) == "x" * 4096
 
 
-def test_a_commit_drives_a_rebalance_and_is_stored(cluster: Cluster, filled: Topic) -> None:
+def test_commit_completes_a_rebalance_and_is_stored(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group(
         "g", ["single"], enable_auto_commit=False, partition_assignment_strategy=["cooperative-sticky"]
     )
@@ -218,8 +221,8 @@ def test_a_commit_drives_a_rebalance_and_is_stored(cluster: Cluster, filled: Top
     assert group.offsets() == {T0: 10}
 
 
-def test_a_commit_of_one_record_that_drives_a_rebalance_does_not_pass_the_others(cluster: Cluster) -> None:
-    group, first, second, _, mine = sharing_anew(cluster)
+def test_partial_commit_during_a_rebalance_does_not_commit_other_records(cluster: Cluster) -> None:
+    group, first, second, _, mine = rebalancing_group(cluster)
     second.poll(0)
     done = min(mine)
     first.commit({done: 1})
@@ -228,11 +231,11 @@ def test_a_commit_of_one_record_that_drives_a_rebalance_does_not_pass_the_others
 
 
 @pytest.mark.parametrize("joined", [0, 1, 2])
-def test_a_cooperative_member_that_closes_while_its_group_shares_anew_commits(
+def test_cooperative_member_that_closes_during_a_rebalance_commits(
     cluster: Cluster, joined: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It still owns what it reads, in whichever generation the group is by then."""
-    group, first, second, third, mine = sharing_anew(cluster)
+    """The member still owns its partitions, whichever generation the group has reached."""
+    group, first, second, third, mine = rebalancing_group(cluster)
     for other in (second, third)[:joined]:
         other.poll(0)
     first.close()
@@ -243,13 +246,13 @@ def test_a_cooperative_member_that_closes_while_its_group_shares_anew_commits(
 
 
 @pytest.mark.parametrize("is_partial", [False, True])
-def test_a_commit_that_drives_a_rebalance_stores_what_the_rebalance_takes_away(
+def test_commit_during_a_rebalance_stores_offsets_before_revocation(
     cluster: Cluster, is_partial: bool
 ) -> None:
-    """With given offsets: those, and what else was handed out is left to its next owner."""
+    """With explicit offsets, only those are stored; the next owner rereads the remaining records."""
     at_revocation: list[dict[TopicPartition, int]] = []
     other = cluster.consumer_group("g")
-    group, first, second, _, mine = sharing_anew(
+    group, first, second, _, mine = rebalancing_group(
         cluster, on_revoked=lambda _: at_revocation.append(other.offsets()), enable_auto_commit=False
     )
     second.poll(0)
@@ -273,7 +276,9 @@ def test_a_listener_that_commits_while_its_consumer_closes_is_called_once(
             first.commit()
 
     closing: list[bool] = []
-    group, first, second, third, mine = sharing_anew(cluster, on_revoked=on_revoked, enable_auto_commit=False)
+    group, first, second, third, mine = rebalancing_group(
+        cluster, on_revoked=on_revoked, enable_auto_commit=False
+    )
     for other in (second, third)[:joined]:
         other.poll(0)
     revoked.clear()
@@ -288,7 +293,7 @@ def test_a_listener_that_commits_while_its_consumer_closes_is_called_once(
 def test_a_member_that_closes_slowly_does_not_keep_another_from_its_last_commit(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The group waits for the assignment that the slow one, its leader, has to make."""
+    """The group is waiting for its leader, the slow member, to compute the assignment."""
     cluster.create_topic("six", partitions=6)
     group = cluster.consumer_group("g", ["six"], partition_assignment_strategy="cooperative-sticky")
     closing, may_go_on = threading.Event(), threading.Event()
@@ -304,9 +309,9 @@ def test_a_member_that_closes_slowly_does_not_keep_another_from_its_last_commit(
     with cluster.producer() as producer:
         for number in range(60):
             producer.send("six", b"x", partition=number % 6)
-    in_hand: list[Record] = []
-    while len(in_hand) < 30:
-        in_hand += first.poll(0.1)
+    received: list[Record] = []
+    while len(received) < 30:
+        received += first.poll(0.1)
     third.poll(0)
     slow.poll(0)
     closing.set()
@@ -323,8 +328,8 @@ def test_a_member_that_closes_slowly_does_not_keep_another_from_its_last_commit(
 
 
 @pytest.mark.parametrize("how", ["close", "commit", "poll", "commit what came back"])
-def test_who_missed_a_generation_does_not_commit_for_the_next_owner(how: str) -> None:
-    """A static member stays in its group while it works for longer than a rebalance; what it owned does not stay."""
+def test_member_that_missed_a_generation_does_not_overwrite_the_new_owners_commit(how: str) -> None:
+    """A static member that is busy for longer than a rebalance keeps its membership, not its partitions."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("two", partitions=2)
@@ -340,9 +345,9 @@ def test_who_missed_a_generation_does_not_commit_for_the_next_owner(how: str) ->
             for number in range(20):
                 producer.send("two", b"x", partition=number % 2)
             slow = group.consumer(group_instance_id="slow")
-            in_hand: list[Record] = []
-            while len(in_hand) < 20:
-                in_hand += slow.poll(0.1)
+            received: list[Record] = []
+            while len(received) < 20:
+                received += slow.poll(0.1)
             other = group.consumer()
             while not other.assignment:
                 slow.note_alive()
@@ -359,7 +364,7 @@ def test_who_missed_a_generation_does_not_commit_for_the_next_owner(how: str) ->
         else:
             other.poll(0)
         if how.startswith("commit"):
-            with pytest.raises(CommitFailedError, match="went to another"):
+            with pytest.raises(CommitFailedError, match="reassigned to another"):
                 slow.commit()
         elif how == "poll":
             slow.poll(0, max_records=1)
@@ -368,8 +373,8 @@ def test_who_missed_a_generation_does_not_commit_for_the_next_owner(how: str) ->
         assert group.offsets()[moved] == 20
 
 
-def test_what_a_closing_consumer_commits_waits_no_longer_than_it_says() -> None:
-    """The group's leader is elsewhere, and has not made the assignment that would let it commit."""
+def test_commit_during_close_respects_its_timeout() -> None:
+    """The group's leader is remote and has not sent the assignment that would allow the commit."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t")
@@ -401,15 +406,15 @@ def test_what_a_closing_consumer_commits_waits_no_longer_than_it_says() -> None:
         assert [ms - begun_ms for ms in raised] == [100]
 
 
-def test_a_last_commit_after_the_coordinator_was_lost_with_the_new_generation() -> None:
-    """It had answered the joins, and the next coordinator knows nothing of it."""
+def test_final_commit_succeeds_after_the_coordinator_crashes_during_a_rebalance() -> None:
+    """The old coordinator responded to the joins, but the new one does not know that generation."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
-        group, first, second, third, mine = sharing_anew(cluster)
+        group, first, second, third, mine = rebalancing_group(cluster)
         membership = engine_of(second).membership
         assert membership is not None
         while not membership.is_joining:
-            membership._step()  # without the help that its poll gives to others
+            membership._step()  # unlike poll, this does not advance the other members
         assert group.state == "CompletingRebalance"
         cluster.brokers[cluster._backend.coordinator.broker("g").id].crash()
         begun_ms = simulation.now_ms
@@ -420,8 +425,8 @@ def test_a_last_commit_after_the_coordinator_was_lost_with_the_new_generation() 
         third.close()
 
 
-def test_a_poll_that_gives_partitions_back_waits_for_their_commit(caplog: pytest.LogCaptureFixture) -> None:
-    """Also where it is not to wait: nobody would repeat the commit, and the next owner read the records again."""
+def test_poll_that_revokes_partitions_waits_for_their_commit(caplog: pytest.LogCaptureFixture) -> None:
+    """Even `poll(0)` waits: the commit would not be retried, so the next owner would reread the records."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, runtime=simulation) as cluster:
         cluster.create_topic("t", replication_factor=2)
@@ -438,7 +443,7 @@ def test_a_poll_that_gives_partitions_back_waits_for_their_commit(caplog: pytest
     assert caplog.messages == []
 
 
-def test_a_commit_made_before_the_first_poll_joins(cluster: Cluster, filled: Topic) -> None:
+def test_commit_before_the_first_poll_joins_the_group(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     consumer = group.consumer()
     with pytest.raises(CommitFailedError):
@@ -448,7 +453,7 @@ def test_a_commit_made_before_the_first_poll_joins(cluster: Cluster, filled: Top
 
 
 @pytest.mark.parametrize("steps", [2, 3])
-def test_what_went_to_another_member_is_not_committed(cluster: Cluster, steps: int) -> None:
+def test_partitions_reassigned_to_another_member_are_not_committed(cluster: Cluster, steps: int) -> None:
     cluster.create_topic("two", partitions=2)
     with cluster.producer() as producer:
         producer.send_many("two", [(b"%d" % i, b"x") for i in range(40)])
@@ -459,7 +464,8 @@ def test_what_went_to_another_member_is_not_committed(cluster: Cluster, steps: i
     positions = {tp: first.position(tp) for tp in first.assignment}
     second = group.consumer()
     second.poll(0)
-    # The first rejoins, but stops half way: its join is answered, or its sync, too, and it does not know yet what it has.
+    # The first member rejoins but stops halfway. Its join, and possibly its sync, has completed, but it has
+    # not yet seen its assignment.
     membership = engine_of(first).membership
     assert membership is not None
     for _ in range(steps):
@@ -473,9 +479,10 @@ def test_what_went_to_another_member_is_not_committed(cluster: Cluster, steps: i
     assert group.offsets() == {kept: positions[kept]}, "what stayed was stored"
 
 
-def test_a_commit_that_cannot_be_stored_in_time(cluster: Cluster, filled: Topic) -> None:
+def test_commit_times_out_if_the_rebalance_stalls(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
-    group.consumer().poll(0)
+    first = group.consumer()
+    first.poll(0)
     second = group.consumer()
     second.poll(0)  # waits for the first to rejoin, which it never does
     with pytest.raises(StreamlogTimeoutError, match="rebalancing"):
@@ -497,10 +504,10 @@ def test_simple_commits_without_membership(cluster: Cluster, filled: Topic) -> N
         assert caught.value.group_id == "simple"
 
 
-# -- by itself ---------------------------------------------------------------------------------------------
+# -- automatic commits -------------------------------------------------------------------------------------
 
 
-def test_auto_commit_stores_the_positions_of_the_poll_before(cluster: Cluster, filled: Topic) -> None:
+def test_auto_commit_stores_the_positions_of_the_previous_poll(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     consumer = group.consumer()
     consumer.poll(1, max_records=10)
@@ -513,10 +520,10 @@ def test_auto_commit_stores_the_positions_of_the_poll_before(cluster: Cluster, f
     assert group.offsets() == {T0: 30}
 
 
-def test_auto_commit_never_passes_the_record_the_loop_holds(
+def test_auto_commit_never_passes_the_current_record(
     cluster: Cluster, filled: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("streamlog.client.consuming.engine.ITERATION_LOOK_NS", 0)
+    monkeypatch.setattr("streamlog.client.consuming.engine.ITERATION_CHECK_NS", 0)
     group = cluster.consumer_group("g", ["single"])
     consumer = group.consumer()
     for record in consumer:
@@ -538,7 +545,7 @@ def test_leaving_commits(cluster: Cluster, filled: Topic, leave: Callable[[Consu
     assert group.offsets() == {T0: 10}
 
 
-def test_leaving_on_an_exception_does_not(cluster: Cluster, filled: Topic) -> None:
+def test_exit_with_exception_does_not_commit(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     with pytest.raises(KeyError), group.consumer() as consumer:
         for record in consumer:
@@ -553,29 +560,29 @@ def test_leaving_on_an_exception_does_not(cluster: Cluster, filled: Topic) -> No
     assert group.offsets() == {T0: 10}
 
 
-# -- interrupted: Ctrl-C, sys.exit() in a signal handler, a cancelled task --------------------------------------
+# -- interrupted: Ctrl-C, sys.exit() in a signal handler, a cancelled task -----------------------------------
 
 
-class Struck:
-    """Strikes a consumer where it would wait for records; before, it may bring something to read."""
+class InterruptingWaiter:
+    """A waiter that runs one `actions` callback per wait for records, and then raises the exception."""
 
-    def __init__(self, consumer: Consumer, exception: BaseException, *news: Callable[[], object]) -> None:
+    def __init__(self, consumer: Consumer, exception: BaseException, *actions: Callable[[], object]) -> None:
         self.consumer = consumer
         self.exception = exception
-        self.news = list(news)
-        self.usual = engine_of(consumer).backend.watcher.waiter
+        self.actions = list(actions)
+        self.original = engine_of(consumer).backend.watcher.waiter
         engine_of(consumer).backend.watcher.waiter = self
 
     def set(self) -> None:
-        self.usual.set()
+        self.original.set()
 
     def wait(self, timeout_ms: int | None) -> bool:
         membership = engine_of(self.consumer).membership
-        if membership is None or not membership.is_stable:  # another thread runs the turn with its join
-            return self.usual.wait(timeout_ms)
-        if not self.news:
+        if membership is None or not membership.is_stable:  # another thread is processing its join
+            return self.original.wait(timeout_ms)
+        if not self.actions:
             raise self.exception
-        self.news.pop(0)()
+        self.actions.pop(0)()
         return True
 
 
@@ -593,7 +600,7 @@ READING = pytest.mark.parametrize("read", [by_polling, by_iterating])
 
 @READING
 @pytest.mark.parametrize("exception", [KeyboardInterrupt, SystemExit, CancelledError])
-def test_interrupted_while_it_waits_it_commits_what_is_finished(
+def test_interrupt_while_waiting_commits_processed_records(
     cluster: Cluster,
     filled: Topic,
     read: Callable[[Consumer], Iterator[Record]],
@@ -601,21 +608,21 @@ def test_interrupted_while_it_waits_it_commits_what_is_finished(
 ) -> None:
     group = cluster.consumer_group("g", ["single"])
     with pytest.raises(exception), group.consumer() as consumer:
-        Struck(consumer, exception())
+        InterruptingWaiter(consumer, exception())
         for _ in read(consumer):
             assert group.offsets() == {}
     assert group.offsets() == {T0: 100} and group.members() == []
 
 
 @READING
-def test_interrupted_while_a_record_is_in_hand_it_commits_nothing(
+def test_interrupt_while_processing_a_record_commits_nothing(
     cluster: Cluster, filled: Topic, read: Callable[[Consumer], Iterator[Record]]
 ) -> None:
-    """Though it waited before, and was interrupted while it did: that was caught, and reading went on."""
+    """This holds even after an earlier interrupt during a wait, which the application caught."""
     group = cluster.consumer_group("g", ["single"])
     with pytest.raises(KeyboardInterrupt), cluster.producer() as producer, group.consumer() as consumer:
         wait = engine_of(consumer).backend.watcher.waiter
-        Struck(consumer, KeyboardInterrupt())
+        InterruptingWaiter(consumer, KeyboardInterrupt())
         with pytest.raises(KeyboardInterrupt):
             for _ in read(consumer):
                 pass
@@ -628,34 +635,36 @@ def test_interrupted_while_a_record_is_in_hand_it_commits_nothing(
 
 
 @READING
-def test_interrupted_behind_a_wait_it_commits_nothing(
+def test_interrupt_after_a_wait_commits_nothing(
     cluster: Cluster, filled: Topic, read: Callable[[Consumer], Iterator[Record]]
 ) -> None:
-    """The same call waits, is given news, and hands them out."""
+    """A single call waits, receives a new record and returns it."""
     group = cluster.consumer_group("g", ["single"])
     with pytest.raises(KeyboardInterrupt), cluster.producer() as producer, group.consumer() as consumer:
-        Struck(consumer, AssertionError("waits again"), lambda: producer.send("single", b"in hand").result())
+        InterruptingWaiter(
+            consumer, AssertionError("waits again"), lambda: producer.send("single", b"in hand").result()
+        )
         for record in read(consumer):
             if record.offset == 100:
                 raise KeyboardInterrupt
     assert group.offsets() == {}
 
 
-def test_an_error_while_it_waits_commits_nothing(cluster: Cluster, filled: Topic) -> None:
+def test_error_while_waiting_commits_nothing(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     with pytest.raises(LookupError), group.consumer() as consumer:
-        Struck(consumer, LookupError())
+        InterruptingWaiter(consumer, LookupError())
         for _ in consumer:
             pass
     assert group.offsets() == {}
 
 
-def test_interrupted_without_auto_commit_or_before_the_first_poll_it_commits_nothing(
+def test_interrupt_without_auto_commit_or_before_the_first_poll_commits_nothing(
     cluster: Cluster, filled: Topic
 ) -> None:
     group = cluster.consumer_group("g", ["single"], enable_auto_commit=False)
     with pytest.raises(KeyboardInterrupt), group.consumer() as consumer:
-        Struck(consumer, KeyboardInterrupt())
+        InterruptingWaiter(consumer, KeyboardInterrupt())
         for _ in consumer:
             pass
     with pytest.raises(KeyboardInterrupt), cluster.consumer(group_id="g") as consumer:
@@ -665,7 +674,7 @@ def test_interrupted_without_auto_commit_or_before_the_first_poll_it_commits_not
     assert group.offsets() == {}
 
 
-def test_leaving_the_cluster_interrupted_is_leaving_its_consumers(tmp_path: Path) -> None:
+def test_interrupted_cluster_exit_commits_only_for_waiting_consumers(tmp_path: Path) -> None:
     with streamlog.open(tmp_path) as cluster, cluster.producer() as producer:
         for name in ("waits", "works"):
             cluster.create_topic(name)
@@ -674,7 +683,7 @@ def test_leaving_the_cluster_interrupted_is_leaving_its_consumers(tmp_path: Path
         works = cluster.consumer_group("works", ["works"]).consumer()
         assert len(works.poll(20)) == 1
         waits = cluster.consumer_group("waits", ["waits"]).consumer()
-        Struck(waits, KeyboardInterrupt())
+        InterruptingWaiter(waits, KeyboardInterrupt())
         for _ in waits:
             pass
     with streamlog.open(tmp_path) as cluster:
@@ -682,16 +691,16 @@ def test_leaving_the_cluster_interrupted_is_leaving_its_consumers(tmp_path: Path
         assert cluster.consumer_group("waits").offsets() == {TopicPartition("waits", 0): 1}
 
 
-def test_a_signal_strikes_a_poll_that_waits(cluster: Cluster, filled: Topic) -> None:
+def test_signal_during_a_waiting_poll_commits_processed_records(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     consumer = group.consumer()
 
-    def strike(*_: object) -> None:
+    def raise_interrupt(*_: object) -> None:
         if engine_of(consumer).is_waiting:
             raise KeyboardInterrupt
         signal.setitimer(signal.ITIMER_REAL, 0.01)
 
-    before = signal.signal(signal.SIGALRM, strike)
+    before = signal.signal(signal.SIGALRM, raise_interrupt)
     try:
         with pytest.raises(KeyboardInterrupt), consumer:
             consumer.poll(20)
@@ -710,7 +719,7 @@ def test_assigning_something_else_commits_what_was_read(cluster: Cluster, filled
     assert cluster.consumer_group("g").offsets() == {T0: 10}
 
 
-def test_a_rebalance_commits_what_is_given_up(cluster: Cluster, filled: Topic) -> None:
+def test_rebalance_commits_revoked_partitions(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"])
     first = group.consumer()
     first.poll(1, max_records=10)
@@ -720,7 +729,7 @@ def test_a_rebalance_commits_what_is_given_up(cluster: Cluster, filled: Topic) -
     assert group.offsets() == {T0: 10}
 
 
-def test_without_auto_commit_nothing_is_stored_by_itself(cluster: Cluster, filled: Topic) -> None:
+def test_nothing_is_committed_implicitly_without_auto_commit(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["single"], enable_auto_commit=False)
     with group.consumer() as consumer:
         consumer.poll(1)
@@ -729,7 +738,7 @@ def test_without_auto_commit_nothing_is_stored_by_itself(cluster: Cluster, fille
     assert group.offsets() == {}
 
 
-def test_an_auto_commit_does_not_make_poll_late(cluster: Cluster, filled: Topic) -> None:
+def test_auto_commit_does_not_delay_poll(cluster: Cluster, filled: Topic) -> None:
     import time
 
     group = cluster.consumer_group("g", ["single"])
@@ -757,14 +766,14 @@ def test_an_auto_commit_does_not_make_poll_late(cluster: Cluster, filled: Topic)
 
 
 @pytest.mark.parametrize("wrong", [Record("orders", 0, 3), [("orders", 0)], "orders", 3])
-def test_what_is_no_mapping_of_offsets(cluster: Cluster, orders: Topic, wrong: object) -> None:
+def test_offsets_that_are_not_a_mapping_are_rejected(cluster: Cluster, orders: Topic, wrong: object) -> None:
     consumer = cluster.consumer_group("g", ["orders"]).consumer()
-    with pytest.raises(ConfigError, match=r"allowed: a mapping of partitions to next offsets"):
+    with pytest.raises(ConfigError, match=r"expected a mapping of partitions to next offsets"):
         consumer.commit(wrong)  # type: ignore[arg-type]
 
 
-def test_a_member_that_waits_long_commits_in_time() -> None:
-    """Not only with its next poll. Source: Kafka ConsumerCoordinator.poll."""
+def test_auto_commit_runs_during_a_long_poll() -> None:
+    """The commit does not wait for the next poll. Source: Kafka ConsumerCoordinator.poll."""
     simulation = Simulation(seed=1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("orders")
@@ -781,7 +790,7 @@ def test_a_member_that_waits_long_commits_in_time() -> None:
 
 
 @pytest.mark.parametrize("how", ["poll", "commit", "iterate"])
-def test_offsets_of_a_quiet_consumer_that_only_assigns_do_not_expire_under_it(how: str) -> None:
+def test_offsets_of_an_idle_manually_assigned_consumer_do_not_expire(how: str) -> None:
     simulation = Simulation()
     with streamlog.open(":memory:", sync="off", runtime=simulation, offsets_retention_minutes=60) as cluster:
         cluster.create_topic("single")

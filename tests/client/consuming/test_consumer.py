@@ -1,4 +1,4 @@
-"""Reading: poll, iteration, positions of what was handed out, errors on the way."""
+"""Tests for polling, iteration, positions and errors while reading."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def reader(cluster: Cluster, *partitions: TopicPartition, **options: Any) -> Con
 # -- poll --------------------------------------------------------------------------------------------------
 
 
-def test_poll_hands_out_everything_once_in_order(cluster: Cluster, orders: Topic) -> None:
+def test_poll_returns_each_record_once_in_order(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 95)
     consumer = reader(cluster, ORDERS_0)
     got: list[int] = []
@@ -62,10 +62,10 @@ def test_poll_hands_out_everything_once_in_order(cluster: Cluster, orders: Topic
         got += numbers(records)
         assert consumer.position(ORDERS_0) == len(got)
     assert got == list(range(95))
-    assert consumer.poll(10) == []  # at the end: at once
+    assert consumer.poll(10) == []  # returns immediately at the end
 
 
-def test_poll_gives_max_poll_records_at_most(cluster: Cluster, orders: Topic) -> None:
+def test_poll_returns_at_most_max_poll_records(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 700, batch=100)
     assert len(reader(cluster, ORDERS_0).poll()) == 500
     assert len(reader(cluster, ORDERS_0, max_poll_records=20).poll()) == 20
@@ -73,7 +73,7 @@ def test_poll_gives_max_poll_records_at_most(cluster: Cluster, orders: Topic) ->
 
 
 @pytest.mark.parametrize("wrong", [0, -1, 1.0, "5", True])
-def test_impossible_max_records(cluster: Cluster, orders: Topic, wrong: object) -> None:
+def test_invalid_max_records_is_rejected(cluster: Cluster, orders: Topic, wrong: object) -> None:
     with pytest.raises(ConfigError) as caught:
         reader(cluster, ORDERS_0).poll(0, max_records=wrong)  # type: ignore[arg-type]
     assert caught.value.option == "max_records"
@@ -103,7 +103,7 @@ def test_poll_returns_when_something_arrives(cluster: Cluster, orders: Topic) ->
     sender.join()
 
 
-def test_poll_of_milliseconds_warns(cluster: Cluster, orders: Topic) -> None:
+def test_poll_warns_if_the_timeout_looks_like_milliseconds(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 1)
     with pytest.warns(UserWarning, match="did you mean 1 "):
         assert len(reader(cluster, ORDERS_0).poll(1000)) == 1
@@ -128,7 +128,9 @@ def test_partitions_take_turns(cluster: Cluster, orders: Topic) -> None:
     assert seen == {0, 1}
 
 
-def test_what_a_paused_partition_holds_takes_no_room_from_others(cluster: Cluster, orders: Topic) -> None:
+def test_buffer_of_a_paused_partition_does_not_block_other_partitions(
+    cluster: Cluster, orders: Topic
+) -> None:
     fill(cluster, "orders", 10)
     with cluster.consumer(fetch_max_bytes=20_000, max_partition_fetch_bytes=5_000) as consumer:
         consumer.assign([ORDERS_0, ORDERS_1])
@@ -141,7 +143,7 @@ def test_what_a_paused_partition_holds_takes_no_room_from_others(cluster: Cluste
         assert sum(len(consumer.poll(0.01)) for _ in range(50)) == 50
 
 
-def test_one_poll_mixes_no_partition_out_of_order(cluster: Cluster, orders: Topic) -> None:
+def test_poll_preserves_the_order_within_each_partition(cluster: Cluster, orders: Topic) -> None:
     for partition in (0, 1):
         fill(cluster, "orders", 50, partition=partition)
     records = reader(cluster, ORDERS_0, ORDERS_1).poll(1)
@@ -150,7 +152,7 @@ def test_one_poll_mixes_no_partition_out_of_order(cluster: Cluster, orders: Topi
         assert numbers([record for record in records if record.partition == partition]) == list(range(50))
 
 
-def test_reading_all_the_way_while_somebody_writes(cluster: Cluster, orders: Topic) -> None:
+def test_all_records_are_read_during_concurrent_writes(cluster: Cluster, orders: Topic) -> None:
     writer = threading.Thread(target=fill, args=(cluster, "orders", 5000), kwargs={"batch": 25})
     writer.start()
     consumer = cluster.consumer()
@@ -263,7 +265,7 @@ def test_assigning_inside_the_loop(cluster: Cluster, orders: Topic) -> None:
 # -- stop_at_end -------------------------------------------------------------------------------------------
 
 
-def test_stop_at_end_ends_where_the_end_was_at_the_first_assignment(cluster: Cluster, orders: Topic) -> None:
+def test_stop_at_end_uses_the_end_offset_at_first_assignment(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 10)
     consumer = reader(cluster, ORDERS_0)
     fill(cluster, "orders", 10, start=10)
@@ -272,7 +274,7 @@ def test_stop_at_end_ends_where_the_end_was_at_the_first_assignment(cluster: Clu
 
 
 @pytest.mark.parametrize("order", [(ORDERS_0, ORDERS_1), (ORDERS_1, ORDERS_0)])
-def test_stop_at_end_hands_out_nothing_beyond_it(
+def test_stop_at_end_returns_nothing_past_the_end_offset(
     cluster: Cluster, orders: Topic, order: tuple[TopicPartition, TopicPartition]
 ) -> None:
     with cluster.producer() as producer:
@@ -281,18 +283,18 @@ def test_stop_at_end_hands_out_nothing_beyond_it(
     consumer = reader(cluster, *order)
     got = []
     while not consumer.at_end:
-        with cluster.producer() as producer:  # batches of their own, in partitions at their end too
+        with cluster.producer() as producer:  # new batches, also in finished partitions
             producer.send("orders", b"99", partition=0)
             producer.send("orders", b"99", partition=1)
         got += consumer.poll(1, max_records=3)
     assert sorted(numbers(got)) == list(range(20)) and consumer.poll(0) == []
     consumer.assign([])
-    consumer.assign([ORDERS_1])  # chosen anew: what came meanwhile is there now
+    consumer.assign([ORDERS_1])  # a new assignment includes the records written since
     assert len(list(consumer)) > 10
 
 
 @pytest.mark.parametrize("grouped", [False, True])
-def test_stop_at_end_of_a_topic_made_anew_is_the_end_of_that(
+def test_stop_at_end_uses_the_end_of_a_recreated_topic(
     cluster: Cluster, single: Topic, grouped: bool
 ) -> None:
     def fill(count: int) -> None:
@@ -317,7 +319,7 @@ def test_stop_at_end_of_a_topic_made_anew_is_the_end_of_that(
         assert polls < 20
 
 
-def test_stop_at_end_of_nothing(cluster: Cluster, orders: Topic) -> None:
+def test_stop_at_end_with_no_records_to_read(cluster: Cluster, orders: Topic) -> None:
     assert list(reader(cluster, ORDERS_0, ORDERS_1)) == []
     fill(cluster, "orders", 10)
     orders[0].delete_records(-1)
@@ -334,19 +336,24 @@ def test_stop_at_end_never_ends_before_anything_was_assigned(cluster: Cluster, o
 
 
 @pytest.mark.parametrize("read", [lambda c: c.poll(0), lambda c: c.poll(5), lambda c: next(iter(c))])
-def test_a_consumer_with_nothing_to_read_says_so(cluster: Cluster, orders: Topic, read: Any) -> None:
-    """Kafka: "Consumer is not subscribed to any topics or assigned any partitions"; waiting would be for ever."""
+def test_reading_without_an_assignment_or_subscription_raises(
+    cluster: Cluster, orders: Topic, read: Any
+) -> None:
+    """The call raises because it would otherwise wait forever.
+
+    Kafka: "Consumer is not subscribed to any topics or assigned any partitions".
+    """
     consumer = cluster.consumer(stop_at_end=True)
-    with pytest.raises(IllegalStateError, match=r"nothing to read: assign\("):
+    with pytest.raises(IllegalStateError, match=r"no subscription or assignment; call assign\("):
         read(consumer)
     member = cluster.consumer_group("g", ["orders"]).consumer()
-    assert member.poll(0) == []  # joining is something
+    assert member.poll(0) == []  # a subscription is enough
     member.unsubscribe()
-    with pytest.raises(IllegalStateError, match="nothing to read"):
+    with pytest.raises(IllegalStateError, match="no subscription or assignment"):
         read(member)
 
 
-def test_records_deleted_while_reading_do_not_keep_it_from_ending(cluster: Cluster, orders: Topic) -> None:
+def test_stop_at_end_finishes_if_records_are_deleted_while_reading(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 40)
     consumer = reader(cluster, ORDERS_0, max_partition_fetch_bytes=1)
     iterator = iter(consumer)
@@ -356,10 +363,10 @@ def test_records_deleted_while_reading_do_not_keep_it_from_ending(cluster: Clust
     assert rest == list(range(1, 10)) and consumer.at_end  # the batch that was decoded already
 
 
-# -- what goes wrong ---------------------------------------------------------------------------------------
+# -- errors ------------------------------------------------------------------------------------------------
 
 
-def test_a_record_that_cannot_be_read_raises_with_its_place_and_nothing_is_lost(
+def test_deserialization_error_reports_its_offset_and_loses_no_records(
     cluster: Cluster, orders: Topic
 ) -> None:
     with cluster.producer() as producer:
@@ -381,7 +388,7 @@ def test_a_record_that_cannot_be_read_raises_with_its_place_and_nothing_is_lost(
         assert (got, skipped) == ([0, 1, 2, 3, 5, 6, 7, 8, 9], [4])
 
 
-def test_a_record_that_cannot_be_read_while_iterating(cluster: Cluster, orders: Topic) -> None:
+def test_iteration_can_resume_after_a_deserialization_error(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer() as producer:
         for number in range(10):
             producer.send("orders", b"?" if number in (0, 9) else b"%d" % number, partition=0)
@@ -396,7 +403,7 @@ def test_a_record_that_cannot_be_read_while_iterating(cluster: Cluster, orders: 
     assert got == list(range(1, 9)) and consumer.at_end
 
 
-def test_an_error_in_one_partition_costs_no_record_of_another(cluster: Cluster, orders: Topic) -> None:
+def test_error_in_one_partition_loses_no_records_of_another(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer() as producer:
         producer.send_many("orders", [])
         for number in range(5):
@@ -427,9 +434,7 @@ def corrupt(cluster: Cluster, partition: int) -> None:
     transaction.commit()
 
 
-def test_a_flipped_bit_is_told_with_its_place_and_costs_no_other_record(
-    cluster: Cluster, orders: Topic
-) -> None:
+def test_corrupt_batch_reports_its_offset_and_loses_no_other_records(cluster: Cluster, orders: Topic) -> None:
     for partition in (0, 1):
         fill(cluster, "orders", 30, partition=partition)
     corrupt(cluster, 1)
@@ -494,9 +499,7 @@ def test_nothing_committed_and_policy_none_raises_each_time(cluster: Cluster, or
 # -- topics that change ------------------------------------------------------------------------------------
 
 
-def test_a_deleted_topic_raises_at_each_poll_and_one_made_anew_is_read(
-    cluster: Cluster, orders: Topic
-) -> None:
+def test_deleted_topic_raises_on_each_poll_until_it_is_recreated(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 10)
     consumer = cluster.consumer()
     consumer.assign([ORDERS_0])
@@ -510,7 +513,7 @@ def test_a_deleted_topic_raises_at_each_poll_and_one_made_anew_is_read(
     assert numbers(consumer.poll(1)) == [0, 1, 2, 3]
 
 
-def test_a_topic_made_anew_between_two_polls(cluster: Cluster, orders: Topic) -> None:
+def test_topic_recreated_between_polls_is_read_from_the_start(cluster: Cluster, orders: Topic) -> None:
     fill(cluster, "orders", 10)
     consumer = cluster.consumer()
     consumer.assign([ORDERS_0])
@@ -521,7 +524,7 @@ def test_a_topic_made_anew_between_two_polls(cluster: Cluster, orders: Topic) ->
     assert numbers(consumer.poll(1)) == [0, 1, 2]
 
 
-# -- who may call ------------------------------------------------------------------------------------------
+# -- threads and invalid calls -----------------------------------------------------------------------------
 
 
 def test_a_consumer_belongs_to_one_thread_at_a_time(cluster: Cluster, orders: Topic) -> None:
@@ -543,7 +546,7 @@ def test_a_consumer_belongs_to_one_thread_at_a_time(cluster: Cluster, orders: To
         consumer.poll(0)
     consumer.wakeup()
     other.join()
-    assert consumer.poll(0) == []  # later is fine
+    assert consumer.poll(0) == []  # another thread may use it afterwards
 
 
 def test_closing_from_another_thread_ends_the_poll(cluster: Cluster, orders: Topic) -> None:
@@ -576,7 +579,7 @@ def test_closing_from_another_thread_ends_the_poll(cluster: Cluster, orders: Top
 @pytest.mark.parametrize(
     "wrong", [7, [7], [("orders",)], [("orders", "0")], [("orders", True)], ["orders"], [None], "orders"]
 )
-def test_what_is_no_partition(cluster: Cluster, orders: Topic, wrong: Any) -> None:
+def test_assign_rejects_invalid_partitions(cluster: Cluster, orders: Topic, wrong: Any) -> None:
     with pytest.raises(ConfigError):
         cluster.consumer().assign(wrong)
 
@@ -589,7 +592,7 @@ def test_unknown_partitions_change_nothing(cluster: Cluster, orders: Topic) -> N
     assert consumer.assignment == {ORDERS_0}
 
 
-def test_without_a_group(cluster: Cluster, orders: Topic) -> None:
+def test_subscribe_and_commit_require_a_group_id(cluster: Cluster, orders: Topic) -> None:
     consumer = reader(cluster, ORDERS_0)
     fill(cluster, "orders", 3)
     consumer.poll(1)
@@ -600,7 +603,7 @@ def test_without_a_group(cluster: Cluster, orders: Topic) -> None:
     consumer.close()
 
 
-def test_small_things(cluster: Cluster, orders: Topic) -> None:
+def test_repr_context_manager_and_repeated_close(cluster: Cluster, orders: Topic) -> None:
     consumer = reader(cluster, ORDERS_0)
     assert "1 partitions" in repr(consumer)
     with consumer as same:
@@ -609,7 +612,7 @@ def test_small_things(cluster: Cluster, orders: Topic) -> None:
     assert "closed" in repr(consumer)
 
 
-def test_iterating_over_many_partitions_does_not_look_at_all_of_them_for_each_record(
+def test_iteration_does_not_check_every_partition_for_each_record(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     count = 200
@@ -618,14 +621,14 @@ def test_iterating_over_many_partitions_does_not_look_at_all_of_them_for_each_re
         for number in range(count):
             producer.send("wide", b"x", partition=number)
     consumer = reader(cluster, *(TopicPartition("wide", number) for number in range(count)))
-    looks = []
+    checks = []
     at_end = EndOffsets._is_reached
-    monkeypatch.setattr(EndOffsets, "_is_reached", lambda self, one: looks.append(one) or at_end(self, one))
+    monkeypatch.setattr(EndOffsets, "_is_reached", lambda self, one: checks.append(one) or at_end(self, one))
     read = 0
     for _ in consumer:
         read += 1
         assert len(engine_of(consumer).filled) <= 2
-    assert read == count and len(looks) <= 4 * count  # count * count / 2, when all were looked at
+    assert read == count and len(checks) <= 4 * count  # checking all would take count * count / 2
 
 
 def test_at_end_sees_a_seek_back(cluster: Cluster, orders: Topic) -> None:

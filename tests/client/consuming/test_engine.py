@@ -1,4 +1,4 @@
-"""What breaks a consumer's work off: interrupts, closing, closing in a signal's handler."""
+"""Tests for interrupting and closing a consumer, including from a signal handler."""
 
 from __future__ import annotations
 
@@ -40,30 +40,30 @@ def filled(cluster: Cluster, orders: Topic) -> Topic:
     return orders
 
 
-def struck_behind(fetch: Callable[..., Any], kind: type[BaseException], count: int) -> Callable[..., Any]:
-    """As `fetch`, but the last of so many calls is struck when it has what it wants."""
+def interrupted_after(fetch: Callable[..., Any], kind: type[BaseException], count: int) -> Callable[..., Any]:
+    """Wrap `fetch` so that its `count`-th successful call raises `kind` after fetching."""
     left = [count]
 
-    def struck(*arguments: Any) -> Any:
+    def interrupting(*arguments: Any) -> Any:
         found = fetch(*arguments)
         left[0] -= found is not None
         if not left[0]:
             raise kind
         return found
 
-    return struck
+    return interrupting
 
 
 @KIND
 @READ
-def test_what_strikes_inside_a_step_comes_out_and_the_consumer_says_so(
+def test_interrupt_during_a_step_propagates_and_invalidates_the_consumer(
     cluster: Cluster, filled: Topic, read: Read, kind: type[BaseException]
 ) -> None:
-    """No position passes what the step had taken: it is not committed, and another consumer reads it."""
+    """The records that the step fetched are not committed, so another consumer reads them."""
     group = cluster.consumer_group("g", ["orders"])
     with pytest.raises(kind), group.consumer() as consumer:
         backend: Any = engine_of(consumer).backend
-        backend.fetch = struck_behind(backend.fetch, kind, 1 if read is READ.args[1][2] else 2)
+        backend.fetch = interrupted_after(backend.fetch, kind, 1 if read is READ.args[1][2] else 2)
         try:
             read(consumer)
         finally:
@@ -73,7 +73,7 @@ def test_what_strikes_inside_a_step_comes_out_and_the_consumer_says_so(
                 Consumer.unsubscribe,
                 lambda consumer: consumer.position(ORDERS_0),
             ):
-                with pytest.raises(IllegalStateError, match=r"interrupted.*close it and make another"):
+                with pytest.raises(IllegalStateError, match=r"interrupted.*close it and create a new one"):
                     call(consumer)
     assert group.offsets() == {} and group.members() == []
     with group.consumer(stop_at_end=True) as another:
@@ -82,7 +82,7 @@ def test_what_strikes_inside_a_step_comes_out_and_the_consumer_says_so(
 
 @KIND
 @READ
-def test_what_strikes_while_it_waits_leaves_it_usable(
+def test_interrupt_while_waiting_leaves_the_consumer_usable(
     cluster: Cluster, filled: Topic, read: Read, kind: type[BaseException]
 ) -> None:
     consumer = cluster.consumer()
@@ -90,12 +90,12 @@ def test_what_strikes_while_it_waits_leaves_it_usable(
     consumer.seek_to_end()
     assert consumer.poll(0) == []
 
-    def strike(*_: object) -> None:
+    def raise_interrupt(*_: object) -> None:
         if engine_of(consumer).is_waiting:
             raise kind
         signal.setitimer(signal.ITIMER_REAL, 0.01)
 
-    before = signal.signal(signal.SIGALRM, strike)
+    before = signal.signal(signal.SIGALRM, raise_interrupt)
     try:
         signal.setitimer(signal.ITIMER_REAL, 0.01)
         with pytest.raises(kind):
@@ -108,7 +108,7 @@ def test_what_strikes_while_it_waits_leaves_it_usable(
 
 
 @KIND
-def test_what_strikes_the_loops_body_loses_and_repeats_nothing(
+def test_interrupt_in_the_loop_body_neither_loses_nor_repeats_records(
     cluster: Cluster, filled: Topic, kind: type[BaseException]
 ) -> None:
     consumer = cluster.consumer(stop_at_end=True)
@@ -126,7 +126,7 @@ def test_what_strikes_the_loops_body_loses_and_repeats_nothing(
 
 
 @KIND
-def test_what_a_rebalance_listener_raises_leaves_the_consumer_usable(
+def test_rebalance_listener_exception_leaves_the_consumer_usable(
     cluster: Cluster, filled: Topic, kind: type[BaseException]
 ) -> None:
     def fail(partitions: list[TopicPartition]) -> None:
@@ -143,7 +143,7 @@ def test_what_a_rebalance_listener_raises_leaves_the_consumer_usable(
 
 @pytest.fixture
 def handled() -> Iterator[Callable[[Callable[[], object]], None]]:
-    """Sends this thread a signal whose handler makes a call."""
+    """A function that sends the main thread a signal whose handler runs the given call."""
     calls: list[Callable[[], object]] = []
     before = signal.signal(signal.SIGUSR1, lambda *_: calls.pop()())
 
@@ -156,7 +156,7 @@ def handled() -> Iterator[Callable[[Callable[[], object]], None]]:
 
 
 @READ
-def test_a_signals_handler_closes_a_consumer_that_waits(
+def test_signal_handler_can_close_a_waiting_consumer(
     cluster: Cluster, filled: Topic, read: Read, handled: Callable[..., None]
 ) -> None:
     group = cluster.consumer_group("g", ["orders"])
@@ -166,42 +166,42 @@ def test_a_signals_handler_closes_a_consumer_that_waits(
     engine = engine_of(consumer)
     wait = engine.backend.wait
 
-    def struck(timeout_ms: int | None) -> None:
+    def interrupting(timeout_ms: int | None) -> None:
         handled(consumer.close)
         wait(timeout_ms)
 
-    engine.backend.wait = struck  # type: ignore[method-assign]
+    engine.backend.wait = interrupting  # type: ignore[method-assign]
     with pytest.raises(ClosedError):
         read(consumer)
     assert group.members() == [] and sum(group.offsets().values()) == 2 * COUNT
 
 
 @READ
-def test_a_signals_handler_closes_a_consumer_at_work_once_its_step_is_over(
+def test_close_from_a_signal_handler_is_deferred_until_the_step_ends(
     cluster: Cluster, filled: Topic, read: Read, handled: Callable[..., None]
 ) -> None:
-    """Its locks may be held: closing right there would wait for them for ever."""
+    """The interrupted step may hold locks, so closing immediately could deadlock."""
     group = cluster.consumer_group("g", ["orders"])
     consumer = group.consumer()
     backend: Any = engine_of(consumer).backend
     fetch = backend.fetch
 
-    def struck(*arguments: Any) -> Any:
+    def interrupting(*arguments: Any) -> Any:
         if consumer.assignment:
             backend.fetch = fetch
             handled(consumer.close)
             assert consumer.assignment, "it is at work"
         return fetch(*arguments)
 
-    backend.fetch = struck
-    with suppress(ClosedError):  # iterating goes on
+    backend.fetch = interrupting
+    with suppress(ClosedError):  # only iteration continues and sees the close
         read(consumer)
     with pytest.raises(ClosedError):
         consumer.poll(0)
     assert group.members() == [] and group.offsets() == {}
 
 
-def test_nothing_can_be_asked_of_a_closed_consumer(cluster: Cluster, single: Topic) -> None:
+def test_all_calls_on_a_closed_consumer_raise_closed_error(cluster: Cluster, single: Topic) -> None:
     consumer = cluster.consumer(group_id="g")
     consumer.assign([("single", 0)])
     consumer.close()

@@ -1,4 +1,4 @@
-"""`for record in consumer`: compiled or not, it hands out the same, whatever the loop's body does to the consumer."""
+"""Tests that iteration yields the same records with and without the C extension, whatever the body does."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 import streamlog
 from streamlog import Cluster, Consumer, TopicPartition
+from streamlog._native import speedups
 from streamlog.client.consuming import assigned_partition
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.speedups import speedups
 
 PARTITIONS = [TopicPartition("orders", 0), TopicPartition("orders", 1)]
 RECORDS = 60
@@ -63,8 +63,8 @@ def act(consumer: Consumer, action: str, number: int, partition: int) -> object:
 
 
 def trace(cluster: Cluster, actions: dict[int, tuple[str, int]]) -> list[Any]:
-    """What a loop sees whose body does something at its n-th record."""
-    group_id = f"group-{next(GROUPS)}"  # one that has committed nothing
+    """Iterate, run `actions[n]` at the n-th record, and return everything that the loop observed."""
+    group_id = f"group-{next(GROUPS)}"  # a new group with no committed offsets
     consumer = cluster.consumer(stop_at_end=True, group_id=group_id, enable_auto_commit=False)
     seen: list[Any] = []
     try:
@@ -87,8 +87,10 @@ def trace(cluster: Cluster, actions: dict[int, tuple[str, int]]) -> list[Any]:
 @needs_it
 @settings(max_examples=40, deadline=None)
 @given(st.dictionaries(st.integers(0, 2 * RECORDS), ACTIONS, max_size=6))
-@example({0: ("assign", 0), 1: ("assign", 1), 2: ("commit", 0)})  # positions are as they were committed
-def test_the_same_is_handed_out(cluster: Cluster, actions: dict[int, tuple[str, int]]) -> None:
+@example({0: ("assign", 0), 1: ("assign", 1), 2: ("commit", 0)})  # the positions equal the committed offsets
+def test_c_extension_and_python_yield_the_same_records(
+    cluster: Cluster, actions: dict[int, tuple[str, int]]
+) -> None:
     quick = trace(cluster, actions)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(assigned_partition, "speedups", None)
@@ -98,30 +100,30 @@ def test_the_same_is_handed_out(cluster: Cluster, actions: dict[int, tuple[str, 
 
 
 @pytest.mark.parametrize("compiled", [pytest.param(True, marks=needs_it), False])
-def test_when_the_consumer_is_asked_again(
+def test_iterator_checks_the_consumer_after_a_notification_or_deadline(
     cluster: Cluster, compiled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At the next record where there are news; where time is over within twenty."""
+    """It checks at the next record after a notification, and within 20 records after the deadline."""
     if not compiled:
         monkeypatch.setattr(assigned_partition, "speedups", None)
     consumer = cluster.consumer()
     consumer.assign(PARTITIONS[:1])
     consumer.poll(0, max_records=1)
     assigned = engine_of(consumer).assigned[PARTITIONS[0]]
-    news: dict[str, None] = {}
-    now_ns, asked_at = 0, []
+    group_changes: dict[str, None] = {}
+    now_ns, requested_at = 0, []
 
     def partitions() -> Iterator[tuple[assigned_partition.AssignedPartition, dict[str, None], int]]:
         while assigned.buffered:
-            asked_at.append(assigned.position)
-            yield assigned, news, now_ns + 1
+            requested_at.append(assigned.position)
+            yield assigned, group_changes, now_ns + 1
 
-    records = assigned_partition.hand_out_quickly(partitions(), lambda: now_ns)
-    assert [next(records).offset for _ in range(21)] == list(range(1, 22)) and asked_at == [1]
-    news["rebalance"] = None
-    assert next(records).offset == 22 and asked_at == [1, 22]
-    news.clear()
+    records = assigned_partition.iterate_records_fast(partitions(), lambda: now_ns)
+    assert [next(records).offset for _ in range(21)] == list(range(1, 22)) and requested_at == [1]
+    group_changes["rebalance"] = None
+    assert next(records).offset == 22 and requested_at == [1, 22]
+    group_changes.clear()
     now_ns = 1
     assert [record.offset for record in records] == list(range(23, RECORDS))
-    assert asked_at == [1, 22, 42]
+    assert requested_at == [1, 22, 42]
     consumer.close()

@@ -1,4 +1,4 @@
-"""Positions and offsets a consumer can be asked for, and sent to (positions.py, offsets.py)."""
+"""Tests for querying offsets and for seeking (positions.py, offsets.py)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ A, B = TopicPartition("orders", 0), TopicPartition("orders", 1)
 
 @pytest.fixture
 def consumer(cluster: Cluster, orders: Topic) -> Consumer:
-    """Assigned to both partitions; orders-0 holds 10 records of ms 1000, 1100, ..., its first 2 deleted."""
+    """A consumer of both partitions.
+
+    orders-0 has 10 records with timestamps 1000, 1100, ..., of which the first two are deleted.
+    """
     with cluster.producer(linger_ms=10_000) as producer:
         for number in range(10):
             producer.send("orders", b"%d" % number, partition=0, timestamp=1000 + 100 * number)
@@ -30,7 +33,7 @@ def consumer(cluster: Cluster, orders: Topic) -> Consumer:
     return consumer
 
 
-def test_beginnings_and_ends(consumer: Consumer) -> None:
+def test_beginning_and_end_offsets(consumer: Consumer) -> None:
     assert consumer.beginning_offsets([A, B]) == {A: 2, B: 0}
     assert consumer.end_offsets([A, ("orders", 1)]) == {A: 10, B: 0}
     for one in (A, ("orders", 0)):
@@ -39,7 +42,7 @@ def test_beginnings_and_ends(consumer: Consumer) -> None:
         consumer.end_offsets([("nowhere", 0)])
 
 
-def test_one_partition_does_where_several_do(cluster: Cluster, consumer: Consumer) -> None:
+def test_single_partition_is_accepted_instead_of_a_list(cluster: Cluster, consumer: Consumer) -> None:
     one = ("orders", 1)
     consumer.seek_to_end(one)
     consumer.seek_to_beginning(A)
@@ -49,7 +52,7 @@ def test_one_partition_does_where_several_do(cluster: Cluster, consumer: Consume
     consumer.assign(one)
     assert (consumer.assignment, consumer.paused()) == ({B}, frozenset())
     for wrong in (("orders", "1"), ("orders",), ("orders", 0, 1), "orders"):
-        with pytest.raises(ConfigError, match="is no partition"):
+        with pytest.raises(ConfigError, match="invalid partition"):
             consumer.end_offsets(wrong)  # type: ignore[arg-type]
 
 
@@ -77,7 +80,7 @@ def test_seeking(consumer: Consumer) -> None:
 
 
 @pytest.mark.parametrize("wrong", [-1, "1", 1.0, True, None])
-def test_impossible_places(consumer: Consumer, wrong: Any) -> None:
+def test_invalid_offsets_and_timestamps_are_rejected(consumer: Consumer, wrong: Any) -> None:
     for call in (
         lambda: consumer.seek(A, wrong),
         lambda: consumer.seek_to_timestamp(A, wrong),
@@ -88,7 +91,7 @@ def test_impossible_places(consumer: Consumer, wrong: Any) -> None:
     assert consumer.position(A) == 2
 
 
-def test_seeking_what_is_not_assigned(consumer: Consumer) -> None:
+def test_operations_on_an_unassigned_partition_raise(consumer: Consumer) -> None:
     consumer.assign([A])
     for call in (
         lambda: consumer.seek(B, 0),
@@ -124,7 +127,7 @@ def test_pausing(consumer: Consumer) -> None:
     assert consumer.paused() == frozenset()
 
 
-def test_pausing_keeps_what_was_decoded(consumer: Consumer) -> None:
+def test_pausing_keeps_buffered_records(consumer: Consumer) -> None:
     consumer.poll(1, max_records=2)
     consumer.pause(A)
     assert consumer.poll(0) == []
@@ -132,7 +135,7 @@ def test_pausing_keeps_what_was_decoded(consumer: Consumer) -> None:
     assert [record.offset for record in consumer.poll(1)] == [4, 5, 6, 7, 8, 9]
 
 
-def test_assigning_again_keeps_positions_of_what_stays(consumer: Consumer) -> None:
+def test_reassigning_keeps_the_positions_of_retained_partitions(consumer: Consumer) -> None:
     consumer.poll(1, max_records=3)
     consumer.assign([A])
     assert consumer.position(A) == 5 and consumer.assignment == {A}
@@ -152,7 +155,7 @@ def test_reading_below_the_start_follows_the_policy(consumer: Consumer, cluster:
     assert (caught.value.offset, caught.value.log_start_offset) == (0, 2)
 
 
-def test_partitions_in_every_spelling() -> None:
+def test_checked_partitions_accepts_every_supported_form() -> None:
     assert checked_partitions([A, ("orders", 1)]) == [A, B]
     assert checked_partitions(A) == [A] and checked_partitions({A: 1}) == [A] and checked_partitions(()) == []
     assert all(type(tp) is TopicPartition for tp in checked_partitions([("orders", 1)]))

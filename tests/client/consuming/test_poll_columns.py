@@ -1,4 +1,4 @@
-"""`poll_columns` gives what `poll` gives, whatever lies in the log and however it is mixed with other reading."""
+"""Tests that `poll_columns` returns the same data as `poll`, for any log content and any mix of reads."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from streamlog.errors import ConfigError, CorruptRecordError, OffsetOutOfRangeEr
 from streamlog.format.batch import seal_v2_columns
 
 ALL = ("key", "value", "timestamp", "headers")
-PLACES = [TopicPartition("compacted", 0), TopicPartition("plain", 0), TopicPartition("stamped", 0)]
+PARTITIONS = [TopicPartition("compacted", 0), TopicPartition("plain", 0), TopicPartition("stamped", 0)]
 
 
 def records_of(polled: list[Columns]) -> list[Record]:
-    """What was polled with all fields, as records."""
+    """Convert columns that were polled with all fields into records."""
     return [
         Record(columns.topic, columns.partition, *fields)
         for columns in polled
@@ -34,32 +34,32 @@ def records_of(polled: list[Columns]) -> list[Record]:
     ]
 
 
-def fill(cluster: Cluster, chance: random.Random) -> None:
-    """Every kind of batch a log may hold."""
+def fill(cluster: Cluster, rng: random.Random) -> None:
+    """Write every kind of batch that a log can hold."""
     codecs = ["none", "gzip", "zstd", "lz4", "snappy"]
-    transactional = cluster.producer(transactional_id="t", compression=chance.choice(codecs))
+    transactional = cluster.producer(transactional_id="t", compression=rng.choice(codecs))
     for _ in range(30):
-        tp, count = chance.choice(PLACES), chance.choice([1, 2, 30, 300])
-        keys = [chance.choice([None, b"k%d" % chance.randrange(9)]) for _ in range(count)]
-        if tp == PLACES[0]:  # compacted: only with keys
+        tp, count = rng.choice(PARTITIONS), rng.choice([1, 2, 30, 300])
+        keys = [rng.choice([None, b"k%d" % rng.randrange(9)]) for _ in range(count)]
+        if tp == PARTITIONS[0]:  # a compacted topic requires keys
             keys = [key or b"k" for key in keys]
-        values = [chance.choice([None, b"v%d" % number, b"v"]) for number in range(count)]
-        way = chance.randrange(4)
+        values = [rng.choice([None, b"v%d" % number, b"v"]) for number in range(count)]
+        way = rng.randrange(4)
         if way == 0:
             sealed = seal_v2_columns(keys, values, timestamps=[5_000 + number for number in range(count)])
             assert cluster._backend.broker.call(api.Produce([(*tp, sealed)]))[0].error is None
         elif way == 1:
             with cluster.producer(linger_ms=0) as producer:
                 for key, value in zip(keys, values, strict=True):
-                    headers = [("h", b"1")] if chance.random() < 0.1 else None
+                    headers = [("h", b"1")] if rng.random() < 0.1 else None
                     producer.send(tp.topic, value, key, headers, tp.partition)
         elif way == 2:
-            with cluster.producer(compression=chance.choice(codecs)) as producer:
+            with cluster.producer(compression=rng.choice(codecs)) as producer:
                 producer.send_columns(tp.topic, values, keys, partition=tp.partition)
         else:
             with transactional.transaction() as transaction:
                 transactional.send_columns(tp.topic, values, keys, partition=tp.partition)
-                if chance.random() < 0.5:
+                if rng.random() < 0.5:
                     transaction.abort()
     transactional.close()
 
@@ -77,17 +77,17 @@ def filled(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 @pytest.mark.parametrize("isolation_level", ["read_committed", "read_uncommitted"])
 @pytest.mark.parametrize("seed", range(4))
-def test_any_mixture_of_reading_gives_each_record_once(
+def test_any_mix_of_read_methods_returns_each_record_once(
     filled: Cluster, isolation_level: str, seed: int
 ) -> None:
-    chance = random.Random(seed)
-    expected = {tp: polled(filled, tp, isolation_level) for tp in PLACES}
-    seen: dict[TopicPartition, list[Record]] = {tp: [] for tp in PLACES}
+    rng = random.Random(seed)
+    expected = {tp: polled(filled, tp, isolation_level) for tp in PARTITIONS}
+    seen: dict[TopicPartition, list[Record]] = {tp: [] for tp in PARTITIONS}
     with filled.consumer(
         stop_at_end=True,
         isolation_level=isolation_level,
         fetch_max_wait_ms=1,
-        **chance.choice(
+        **rng.choice(
             [
                 {"max_partition_fetch_bytes": 1},
                 {"max_partition_fetch_bytes": 3_000},
@@ -96,30 +96,28 @@ def test_any_mixture_of_reading_gives_each_record_once(
             ]
         ),
     ) as consumer:
-        consumer.assign(PLACES)
+        consumer.assign(PARTITIONS)
         while not consumer.at_end:
-            count = chance.choice([1, 7, 100, 5_000])
-            step = chance.randrange(7)
+            count = rng.choice([1, 7, 100, 5_000])
+            step = rng.randrange(7)
             found: list[Record] = []
             if step < 3:
-                answer = consumer.poll_columns(1, count, ALL)
-                assert len({(columns.topic, columns.partition) for columns in answer}) == len(answer)
-                found = records_of(answer)
+                parts = consumer.poll_columns(1, count, ALL)
+                assert len({(columns.topic, columns.partition) for columns in parts}) == len(parts)
+                found = records_of(parts)
                 assert len(found) <= count
             elif step == 3:
                 found = consumer.poll(1, count)
             elif step == 4:
-                found = [record for _, record in zip(range(chance.randrange(30)), consumer, strict=False)]
+                found = [record for _, record in zip(range(rng.randrange(30)), consumer, strict=False)]
             elif step == 5:
-                tp = chance.choice(PLACES)
-                offset = chance.choice(
-                    [record.offset for record in expected[tp]]
-                )  # into the middle of a batch
+                tp = rng.choice(PARTITIONS)
+                offset = rng.choice([record.offset for record in expected[tp]])  # into the middle of a batch
                 if offset <= consumer.position(tp):
                     consumer.seek(tp, offset)
                     seen[tp] = [record for record in seen[tp] if record.offset < offset]
             else:
-                paused = chance.sample(PLACES, 2)
+                paused = rng.sample(PARTITIONS, 2)
                 consumer.pause(*paused)
                 for record in records_of(consumer.poll_columns(0, count, ALL)):
                     assert TopicPartition(record.topic, record.partition) not in paused
@@ -137,34 +135,34 @@ def polled(cluster: Cluster, tp: TopicPartition, isolation_level: str = "read_co
 
 
 @pytest.mark.parametrize("fields", [(), ("value",), ("key", "timestamp"), ("headers",)])
-def test_only_what_is_asked_for_is_there(filled: Cluster, fields: tuple[str, ...]) -> None:
+def test_only_requested_fields_are_returned(filled: Cluster, fields: tuple[str, ...]) -> None:
     with filled.consumer(stop_at_end=True) as consumer:
-        consumer.assign(PLACES)
+        consumer.assign(PARTITIONS)
         while found := consumer.poll_columns(1, 1_000, fields):
             for columns in found:
-                there = (columns.keys, columns.values, columns.timestamps, columns.headers)
-                assert [column is not None for column in there] == [field in fields for field in ALL]
-                assert all(len(column) == len(columns) for column in there if column is not None)
+                decoded = (columns.keys, columns.values, columns.timestamps, columns.headers)
+                assert [column is not None for column in decoded] == [field in fields for field in ALL]
+                assert all(len(column) == len(columns) for column in decoded if column is not None)
 
 
-def test_has_value_tells_which_values_are_there(filled: Cluster) -> None:
+def test_has_value_reports_which_values_are_present(filled: Cluster) -> None:
     def presence(field: str) -> dict[TopicPartition, list[bool]]:
-        found: dict[TopicPartition, list[bool]] = {place: [] for place in PLACES}
+        found: dict[TopicPartition, list[bool]] = {tp: [] for tp in PARTITIONS}
         with filled.consumer(stop_at_end=True, auto_offset_reset="earliest") as consumer:
-            consumer.assign(PLACES)
-            while polled := consumer.poll_columns(fields=(field,)):
-                for columns in polled:
-                    place = TopicPartition(columns.topic, columns.partition)
-                    found[place] += [value is not None for value in columns.values or ()]
+            consumer.assign(PARTITIONS)
+            while parts := consumer.poll_columns(fields=(field,)):
+                for columns in parts:
+                    tp = TopicPartition(columns.topic, columns.partition)
+                    found[tp] += [value is not None for value in columns.values or ()]
         return found
 
-    there = presence("value")
-    assert presence("has_value") == there
-    assert {True, False} == {one for some in there.values() for one in some}
+    decoded = presence("value")
+    assert presence("has_value") == decoded
+    assert {True, False} == {one for some in decoded.values() for one in some}
 
 
-def test_a_value_as_long_as_nil_is_none(cluster: Cluster, single: Topic) -> None:
-    """Its length is written with the byte that stands for no value."""
+def test_value_whose_length_equals_the_nil_byte_is_not_null(cluster: Cluster, single: Topic) -> None:
+    """The value's length is encoded as 0xC0, which is also msgpack's nil marker."""
     with cluster.producer() as producer:
         producer.send_columns("single", [b"x" * 0xC0, b"y\xc0", None])
     with cluster.consumer(stop_at_end=True, auto_offset_reset="earliest") as consumer:
@@ -173,7 +171,7 @@ def test_a_value_as_long_as_nil_is_none(cluster: Cluster, single: Topic) -> None
         assert [value is None for value in columns.values or ()] == [False, False, True]
 
 
-def test_compaction_leaves_holes_and_a_topic_without_is_a_range(cluster: Cluster) -> None:
+def test_offsets_are_a_range_unless_compaction_leaves_gaps(cluster: Cluster) -> None:
     cluster.create_topic("t", config={"cleanup.policy": "compact"})
     with cluster.producer() as producer:
         producer.send_columns("t", [b"1", b"2", b"3", b"5"], [b"a", b"b", b"a", b"a"])
@@ -192,7 +190,7 @@ def read(cluster: Cluster, **options: Any) -> list[Columns]:
         return consumer.poll_columns(1)
 
 
-def test_small_batches_are_merged_and_stored_bytes_come_as_they_are(cluster: Cluster, single: Topic) -> None:
+def test_small_batches_are_merged_and_deserializers_are_not_applied(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=0) as producer:
         for number in range(500):
             producer.send("single", b"%d" % number)
@@ -204,7 +202,7 @@ def test_small_batches_are_merged_and_stored_bytes_come_as_they_are(cluster: Clu
         assert consumer.poll_columns(0) == []
 
 
-def test_positions_are_committed_as_those_of_poll(cluster: Cluster, single: Topic) -> None:
+def test_positions_are_committed_as_with_poll(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         producer.send_many("single", [(None, b"x")] * 100)
     group = cluster.consumer_group("g", ["single"])
@@ -214,7 +212,7 @@ def test_positions_are_committed_as_those_of_poll(cluster: Cluster, single: Topi
         assert consumer.poll_columns(5, 1)[0].offsets == range(30, 31)
 
 
-def test_an_abort_gives_the_same_columns_again(cluster: Cluster, single: Topic) -> None:
+def test_same_columns_are_returned_after_an_abort(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         producer.send_many("single", [(None, b"x")] * 100)
     group = cluster.consumer_group("g", ["single"], enable_auto_commit=False)
@@ -226,7 +224,7 @@ def test_an_abort_gives_the_same_columns_again(cluster: Cluster, single: Topic) 
                 transaction.abort()
 
 
-def test_errors_move_nothing_and_come_again(cluster: Cluster, orders: Topic) -> None:
+def test_errors_recur_and_do_not_move_the_position(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer() as producer:
         producer.send_columns("orders", [b"x"] * 10, partition=0)
     with cluster.consumer(auto_offset_reset="none") as consumer:
@@ -244,7 +242,7 @@ def test_errors_move_nothing_and_come_again(cluster: Cluster, orders: Topic) -> 
         assert consumer.position(("orders", 1)) == 99
 
 
-def test_a_damaged_batch_is_told_with_the_way_around_it(cluster: Cluster, single: Topic) -> None:
+def test_corrupt_batch_error_gives_the_offset_to_resume_at(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=0) as producer:
         for _ in range(3):
             producer.send_columns("single", [b"x" * 50] * 2).result()
@@ -270,7 +268,7 @@ def test_a_damaged_batch_is_told_with_the_way_around_it(cluster: Cluster, single
     "arguments",
     [{"fields": "value"}, {"fields": ["x"]}, {"max_records": 0}, {"timeout": "1"}, {"columns": ["key"]}],
 )
-def test_what_it_does_not_take(cluster: Cluster, single: Topic, arguments: dict[str, Any]) -> None:
+def test_invalid_arguments_are_rejected(cluster: Cluster, single: Topic, arguments: dict[str, Any]) -> None:
     with cluster.consumer() as consumer:
         consumer.assign([("single", 0)])
         with pytest.raises(ConfigError):

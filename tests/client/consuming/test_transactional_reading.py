@@ -1,4 +1,4 @@
-"""Where a consumer stands after a transaction, however it reads: what was handed out and not committed comes again."""
+"""Tests that records that were returned but not committed are redelivered after a transaction aborts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,9 @@ def group_of(cluster: Any) -> Any:
 
 @pytest.mark.parametrize("deserializer", ["bytes", "str"])
 @pytest.mark.parametrize("failing", [0, 2, COUNT - 1])
-def test_a_transaction_for_each_record_iterated_over(cluster: Any, failing: int, deserializer: str) -> None:
+def test_one_transaction_per_iterated_record_is_exactly_once(
+    cluster: Any, failing: int, deserializer: str
+) -> None:
     left = [failing]
     with (
         group_of(cluster).consumer(stop_at_end=True, value_deserializer=deserializer) as consumer,
@@ -56,22 +58,22 @@ def test_a_transaction_for_each_record_iterated_over(cluster: Any, failing: int,
 
 
 @pytest.mark.parametrize("taken", [1, 5, COUNT])
-def test_an_abort_goes_back_over_all_that_was_iterated_over(cluster: Any, taken: int) -> None:
+def test_abort_rewinds_past_all_iterated_records(cluster: Any, taken: int) -> None:
     with group_of(cluster).consumer() as consumer, cluster.producer(transactional_id="t") as producer:
-        for goes_wrong in (True, False):
+        for fails in (True, False):
             try:
                 with producer.transaction(consumer):
                     for _, record in zip(range(taken), consumer, strict=False):
                         producer.send("out", record.value)
-                    if goes_wrong:
+                    if fails:
                         raise LookupError
             except LookupError:
                 assert consumer.position(("in", 0)) == 0
     assert read(cluster) == [b"%02d" % number for number in range(taken)]
 
 
-def test_a_partition_that_goes_after_all_of_it_was_committed_is_not_lost(cluster: Any) -> None:
-    """In the middle of a buffer, too: nothing of it is being processed. Else the next transaction would be aborted."""
+def test_revoked_partition_with_no_uncommitted_records_is_not_lost(cluster: Any) -> None:
+    """This holds even with records left in the buffer; a lost partition would abort the next transaction."""
     group = group_of(cluster)
     with group.consumer() as consumer, cluster.producer(transactional_id="t") as producer:
         iterator = iter(consumer)

@@ -1,4 +1,4 @@
-"""A group as users hold it: lag, offsets, resets, members."""
+"""Tests for the public consumer group handle: lag, offsets, resets and members."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ A, B = TopicPartition("orders", 0), TopicPartition("orders", 1)
 
 @pytest.fixture
 def filled(cluster: Cluster, orders: Topic) -> Topic:
-    """orders-0 holds 10 records at ms 1000, 1100, ...; orders-1 holds 4 of them, the first 2 deleted."""
+    """A topic whose records have timestamps 1000, 1100, ...
+
+    orders-0 has 10 records. orders-1 has 4, of which the first two are deleted.
+    """
     with cluster.producer() as producer:
         for number in range(10):
             producer.send("orders", b"%d" % number, partition=0, timestamp=1000 + 100 * number)
@@ -34,7 +37,7 @@ def filled(cluster: Cluster, orders: Topic) -> Topic:
     return orders
 
 
-def test_lag_without_commits_is_from_where_reading_would_start(cluster: Cluster, filled: Topic) -> None:
+def test_lag_without_commits_is_measured_from_the_reset_position(cluster: Cluster, filled: Topic) -> None:
     assert cluster.consumer_group("g", ["orders"]).lag() == {A: 10, B: 2}
     assert cluster.consumer_group("g", ["orders"], auto_offset_reset="latest").lag() == {A: 0, B: 0}
     assert cluster.consumer_group("g", re.compile("ord")).lag() == {A: 10, B: 2}
@@ -52,7 +55,7 @@ def test_lag_follows_commits(cluster: Cluster, filled: Topic) -> None:
     assert group.lag() == {A: 1, B: 0} == cluster.consumer_group("g").lag()
 
 
-def test_lag_never_is_negative_and_counts_only_what_is_there(cluster: Cluster, filled: Topic) -> None:
+def test_lag_is_never_negative_and_excludes_deleted_records(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"])
     consumer = cluster.consumer(group_id="g")
     consumer.commit({A: 999, B: 0})
@@ -84,7 +87,7 @@ def test_resetting(cluster: Cluster, filled: Topic, to: Any, expected: dict[Topi
     assert group.reset_offsets(to) == expected
     assert group.offsets() == {A: 5, B: 3} | expected
     with group.consumer(enable_auto_commit=False, stop_at_end=True) as consumer:
-        records = list(consumer)  # not one poll: a join may take several where the machine is busy
+        records = list(consumer)  # a join may take several polls on a busy machine
         for tp, offset in expected.items():
             assert consumer.committed(tp) == offset
             assert [r.offset for r in records if (r.topic, r.partition) == tp] == list(
@@ -112,14 +115,14 @@ def test_resetting(cluster: Cluster, filled: Topic, to: Any, expected: dict[Topi
         {"orders": 1},
     ],
 )
-def test_impossible_resets_change_nothing(cluster: Cluster, filled: Topic, wrong: Any) -> None:
+def test_invalid_resets_change_nothing(cluster: Cluster, filled: Topic, wrong: Any) -> None:
     group = cluster.consumer_group("g", ["orders"])
     with pytest.raises(ConfigError):
         group.reset_offsets(wrong)
     assert group.offsets() == {}
 
 
-def test_resetting_what_is_not_there(cluster: Cluster, filled: Topic) -> None:
+def test_resetting_an_unknown_topic_or_partition_raises(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"])
     for call in (
         lambda: group.reset_offsets({("orders", 9): 1}),
@@ -136,7 +139,7 @@ def test_resetting_some_topics(cluster: Cluster, filled: Topic, single: Topic) -
     assert group.reset_offsets("latest", topics=["orders"]) == {A: 10, B: 4}
 
 
-def test_a_live_group_is_not_reset_or_deleted(cluster: Cluster, filled: Topic) -> None:
+def test_group_with_members_cannot_be_reset_or_deleted(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"])
     with group.consumer() as consumer:
         consumer.poll(0)
@@ -163,7 +166,7 @@ def test_members(cluster: Cluster, filled: Topic) -> None:
     assert group.state == "Stable" and group.topics == ["orders"] and "2 members" in repr(group)
 
 
-def test_options_of_one_member(cluster: Cluster, filled: Topic) -> None:
+def test_member_options_override_group_options(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"], max_poll_records=3)
     assert group.consumer().config.max_poll_records == 3
     assert group.consumer(max_poll_records=5).config.max_poll_records == 5
@@ -173,8 +176,8 @@ def test_options_of_one_member(cluster: Cluster, filled: Topic) -> None:
         group.consumer(max_pol_records=5)
 
 
-def test_a_group_without_topics_has_no_members_to_give(cluster: Cluster) -> None:
-    with pytest.raises(ConfigError, match="opened without topics"):
+def test_group_without_topics_cannot_create_consumers(cluster: Cluster) -> None:
+    with pytest.raises(ConfigError, match="no topics were specified"):
         cluster.consumer_group("g").consumer()
 
 
@@ -201,14 +204,14 @@ def test_groups_survive_reopening(tmp_path: Any) -> None:
         {"max_pol": 1},
     ],
 )
-def test_impossible_runs(cluster: Cluster, orders: Topic, wrong: dict[str, Any]) -> None:
+def test_run_rejects_invalid_options(cluster: Cluster, orders: Topic, wrong: dict[str, Any]) -> None:
     group = cluster.consumer_group("g", ["orders"])
     with pytest.raises(StreamlogError):
         group.run(print, stop_at_end=True, **wrong)
     assert group.members() == [] and not cluster._consumers
 
 
-def test_a_reset_is_refused_for_what_it_is_and_may_be_tried(tmp_path: Path) -> None:
+def test_rejected_reset_raises_the_specific_error_and_allows_a_dry_run(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d") as owner, streamlog.open(tmp_path / "d", mode="r") as reader:
         owner.create_topic("t")
         with owner.producer() as producer:
@@ -219,7 +222,7 @@ def test_a_reset_is_refused_for_what_it_is_and_may_be_tried(tmp_path: Path) -> N
             consumer.commit()
             group = reader.consumer_group("g")
             assert len(group.members()) == 1
-            with pytest.raises(ReadOnlyError, match='use the cluster of mode="rw"'):
+            with pytest.raises(ReadOnlyError, match='use the cluster opened with mode="rw"'):
                 group.reset_offsets("earliest")
             assert group.reset_offsets("earliest", dry_run=True) == {TopicPartition("t", 0): 0}
             with pytest.raises(NonEmptyGroupError):

@@ -1,4 +1,4 @@
-"""`group.run(handler)`: in order per partition, commits after the handler, stops and errors."""
+"""Tests for `group.run(handler)`: per-partition order, commits after the handler, stopping and errors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def filled(cluster: Cluster) -> Topic:
 
 
 @pytest.mark.parametrize("workers", [1, 2, 4, 6])
-def test_every_record_once_in_order_per_partition(cluster: Cluster, filled: Topic, workers: int) -> None:
+def test_every_record_is_handled_in_partition_order(cluster: Cluster, filled: Topic, workers: int) -> None:
     handled: dict[int, list[int]] = defaultdict(list)
     group = cluster.consumer_group("g", ["orders"])
     group.run(
@@ -42,8 +42,8 @@ def test_every_record_once_in_order_per_partition(cluster: Cluster, filled: Topi
     assert group.members() == [] and not cluster._consumers
 
 
-def test_no_lag_is_left_behind_what_is_no_record(cluster: Cluster) -> None:
-    """A transaction's marker takes an offset, and so do the records of one that was aborted."""
+def test_markers_and_aborted_records_leave_no_lag(cluster: Cluster) -> None:
+    """Transaction markers and aborted records occupy offsets too."""
     cluster.create_topic("orders")
     with cluster.producer(transactional_id="t") as producer:
         with producer.transaction():
@@ -59,17 +59,19 @@ def test_no_lag_is_left_behind_what_is_no_record(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("option", "told"),
+    ("option", "expected"),
     [
-        ("threads", "group.run and cluster.process take workers=..."),
-        ("max_workers", "group.run and cluster.process take workers=..."),
+        ("threads", "pass workers=... to group.run or cluster.process"),
+        ("max_workers", "pass workers=... to group.run or cluster.process"),
         ("worker", "did you mean 'workers'?"),
     ],
 )
-def test_workers_by_another_name(cluster: Cluster, filled: Topic, option: str, told: str) -> None:
+def test_misnamed_workers_option_gets_a_suggestion(
+    cluster: Cluster, filled: Topic, option: str, expected: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         cluster.consumer_group("g", ["orders"]).run(print, stop_at_end=True, **{option: 2})
-    assert told in str(caught.value) and caught.value.option == option
+    assert expected in str(caught.value) and caught.value.option == option
 
 
 def test_run_blocks_until_stop(cluster: Cluster, filled: Topic) -> None:
@@ -93,7 +95,7 @@ def test_run_blocks_until_stop(cluster: Cluster, filled: Topic) -> None:
     runner.join(10)
     assert not runner.is_alive()
     assert sum(group.lag().values()) == 0
-    group.stop()  # nothing to stop
+    group.stop()  # does nothing when the group is not running
 
 
 def test_the_handler_may_stop_the_run_and_its_record_is_committed(cluster: Cluster, filled: Topic) -> None:
@@ -110,7 +112,7 @@ def test_the_handler_may_stop_the_run_and_its_record_is_committed(cluster: Clust
 
 
 @pytest.mark.parametrize("workers", [1, 3])
-def test_an_exception_stops_everybody_commits_what_finished_and_is_raised(
+def test_exception_stops_all_workers_commits_processed_records_and_propagates(
     cluster: Cluster, filled: Topic, workers: int
 ) -> None:
     group = cluster.consumer_group("g", ["orders"])
@@ -130,7 +132,7 @@ def test_an_exception_stops_everybody_commits_what_finished_and_is_raised(
     assert (2, 37) in seen and len(seen) == 400 - sum(finished.values())
 
 
-def test_skip_goes_on_behind_the_record(cluster: Cluster, filled: Topic) -> None:
+def test_skip_continues_after_the_failed_record(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"])
     handled = []
 
@@ -143,7 +145,7 @@ def test_skip_goes_on_behind_the_record(cluster: Cluster, filled: Topic) -> None
     assert len(handled) == 360 and sum(group.lag().values()) == 0
 
 
-def test_a_callable_judges(cluster: Cluster, filled: Topic) -> None:
+def test_on_error_callable_decides_whether_to_continue(cluster: Cluster, filled: Topic) -> None:
     group = cluster.consumer_group("g", ["orders"])
     judged: list[tuple[int, str]] = []
 
@@ -159,13 +161,13 @@ def test_a_callable_judges(cluster: Cluster, filled: Topic) -> None:
 
 
 def mixed(cluster: Cluster) -> None:
-    """Ten records of "mixed", the first, the fifth, the sixth and the last of them no JSON."""
+    """Create the topic "mixed" with ten records, of which offsets 0, 4, 5 and 9 are not valid JSON."""
     cluster.create_topic("mixed")
     with cluster.producer() as producer:
         producer.send_many("mixed", [(b"k", b"?" if n in (0, 4, 5, 9) else b"%d" % n) for n in range(10)])
 
 
-def test_a_record_that_cannot_be_read_is_skipped_as_one_that_fails(cluster: Cluster) -> None:
+def test_skip_also_applies_to_deserialization_errors(cluster: Cluster) -> None:
     mixed(cluster)
     group = cluster.consumer_group("g", ["mixed"])
     handled: list[Any] = []
@@ -178,7 +180,7 @@ def test_a_record_that_cannot_be_read_is_skipped_as_one_that_fails(cluster: Clus
     assert handled == [1, 2, 3, 6, 7, 8] and sum(group.lag().values()) == 0
 
 
-def test_a_callable_gets_the_record_that_cannot_be_read_as_bytes(cluster: Cluster) -> None:
+def test_on_error_receives_an_undeserializable_record_as_bytes(cluster: Cluster) -> None:
     mixed(cluster)
     group = cluster.consumer_group("g", ["mixed"])
     judged: list[tuple[int, Any, str]] = []
@@ -194,7 +196,7 @@ def test_a_callable_gets_the_record_that_cannot_be_read_as_bytes(cluster: Cluste
     assert sum(group.offsets().values()) == 5
 
 
-def test_by_default_a_record_that_cannot_be_read_stops_the_run_before_it(cluster: Cluster) -> None:
+def test_deserialization_error_stops_the_run_by_default(cluster: Cluster) -> None:
     mixed(cluster)
     group = cluster.consumer_group("g", ["mixed"])
     group.reset_offsets({TopicPartition("mixed", 0): 1})
@@ -203,7 +205,7 @@ def test_by_default_a_record_that_cannot_be_read_stops_the_run_before_it(cluster
     assert sum(group.offsets().values()) == 4
 
 
-def test_exits_are_not_judged(cluster: Cluster, filled: Topic) -> None:
+def test_system_exit_bypasses_on_error(cluster: Cluster, filled: Topic) -> None:
     def handler(record: Record) -> None:
         raise SystemExit(3)
 
@@ -215,7 +217,7 @@ def test_exits_are_not_judged(cluster: Cluster, filled: Topic) -> None:
 
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_in_the_waiting_thread_waits_for_the_workers(
+def test_run_interrupted_by_a_signal_waits_for_its_workers(
     cluster: Cluster, filled: Topic, ending: int, workers: int
 ) -> None:
     group = cluster.consumer_group("g", ["orders"])
@@ -232,12 +234,12 @@ def test_a_signal_in_the_waiting_thread_waits_for_the_workers(
 
 
 @pytest.mark.parametrize("is_begun", [True, False])
-def test_an_interrupt_while_the_workers_start_waits_for_those_that_did(
+def test_interrupt_during_startup_waits_for_the_started_workers(
     cluster: Cluster, filled: Topic, is_begun: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group = cluster.consumer_group("g", ["orders"])
     handled: list[Record] = []
-    in_hand, tasks = threading.Event(), []
+    is_handling, tasks = threading.Event(), []
     spawn = cluster._backend.runtime.spawn
 
     def interrupted(name: str, run: Callable[[], None]) -> Any:
@@ -245,14 +247,14 @@ def test_an_interrupt_while_the_workers_start_waits_for_those_that_did(
             return spawn(name, run)
         if is_begun:
             tasks.append(spawn(name, run))
-            assert in_hand.wait(10)
+            assert is_handling.wait(10)
         else:
             tasks.append(run)
         raise KeyboardInterrupt
 
     def handler(record: Record) -> None:
-        in_hand.set()
-        threading.Event().wait(0.05)  # the interrupt comes meanwhile
+        is_handling.set()
+        threading.Event().wait(0.05)  # the interrupt arrives during this wait
         handled.append(record)
 
     monkeypatch.setattr(cluster._backend.runtime, "spawn", interrupted)
@@ -261,7 +263,7 @@ def test_an_interrupt_while_the_workers_start_waits_for_those_that_did(
     assert group.members() == [] and not cluster._consumers
     assert sum(group.offsets().values()) == len(handled) == is_begun
     if not is_begun:
-        tasks[0]()  # its thread comes late
+        tasks[0]()  # the worker's thread starts late
         assert not handled
 
 
@@ -280,15 +282,15 @@ def test_options_reach_the_members_and_auto_commit_stays_off(cluster: Cluster, f
 
 
 @pytest.mark.parametrize("seconds, is_kept", [(0.04, True), (0.1, False)])
-def test_a_slow_handler_counts_as_alive(seconds: float, is_kept: bool) -> None:
-    """Between two records, not within one: all of a poll's records together may take longer than max_poll_interval_ms."""
+def test_max_poll_interval_applies_to_each_record(seconds: float, is_kept: bool) -> None:
+    """The records of one poll may together take longer than `max_poll_interval_ms`; one record may not."""
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("orders")
         with cluster.producer() as producer:
             producer.send_many("orders", [(None, b"%d" % number) for number in range(20)])
         group = cluster.consumer_group("g", ["orders"], max_poll_interval_ms=60, heartbeat_interval_ms=5)
-        seen: list[tuple[str, ...]] = []  # the members, as each record is done
+        seen: list[tuple[str, ...]] = []  # the member IDs after each record
 
         def handler(record: Record) -> None:
             simulation.sleep(seconds)
@@ -299,7 +301,9 @@ def test_a_slow_handler_counts_as_alive(seconds: float, is_kept: bool) -> None:
         with (
             nullcontext()
             if is_kept
-            else pytest.raises(CommitFailedError, match="longer for one record than max_p")
+            else pytest.raises(
+                CommitFailedError, match=r"spent more than max_poll_interval_ms=.* on one record"
+            )
         ):
             group.run(handler)
         [members] = set(seen)
@@ -308,7 +312,7 @@ def test_a_slow_handler_counts_as_alive(seconds: float, is_kept: bool) -> None:
 
 
 @pytest.mark.parametrize("exactly_once", [None, False, True])
-def test_a_record_that_takes_longer_than_a_member_may_is_told_or_comes_again(
+def test_handler_exceeding_max_poll_interval_raises_or_is_retried(
     exactly_once: bool | None,
 ) -> None:
     simulation = Simulation(1)
@@ -332,14 +336,14 @@ def test_a_record_that_takes_longer_than_a_member_may_is_told_or_comes_again(
                     group, handler, "out", exactly_once=exactly_once, on_error=on_error, stop_at_end=True
                 )
 
-        with pytest.raises(CommitFailedError, match="raise max_poll_interval_ms"):
+        with pytest.raises(CommitFailedError, match="increase max_poll_interval_ms"):
             run("raise")
         assert handled == [0, 1, 2, 3] and sum(group.lag().values()) == 4
         run("skip")
         assert handled == 3 * [0, 1, 2, 3] and sum(group.lag().values()) == 0
 
 
-def test_any_object_of_a_group_ends_its_runs(cluster: Cluster, filled: Topic) -> None:
+def test_stop_on_any_handle_of_the_group_ends_its_runs(cluster: Cluster, filled: Topic) -> None:
     begun = threading.Event()
     group = cluster.consumer_group("g", ["orders"])
     runner = threading.Thread(target=lambda: group.run(lambda record: begun.set()), daemon=True)
@@ -352,7 +356,7 @@ def test_any_object_of_a_group_ends_its_runs(cluster: Cluster, filled: Topic) ->
     assert not runner.is_alive()
 
 
-def test_a_handler_that_nobody_would_await_is_refused(cluster: Cluster, filled: Topic) -> None:
+def test_coroutine_handler_is_rejected_by_the_blocking_api(cluster: Cluster, filled: Topic) -> None:
     async def handler(record: Record) -> None: ...
 
     class Handler:
@@ -360,20 +364,20 @@ def test_a_handler_that_nobody_would_await_is_refused(cluster: Cluster, filled: 
 
     cluster.create_topic("out")
     group = cluster.consumer_group("g", ["orders"])
-    for refused in (handler, Handler()):
+    for async_handler in (handler, Handler()):
         for run in (lambda one: group.run(one), lambda one: cluster.process(group, one, "out")):
-            with pytest.raises(ConfigError, match=r"nobody awaits .* streamlog\.aio"):
-                run(refused)
-    with pytest.raises(ConfigError, match="nobody awaits"):
+            with pytest.raises(ConfigError, match=r"cannot await.* streamlog\.aio"):
+                run(async_handler)
+    with pytest.raises(ConfigError, match="cannot await"):
         group.run(lambda record: handler(record), on_error="skip")
     assert sum(group.lag().values()) == 400
-    with cluster.producer() as producer:  # what `send` returns may be awaited, and need not
+    with cluster.producer() as producer:  # the result of `send` is awaitable, but need not be awaited
         group.run(lambda record: producer.send("out", record.value), stop_at_end=True)
     assert sum(group.lag().values()) == 0
 
 
 def test_stop_ends_every_run_of_the_group(cluster: Cluster, filled: Topic) -> None:
-    """Two runs of one group object: the first to end must not make `stop` forget the other."""
+    """With two runs on one group object, `stop` must still reach the second after the first has ended."""
     group = cluster.consumer_group("g", ["orders"])
     handled: list[Record] = []
     runners = [threading.Thread(target=lambda: group.run(handled.append), daemon=True) for _ in range(2)]
@@ -387,7 +391,9 @@ def test_stop_ends_every_run_of_the_group(cluster: Cluster, filled: Topic) -> No
     assert not any(runner.is_alive() for runner in runners)
 
 
-def test_a_topic_deleted_while_its_record_is_handled_ends_nothing(cluster: Cluster, filled: Topic) -> None:
+def test_run_continues_if_a_topic_is_deleted_while_its_record_is_handled(
+    cluster: Cluster, filled: Topic
+) -> None:
     cluster.create_topic("gone")
     with cluster.producer() as producer:
         producer.send("gone", b"x")

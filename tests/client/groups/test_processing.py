@@ -1,4 +1,4 @@
-"""`cluster.process`: output and progress together, whatever handlers, brokers and members do."""
+"""Tests that `cluster.process` commits output and offsets together, despite errors and failures."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ import pytest
 
 import streamlog
 from streamlog import Record
+from streamlog.backends.local import transaction_manager
+from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.broker.requests.api import EndTxn
 from streamlog.client.groups.processing import results_of
-from streamlog.client.transactions import transaction_manager
-from streamlog.client.transactions.transaction_manager import call_transaction
 from streamlog.errors import (
     ConfigError,
     DeserializationError,
@@ -39,11 +39,11 @@ SEEDS = pytest.mark.parametrize(
 
 @pytest.fixture
 def cluster() -> Iterator[Any]:
-    with streamlog.open(":memory:") as made:
-        made.create_topic("in", partitions=3)
-        made.create_topic("out", partitions=2)
-        fill(made)
-        yield made
+    with streamlog.open(":memory:") as opened:
+        opened.create_topic("in", partitions=3)
+        opened.create_topic("out", partitions=2)
+        fill(opened)
+        yield opened
 
 
 def fill(cluster: Any, count: int = COUNT) -> None:
@@ -66,7 +66,9 @@ EVERYTHING = [b"%03d" % number for number in range(COUNT)]
 
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("workers", [1, 3])
-def test_every_record_once_with_its_key(cluster: Any, exactly_once: bool, workers: int) -> None:
+def test_every_record_is_processed_once_and_keeps_its_key(
+    cluster: Any, exactly_once: bool, workers: int
+) -> None:
     group = cluster.consumer_group("g", ["in"])
     options = {"workers": workers, "exactly_once": exactly_once, "stop_at_end": True, "max_poll_records": 20}
     cluster.process(group, lambda record: record.value, "out", **options)
@@ -97,12 +99,12 @@ RECORD = Record("in", 0, 0, 0, b"k", b"v", ())
         (RECORD, [RECORD]),
     ],
 )
-def test_what_a_handler_may_return(result: object, outputs: list[Any]) -> None:
+def test_handler_results_are_normalized_to_a_list_of_outputs(result: object, outputs: list[Any]) -> None:
     assert results_of(result) == outputs
 
 
 class Alert(NamedTuple):
-    """Something like a Record."""
+    """An object with the `topic`, `key` and `value` attributes of a `Record`."""
 
     topic: str
     key: bytes
@@ -110,7 +112,7 @@ class Alert(NamedTuple):
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_output_goes_where_it_says(cluster: Any, exactly_once: bool) -> None:
+def test_output_record_selects_its_topic_and_partition(cluster: Any, exactly_once: bool) -> None:
     cluster.create_topic("alerts", partitions=2)
     cluster.create_topic("copies")
 
@@ -121,7 +123,7 @@ def test_output_goes_where_it_says(cluster: Any, exactly_once: bool) -> None:
             case 1:
                 return [Alert("alerts", b"a", b"alike"), b"plain", Record(value=b"unnamed", key=b"u")]
             case 2:
-                return record  # as it was read
+                return record  # unchanged input record
             case 3:
                 return msgspec.structs.replace(record, value=b"changed")
             case 4:
@@ -134,16 +136,16 @@ def test_output_goes_where_it_says(cluster: Any, exactly_once: bool) -> None:
     assert {(r.key, r.value) for r in read(cluster)} >= {(b"2", b"002"), (b"1", b"plain"), (b"u", b"unnamed")}
     alerts = {record.value: record for record in read(cluster, "alerts")}
     assert set(alerts) == {b"made", b"alike"} and alerts[b"alike"].key == b"a"
-    made = alerts[b"made"]
-    assert (made.partition, made.key, made.timestamp, made.headers) == (1, None, 7, (("h", b"x"),))
+    alert = alerts[b"made"]
+    assert (alert.partition, alert.key, alert.timestamp, alert.headers) == (1, None, 7, (("h", b"x"),))
     assert [record.value for record in read(cluster, "copies")] == [b"004"]
 
 
-def test_without_a_topic_each_output_names_its_own(cluster: Any) -> None:
+def test_each_output_must_name_a_topic_if_there_is_no_default(cluster: Any) -> None:
     group = cluster.consumer_group("g", ["in"])
     for output in (b"x", (b"k", b"x"), Record(value=b"x"), RECORD):
         with pytest.raises(
-            ConfigError, match=r'names no topic.* Record\("topic", value=\.\.\.\), or say to='
+            ConfigError, match=r'output without a topic.* Record\("topic", value=\.\.\.\), or pass to='
         ):
             cluster.process(group, lambda record, given=output: given, on_error="skip")
     assert sum(group.lag().values()) == COUNT
@@ -152,7 +154,7 @@ def test_without_a_topic_each_output_names_its_own(cluster: Any) -> None:
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_a_record_whose_second_output_cannot_be_sent_has_none(cluster: Any, exactly_once: bool) -> None:
+def test_record_produces_no_output_if_its_second_output_is_invalid(cluster: Any, exactly_once: bool) -> None:
     wrong = {
         b"010": 7,
         b"020": Record("nowhere", value=b"x"),
@@ -184,13 +186,15 @@ def test_a_record_whose_second_output_cannot_be_sent_has_none(cluster: Any, exac
     }
 
 
-REFUSING = {"max.message.bytes": 1000, "cleanup.policy": "compact", "min.compaction.lag.ms": 3_600_000}
+REJECTING = {"max.message.bytes": 1000, "cleanup.policy": "compact", "min.compaction.lag.ms": 3_600_000}
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_output_that_only_the_topic_refuses_is_its_records_error(cluster: Any, exactly_once: bool) -> None:
-    """It was read again for ever."""
-    cluster.create_topic("small", config=REFUSING)
+def test_output_rejected_by_the_topic_is_an_error_of_its_input_record(
+    cluster: Any, exactly_once: bool
+) -> None:
+    """Otherwise the input record would be reprocessed forever."""
+    cluster.create_topic("small", config=REJECTING)
     outputs = {b"050": (b"k", b"x" * 2000), b"199": (None, b"no key")}
     group = cluster.consumer_group("g", ["in"])
     options = {"exactly_once": exactly_once, "stop_at_end": True, "max_poll_records": 30}
@@ -211,9 +215,7 @@ def test_output_that_only_the_topic_refuses_is_its_records_error(cluster: Any, e
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_it_outlives_a_membership_that_ends_while_refused_output_is_judged(
-    cluster: Any, exactly_once: bool
-) -> None:
+def test_processing_survives_membership_loss_during_on_error(cluster: Any, exactly_once: bool) -> None:
     cluster.create_topic("small", config={"max.message.bytes": 500})
     group, judged = cluster.consumer_group("g", ["in"]), []
 
@@ -235,7 +237,7 @@ def test_it_outlives_a_membership_that_ends_while_refused_output_is_judged(
     assert judged == [b"100", b"100"] and sum(group.lag().values()) == 0
 
 
-def test_serdes_of_both_sides(cluster: Any) -> None:
+def test_input_deserializer_and_output_serializer_are_applied(cluster: Any) -> None:
     group = cluster.consumer_group("g", ["in"], value_deserializer=lambda data: int(data))
     cluster.process(
         group,
@@ -252,7 +254,7 @@ def test_serdes_of_both_sides(cluster: Any) -> None:
     [(LookupError, "raise"), (SystemExit, "skip"), (asyncio.CancelledError, "skip")],
 )
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_an_error_commits_what_is_finished_and_nothing_else(
+def test_error_commits_only_processed_records(
     cluster: Any, exactly_once: bool, kind: type[BaseException], on_error: str
 ) -> None:
     group = cluster.consumer_group("g", ["in"])
@@ -272,10 +274,10 @@ def test_an_error_commits_what_is_finished_and_nothing_else(
     assert values(cluster) == EVERYTHING
 
 
-def test_nothing_is_lost_where_what_is_finished_cannot_be_committed(
+def test_nothing_is_lost_if_the_commit_after_an_error_fails(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The worker has sought back to the record at fault, and the transaction is aborted: all of the poll comes again."""
+    """The worker seeks back to the failed record, the commit aborts, and the whole poll is redelivered."""
     failed: list[bytes] = []
 
     def handler(record: Record) -> bytes:
@@ -284,18 +286,18 @@ def test_nothing_is_lost_where_what_is_finished_cannot_be_committed(
             raise LookupError("100")
         return record.value
 
-    def refused(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
+    def rejecting(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
         if isinstance(event, EndTxn) and event.is_commit and len(failed) == 1:
             failed.append(b"refused")
             raise TransactionAbortableError("not this time")
         return call_transaction(backend, transactional_id, event, timeout_ms)
 
-    monkeypatch.setattr(transaction_manager, "call_transaction", refused)
+    monkeypatch.setattr(transaction_manager, "call_transaction", rejecting)
     cluster.process(cluster.consumer_group("g", ["in"]), handler, "out", stop_at_end=True)
     assert failed == [b"100", b"refused"] and values(cluster) == EVERYTHING
 
 
-def test_a_handlers_own_error_is_told_even_if_it_is_one_that_streamlog_would_try_again(cluster: Any) -> None:
+def test_handler_error_propagates_even_if_its_type_is_retriable(cluster: Any) -> None:
     def handler(record: Record) -> None:
         raise StreamlogTimeoutError("the handler's own")
 
@@ -303,7 +305,7 @@ def test_a_handlers_own_error_is_told_even_if_it_is_one_that_streamlog_would_try
         cluster.process(cluster.consumer_group("g", ["in"]), handler, "out")
 
 
-def test_errors_are_skipped_or_judged(cluster: Any) -> None:
+def test_errors_are_skipped_or_passed_to_on_error(cluster: Any) -> None:
     def handler(record: Record) -> bytes:
         return b"%d" % (7 // (int(record.value) % 10))
 
@@ -314,8 +316,8 @@ def test_errors_are_skipped_or_judged(cluster: Any) -> None:
     assert len(read(cluster)) == 2 * 180 and sorted(judged) == [b"%03d" % n for n in range(0, COUNT, 10)]
 
 
-def test_output_that_cannot_be_sent_is_its_records_error(cluster: Any) -> None:
-    """Also where the first of several outputs could be: all of a record's output, or none of it."""
+def test_unserializable_output_is_an_error_of_its_input_record(cluster: Any) -> None:
+    """A record's outputs are written all or none, even if the first one is valid."""
 
     def handler(record: Record) -> Any:
         return [record.value, 7] if record.value == b"050" else record.value
@@ -328,7 +330,7 @@ def test_output_that_cannot_be_sent_is_its_records_error(cluster: Any) -> None:
     assert values(cluster) == [value for value in EVERYTHING if value != b"050"]
 
 
-def test_records_that_cannot_be_read_are_judged(cluster: Any) -> None:
+def test_on_error_also_applies_to_deserialization_errors(cluster: Any) -> None:
     with cluster.producer() as producer:
         producer.send("in", b"?")
     group = cluster.consumer_group("g", ["in"], value_deserializer="json")
@@ -345,7 +347,7 @@ def test_records_that_cannot_be_read_are_judged(cluster: Any) -> None:
     assert sum(group.lag().values()) == 0
 
 
-def test_it_ends_by_stop_and_nothing_is_left_open(cluster: Any) -> None:
+def test_stop_ends_processing_and_leaves_no_open_transaction(cluster: Any) -> None:
     group = cluster.consumer_group("g", ["in"])
     seen: list[Record] = []
 
@@ -368,7 +370,7 @@ def test_it_ends_by_stop_and_nothing_is_left_open(cluster: Any) -> None:
 
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_in_the_waiting_thread_waits_for_the_workers(
+def test_process_interrupted_by_a_signal_waits_for_its_workers(
     cluster: Any, ending: int, exactly_once: bool
 ) -> None:
     group = cluster.consumer_group("g", ["in"])
@@ -397,7 +399,7 @@ def test_a_signal_in_the_waiting_thread_waits_for_the_workers(
         {"handler": 7},
     ],
 )
-def test_bad_input_is_named(cluster: Any, wrong: dict[str, Any]) -> None:
+def test_invalid_arguments_are_named_in_the_error(cluster: Any, wrong: dict[str, Any]) -> None:
     given = {
         "group": cluster.consumer_group("g", ["in"]),
         "handler": lambda record: None,
@@ -408,12 +410,12 @@ def test_bad_input_is_named(cluster: Any, wrong: dict[str, Any]) -> None:
         cluster.process(**given)
 
 
-def test_a_topic_that_is_not_there(cluster: Any) -> None:
+def test_unknown_output_topic_raises(cluster: Any) -> None:
     with pytest.raises(UnknownTopicOrPartitionError, match="nowhere"):
         cluster.process(cluster.consumer_group("g", ["in"]), lambda record: record.value, "nowhere")
 
 
-def test_who_is_fenced_while_it_ends_has_ended(cluster: Any) -> None:
+def test_worker_fenced_while_stopping_exits_without_error(cluster: Any) -> None:
     group = cluster.consumer_group("g", ["in"])
 
     def handle(record: Record) -> bytes:
@@ -446,12 +448,12 @@ def test_two_runs_of_one_group_do_not_fence_each_other(cluster: Any) -> None:
     assert values(cluster) == EVERYTHING
 
 
-# -- several brokers, and faults -----------------------------------------------------------------------------------------
+# -- multiple brokers and faults -----------------------------------------------------------------------------
 
 
 @SEEDS
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_through_crashes_of_brokers(seed: int, exactly_once: bool) -> None:
+def test_processing_survives_broker_crashes(seed: int, exactly_once: bool) -> None:
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         for name in ("in", "out"):
@@ -497,7 +499,7 @@ def test_through_crashes_of_brokers(seed: int, exactly_once: bool) -> None:
 
 
 @SEEDS
-def test_a_worker_that_is_fenced_begins_anew(seed: int) -> None:
+def test_fenced_worker_restarts(seed: int) -> None:
     simulation = Simulation(seed)
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
         for name in ("in", "out"):

@@ -1,4 +1,4 @@
-"""client/producing/awaiting.py: the futures of any producer, awaited in any loop."""
+"""Tests for awaiting the futures of any producer in any event loop."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_awaiting_runs_no_turn_in_the_loops_thread(monkeypatch: pytest.MonkeyPat
             asyncio.run(send())
 
 
-def test_nobody_awaits_longer_than_the_delivery_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_await_times_out_after_the_delivery_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")
         gate = threading.Event()
@@ -80,7 +80,7 @@ def test_nobody_awaits_longer_than_the_delivery_timeout(monkeypatch: pytest.Monk
             future = producer.send("orders", b"x")
             try:
                 for _ in range(2):
-                    with pytest.raises(StreamlogTimeoutError, match="may still be"):
+                    with pytest.raises(StreamlogTimeoutError, match="may still succeed"):
                         await future
             finally:
                 gate.set()
@@ -90,7 +90,7 @@ def test_nobody_awaits_longer_than_the_delivery_timeout(monkeypatch: pytest.Monk
         producer.close()
 
 
-def test_one_task_that_is_cancelled_does_not_concern_the_others() -> None:
+def test_cancelling_one_waiting_task_does_not_affect_the_others() -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders", partitions=1)
         with cluster.producer(linger_ms=60_000) as producer:
@@ -107,14 +107,14 @@ def test_one_task_that_is_cancelled_does_not_concern_the_others() -> None:
             asyncio.run(send())
 
 
-def test_what_waits_for_other_futures_is_told_what_to_use_instead() -> None:
+def test_concurrent_futures_functions_fail_with_a_helpful_error() -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")
         with cluster.producer(linger_ms=60_000) as producer:
             future = producer.send("orders", b"x")
             for wait in (concurrent.futures.wait, concurrent.futures.as_completed):
                 with pytest.raises(
-                    UnknownNameError, match=r"no concurrent.futures.Future.*producer\.flush\(\)"
+                    UnknownNameError, match=r"not a concurrent.futures.Future.*producer\.flush\(\)"
                 ):
                     list(wait([future], timeout=20))  # type: ignore[call-overload]
             with pytest.raises(
@@ -130,7 +130,7 @@ async def wait_for_all(futures: Iterable[Any]) -> list[streamlog.RecordMetadata]
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="3.10 makes Tasks of what it is given, and comes back")
-def test_asyncio_wait_is_refused_and_waits_for_tasks() -> None:
+def test_asyncio_wait_rejects_send_futures_but_accepts_tasks() -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")
         with cluster.producer(linger_ms=60_000) as producer:

@@ -1,5 +1,6 @@
-"""Delivery callbacks: one thread, in order per partition, outside of every lock. The user's side is in
-test_delivery.
+"""Tests that delivery callbacks run in one thread, in order per partition, and with no lock held.
+
+`test_producer_batch.py` covers the behavior that users see.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def new_callbacks() -> DeliveryCallbacks:
     return DeliveryCallbacks(runtime.turn_lock(), Service(runtime, "test", lambda now_ms: None), runtime)
 
 
-def test_a_batch_waits_for_the_ones_before_it_in_its_partition_only() -> None:
+def test_callbacks_wait_only_for_earlier_batches_of_the_same_partition() -> None:
     callbacks, called = new_callbacks(), []
     unsettled = settled_batch(callbacks, 0, settled=False)
     for name, batch in (
@@ -49,7 +50,7 @@ def test_a_batch_waits_for_the_ones_before_it_in_its_partition_only() -> None:
     assert called == ["1", "0 first", "0 second"] and not callbacks.waiting
 
 
-def test_the_callback_gets_the_very_future_it_was_added_to(cluster: Cluster, single: Topic) -> None:
+def test_callback_receives_the_future_it_was_added_to(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         futures = {producer.send("single", b"%d" % number) for number in range(10)}
         for future in list(futures):
@@ -68,7 +69,7 @@ ANYTHING = (KeyError, SystemExit, KeyboardInterrupt, asyncio.CancelledError, pyt
 
 
 @pytest.mark.parametrize("kind", ANYTHING)
-def test_what_a_callback_raises_is_logged_and_stops_nothing(
+def test_callback_exception_is_logged_and_does_not_stop_the_producer(
     cluster: Cluster, single: Topic, kind: type[BaseException], caplog: pytest.LogCaptureFixture
 ) -> None:
     second, lingered = threading.Event(), threading.Event()
@@ -83,7 +84,7 @@ def test_what_a_callback_raises_is_logged_and_stops_nothing(
 
 
 @pytest.mark.parametrize("kind", ANYTHING)
-def test_what_a_log_filter_raises_meanwhile_stops_nothing(
+def test_log_filter_exception_does_not_stop_the_producer(
     cluster: Cluster, single: Topic, kind: type[BaseException]
 ) -> None:
     logger, lingered = logging.getLogger("streamlog.producer"), threading.Event()
@@ -99,7 +100,7 @@ def test_what_a_log_filter_raises_meanwhile_stops_nothing(
         logger.removeFilter(add_request)  # type: ignore[arg-type]
 
 
-def test_in_the_main_thread_it_may_be_a_signals_and_comes_out_behind_the_other_callbacks() -> None:
+def test_system_exit_in_the_main_thread_propagates_after_the_other_callbacks() -> None:
     callbacks, called = new_callbacks(), []
     batches = [settled_batch(callbacks, 0), settled_batch(callbacks, 1)]
     for batch in batches:
@@ -110,11 +111,11 @@ def test_in_the_main_thread_it_may_be_a_signals_and_comes_out_behind_the_other_c
     assert len(called) == 2 and not callbacks.waiting
 
 
-def test_flush_comes_back_when_callbacks_have_run(cluster: Cluster, single: Topic) -> None:
+def test_flush_returns_after_callbacks_have_run(cluster: Cluster, single: Topic) -> None:
     called: list[object] = []
 
     def slow(future: object) -> None:
-        threading.Event().wait(0.001)  # long enough for a flush that does not wait
+        threading.Event().wait(0.001)  # long enough to expose a flush that does not wait
         called.append(future)
 
     with cluster.producer() as producer:
@@ -135,11 +136,11 @@ def test_a_callback_may_flush(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         producer.send("single", b"x").add_done_callback(again)
         producer.flush(timeout=10)
-        assert called  # its own; that of the record it has sent may follow
+        assert called  # the first callback has run; the one for the record it sent may run later
     assert len(called) == 2
 
 
-def test_flush_waits_no_longer_than_it_may(cluster: Cluster, single: Topic) -> None:
+def test_flush_respects_its_timeout_while_a_callback_blocks(cluster: Cluster, single: Topic) -> None:
     release = threading.Event()
     with cluster.producer() as producer:
         producer.send("single", b"x").add_done_callback(lambda _: release.wait(60) or None)
@@ -148,10 +149,10 @@ def test_flush_waits_no_longer_than_it_may(cluster: Cluster, single: Topic) -> N
 
 
 def test_no_lock_is_held_while_a_callback_runs(cluster: Cluster, single: Topic) -> None:
-    """Neither the producer's nor the broker's: others send and are answered meanwhile."""
+    """Neither the producer's nor the broker's lock is held, so other threads can complete sends."""
     written: list[int] = []
 
-    def look(_: object) -> None:
+    def on_delivery(_: object) -> None:
         thread = threading.Thread(
             target=lambda: written.append(producer.send("single", b"y").result(5).offset)
         )
@@ -159,13 +160,13 @@ def test_no_lock_is_held_while_a_callback_runs(cluster: Cluster, single: Topic) 
         thread.join()
 
     with cluster.producer() as producer:
-        producer.send("single", b"x").add_done_callback(look)
+        producer.send("single", b"x").add_done_callback(on_delivery)
         producer.flush()
     assert written == [1]
 
 
 def test_a_callback_may_wait_for_another_record_also_after_its_producer_was_closed() -> None:
-    """It must not run in a thread that copies for the followers: the other record would wait for that."""
+    """It must not run in a replication thread, because the other record needs that thread to complete."""
     with streamlog.open(":memory:", brokers=2, sync="off") as cluster:
         topic = cluster.create_topic("t", replication_factor=2, config={"min.insync.replicas": 2})
         follower = cluster.brokers[1 - topic[0].leader]

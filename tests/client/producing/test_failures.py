@@ -1,4 +1,4 @@
-"""How failures are told: to the record at fault, to its neighbours, and beside another error."""
+"""Tests for reporting failures: of the invalid record, of the rest of its batch, and with other errors."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from streamlog.errors import DeliveryError, InvalidRecordError, InvalidTimestamp
 from tests.broker.interrupting import KINDS, interrupted_at
 
 
-def test_neighbours_of_a_refused_record_are_told_whose_fault_it_was(cluster: Cluster) -> None:
+def test_valid_records_of_a_rejected_batch_point_to_the_invalid_one(cluster: Cluster) -> None:
     cluster.create_topic("latest", config={"cleanup.policy": "compact"})
     producer = cluster.producer(linger_ms=60_000)
     good, bad, other = (producer.send("latest", b"v", key) for key in (b"k", None, b"l"))
@@ -25,17 +25,17 @@ def test_neighbours_of_a_refused_record_are_told_whose_fault_it_was(cluster: Clu
         error = future.exception()
         assert isinstance(error, InvalidRecordError) and error.record_indexes == [1]
         assert str(error).startswith(
-            "nothing is wrong with this record for latest-0, but with another of its batch"
+            "this record for latest-0 was not written because another record in its batch is invalid"
         )
         assert error.__cause__ is bad.batch.error
         with pytest.raises(InvalidRecordError, match="send it again"):
             future.result()
     producer.send("latest", b"again", b"k").result()
-    producer.close()  # all were told
+    producer.close()  # all errors were already retrieved
     assert [record.value for record in cluster.topic("latest")[0].read()] == [b"again"]
 
 
-def test_neighbours_nobody_asked_about_come_out_of_flush(cluster: Cluster) -> None:
+def test_flush_reports_the_unretrieved_failures_of_a_rejected_batch(cluster: Cluster) -> None:
     cluster.create_topic("latest", config={"cleanup.policy": "compact"})
     producer = cluster.producer(linger_ms=60_000)
     sent = producer.send_many("latest", [(b"k", b"1"), (None, b"2"), (b"l", b"3")])
@@ -48,35 +48,37 @@ def test_neighbours_nobody_asked_about_come_out_of_flush(cluster: Cluster) -> No
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_interrupt_keeps_no_failure_from_being_told(cluster: Cluster, kind: type[BaseException]) -> None:
-    """Struck while it is told, by its future or by a flush, a failure is news still."""
+def test_interrupt_does_not_prevent_a_failure_from_being_reported(
+    cluster: Cluster, kind: type[BaseException]
+) -> None:
+    """A failure still counts as unreported if `result` or `flush` is interrupted while reporting it."""
     cluster.create_topic("latest", config={"cleanup.policy": "compact"})
     with cluster.producer(linger_ms=0) as producer:
-        struck, place = "", 0
-        while struck is not None:
-            place += 1
+        interrupted_in, point = "", 0
+        while interrupted_in is not None:
+            point += 1
             future = producer.send("latest", b"has no key")
             with contextlib.suppress(InvalidRecordError):
-                struck = None
-                struck = interrupted_at(place, future.result, kind)
-            with pytest.raises(DeliveryError) if struck else contextlib.nullcontext():
+                interrupted_in = None
+                interrupted_in = interrupted_at(point, future.result, kind)
+            with pytest.raises(DeliveryError) if interrupted_in else contextlib.nullcontext():
                 producer.flush()
-        assert place > 5
-        failed, struck, place = FailedBatches(), "", 0
-        while struck is not None:
-            place += 1
+        assert point > 5
+        failed, interrupted_in, point = FailedBatches(), "", 0
+        while interrupted_in is not None:
+            point += 1
             failed.add(future.batch)
-            future.batch.known_failures = None
+            future.batch.reported_failures = None
             with contextlib.suppress(DeliveryError):
-                struck = None
-                struck = interrupted_at(place, failed.raise_unknown, kind)
-            with pytest.raises(DeliveryError) if struck else contextlib.nullcontext():
-                failed.raise_unknown()
-        assert place > 5
+                interrupted_in = None
+                interrupted_in = interrupted_at(point, failed.raise_unreported, kind)
+            with pytest.raises(DeliveryError) if interrupted_in else contextlib.nullcontext():
+                failed.raise_unreported()
+        assert point > 5
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_what_a_caller_saw_when_its_record_failed_is_let_go(brokers: int) -> None:
+def test_failed_record_does_not_keep_the_callers_locals_alive(brokers: int) -> None:
     class Seen:
         pass
 
@@ -95,24 +97,24 @@ def test_what_a_caller_saw_when_its_record_failed_is_let_go(brokers: int) -> Non
             assert seen() is None
 
 
-def test_a_wrong_time_is_refused_by_send_and_costs_no_other_record(cluster: Cluster) -> None:
+def test_send_rejects_an_out_of_range_timestamp_without_failing_other_records(cluster: Cluster) -> None:
     topic = cluster.create_topic("timed", config={"message.timestamp.before.max.ms": 1000})
     now_ms = time.time_ns() // 1_000_000
     with cluster.producer(linger_ms=60_000) as producer:
         producer.send("timed", b"before")
-        for wrong, where in ((now_ms + 7_200_000, "ahead of"), (1, "before")):
+        for wrong, where in ((now_ms + 7_200_000, "future"), (1, "past")):
             with pytest.raises(
-                InvalidTimestampError, match=f"topic 'timed': timestamp {wrong} is .* {where} now"
+                InvalidTimestampError, match=f"topic 'timed': timestamp {wrong} is .* in the {where}"
             ):
                 producer.send("timed", b"x", timestamp=wrong)
         producer.send("timed", b"after", timestamp=now_ms)
     assert [record.value for record in topic[0].read()] == [b"before", b"after"]
     topic.alter_config({"message.timestamp.type": "LogAppendTime"})
     with cluster.producer() as producer:
-        producer.send("timed", b"x", timestamp=1).result()  # the broker's clock counts
+        producer.send("timed", b"x", timestamp=1).result()  # the broker's timestamp is used
 
 
-def test_attach_makes_no_circle() -> None:
+def test_attach_creates_no_exception_cycle() -> None:
     first, second = KeyError("a"), ValueError("b")
     second.__context__ = first
     attach(first, second)

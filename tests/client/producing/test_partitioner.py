@@ -1,4 +1,4 @@
-"""streamlog.client.producing.partitioner: placement bit for bit, bounds, and the sticky rule."""
+"""Tests for the partitioners: exact hash compatibility, bounds and sticky partitioning."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from streamlog.testing import Simulation
 
 NAMES = ["crc32", "murmur2", "sticky", "round_robin"]
 
-# Rows 2 to 7 are Kafka's UtilsTest.java.
+# Rows 2 to 7 come from Kafka's UtilsTest.java.
 MURMUR2 = [
     (b"", 275646681),
     (b"21", -973932308),
@@ -45,7 +45,7 @@ def partitioner(name: object, seed: int = 1, topic: str = "t") -> Partitioner:
 
 
 @pytest.mark.parametrize(("key", "expected"), MURMUR2)
-def test_murmur2_is_the_java_clients(key: bytes, expected: int) -> None:
+def test_murmur2_matches_the_java_client(key: bytes, expected: int) -> None:
     assert murmur2(key) == expected
     assert murmur2(key) == expected  # the second comes from the cache
 
@@ -65,16 +65,18 @@ def test_crc32_placement() -> None:
     assert default.assign([b"123456789", b""], 1000) == [0xCBF43926 % 1000, 0]
 
 
-@pytest.mark.parametrize(("ours", "theirs"), [("crc32", "consistent_random"), ("murmur2", "murmur2_random")])
-def test_keyed_placement_is_librdkafkas(ours: str, theirs: str) -> None:
-    """The claim of the docs, asked of the client that people come from."""
+@pytest.mark.parametrize(
+    ("local_name", "librdkafka_name"), [("crc32", "consistent_random"), ("murmur2", "murmur2_random")]
+)
+def test_keyed_placement_matches_librdkafka(local_name: str, librdkafka_name: str) -> None:
+    """Check the documented compatibility against confluent-kafka itself."""
     confluent_kafka = pytest.importorskip("confluent_kafka")
     placed: dict[bytes, int] = {}
     producer = confluent_kafka.Producer(
         {
             "bootstrap.servers": "ignored:1",
             "test.mock.num.brokers": 1,
-            "partitioner": theirs,
+            "partitioner": librdkafka_name,
             "linger.ms": 0,
             "log_level": 0,
         }
@@ -89,22 +91,24 @@ def test_keyed_placement_is_librdkafkas(ours: str, theirs: str) -> None:
     assert producer.flush(10) == 0
     partition_count = len(producer.list_topics("t", timeout=10).topics["t"].partitions)
     assert partition_count > 1
-    assert [placed[key] for key in keys] == partitioner(ours).assign(keys, partition_count)
+    assert [placed[key] for key in keys] == partitioner(local_name).assign(keys, partition_count)
 
 
 keys_lists = st.lists(st.none() | st.binary(max_size=40), max_size=30)
 
 
 @given(keys_lists, st.integers(1, 12), st.sampled_from(NAMES), st.integers(0, 3))
-def test_many_is_one_by_one_and_in_bounds(keys: list[bytes | None], count: int, name: str, seed: int) -> None:
-    at_once = partitioner(name, seed).assign(keys, count)
+def test_assign_matches_repeated_single_calls_and_stays_in_bounds(
+    keys: list[bytes | None], count: int, name: str, seed: int
+) -> None:
+    in_bulk = partitioner(name, seed).assign(keys, count)
     single = partitioner(name, seed)
-    assert at_once == [single.one(key, count) for key in keys]
-    assert all(0 <= partition < count for partition in at_once)
+    assert in_bulk == [single.one(key, count) for key in keys]
+    assert all(0 <= partition < count for partition in in_bulk)
 
 
 @given(st.binary(max_size=100), st.integers(1, 50))
-def test_a_keys_partition_is_a_function_of_its_bytes(key: bytes, count: int) -> None:
+def test_partition_depends_only_on_the_key_bytes(key: bytes, count: int) -> None:
     assert (
         partitioner("crc32", 1).one(key, count)
         == partitioner("crc32", 2).one(key, count)
@@ -120,7 +124,7 @@ def test_keyless_records_stay_together_until_the_batch_is_closed(name: str) -> N
     for _ in range(200):
         chosen = sticky.one(None, 4)
         assert sticky.assign([None] * 5, 4) == [chosen] * 5
-        sticky.on_batch_closed((chosen + 1) % 4)  # another partition's batch moves nothing
+        sticky.on_batch_closed((chosen + 1) % 4)  # closing another partition's batch has no effect
         assert sticky.one(None, 4) == chosen
         sticky.on_batch_closed(chosen)
         assert sticky.one(None, 4) != chosen
@@ -141,12 +145,12 @@ def test_sticky_choice_follows_the_seed() -> None:
     assert walk(7) != walk(8)
 
 
-def test_sticky_ignores_keys_as_partitioner_ignore_keys_does() -> None:
+def test_sticky_ignores_keys_like_kafkas_partitioner_ignore_keys() -> None:
     sticky = partitioner("sticky")
     assert len(set(sticky.assign([b"a", b"b", None, b"c"], 100))) == 1
 
 
-def test_sticky_with_one_partition_and_with_a_topic_that_came_back_smaller() -> None:
+def test_sticky_handles_one_partition_and_a_reduced_partition_count() -> None:
     sticky = partitioner("crc32")
     assert sticky.one(None, 1) == 0
     sticky.on_batch_closed(0)
@@ -157,7 +161,7 @@ def test_sticky_with_one_partition_and_with_a_topic_that_came_back_smaller() -> 
         assert 0 <= sticky.one(None, 2) < 2
 
 
-def test_round_robin_takes_turns_whatever_the_key() -> None:
+def test_round_robin_ignores_keys() -> None:
     turns = partitioner("round_robin")
     assert turns.assign([b"a", b"a", None, b"b"], 3) == [0, 1, 2, 0]
     assert [turns.one(b"a", 3), turns.one(None, 3)] == [1, 2]
@@ -194,7 +198,7 @@ def always(result: Any) -> Any:
 
 
 @pytest.mark.parametrize("result", [-1, 3, 2**40, None, "1", 1.0, True])
-def test_a_callables_wrong_result_is_named(result: object) -> None:
+def test_invalid_result_of_a_custom_partitioner_is_named_in_the_error(result: object) -> None:
     wrong = partitioner(always(result), topic="orders")
     with pytest.raises(ConfigError, match=r"choose returned .* for topic 'orders'.*from 0 to 2") as caught:
         wrong.one(b"k", 3)
@@ -204,7 +208,7 @@ def test_a_callables_wrong_result_is_named(result: object) -> None:
         wrong.assign([b"k"], 3)
 
 
-def test_a_callables_own_error_reaches_the_sender() -> None:
+def test_custom_partitioner_exception_propagates() -> None:
     def fails(topic: str, key: bytes | None, value: bytes | None, partition_count: int) -> int:
         raise LookupError("no route")
 
@@ -213,14 +217,14 @@ def test_a_callables_own_error_reaches_the_sender() -> None:
 
 
 @pytest.mark.parametrize("spec", ["murmur3", "", None, 5, "CRC32"])
-def test_a_wrong_spec_says_what_is_allowed(spec: object) -> None:
+def test_invalid_partitioner_error_lists_the_allowed_values(spec: object) -> None:
     with pytest.raises(ConfigError, match='"crc32", "murmur2", "round_robin", "sticky"') as caught:
         partitioner(spec)
     assert caught.value.option == "partitioner"
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_records_that_may_go_anywhere_go_where_there_is_a_leader(name: str) -> None:
+def test_keyless_records_avoid_leaderless_partitions(name: str) -> None:
     chooser = create_partitioner(name, "t", random.Random(1), [1, 2])
     placed = []
     for _ in range(20):
@@ -235,8 +239,8 @@ def test_records_that_may_go_anywhere_go_where_there_is_a_leader(name: str) -> N
 @pytest.mark.parametrize("name", ["crc32", "murmur2"])
 def test_keys_stay_in_their_partition_while_it_has_no_leader(name: str) -> None:
     keys = [b"%d" % number for number in range(50)]
-    usual, troubled = partitioner(name), create_partitioner(name, "t", random.Random(1), [1, 2])
-    assert usual.assign(keys, 4) == troubled.assign(keys, 4)
+    healthy, troubled = partitioner(name), create_partitioner(name, "t", random.Random(1), [1, 2])
+    assert healthy.assign(keys, 4) == troubled.assign(keys, 4)
 
 
 def test_no_record_without_a_key_waits_for_a_broker_that_is_down() -> None:

@@ -1,4 +1,4 @@
-"""The producer from the user's side: sending, placing, stamping, refusing."""
+"""Tests for the public producer API: sending, partitioning, timestamps and validation."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 import streamlog
 from streamlog import Cluster, Record, RecordMetadata, Topic
+from streamlog.client.producing.producer import backend_of
 from streamlog.errors import (
     BufferExhaustedError,
     ClosedError,
@@ -31,7 +32,7 @@ def values(topic: Topic, partition: int = 0) -> list[bytes | None]:
     return [record.value for record in topic[partition].read(max_records=1_000_000)]
 
 
-# -- what is sent is what is read --------------------------------------------------------------------------
+# -- round trips -------------------------------------------------------------------------------------------
 
 
 def test_every_field_arrives(cluster: Cluster, orders: Topic) -> None:
@@ -52,7 +53,7 @@ def test_a_producer_stamps_with_its_own_clock(cluster: Cluster, single: Topic) -
     assert single[0].read()[0].timestamp == stamped
 
 
-def test_log_append_time_replaces_the_producers(cluster: Cluster) -> None:
+def test_log_append_time_replaces_the_producer_timestamp(cluster: Cluster) -> None:
     topic = cluster.create_topic("t", config={"message.timestamp.type": "LogAppendTime"})
     before = time.time_ns() // 1_000_000
     with cluster.producer() as producer:
@@ -78,7 +79,7 @@ def test_log_append_time_on_a_compacted_topic(cluster: Cluster) -> None:
     ]
 
 
-def test_tombstones_empty_values_and_empty_keys_are_three_things(cluster: Cluster, single: Topic) -> None:
+def test_tombstones_empty_values_and_empty_keys_are_distinct(cluster: Cluster, single: Topic) -> None:
     sent = [(b"k", None), (b"k", b""), (b"", b"v"), (None, b"v"), (None, None)]
     with cluster.producer() as producer:
         for key, value in sent:
@@ -87,7 +88,7 @@ def test_tombstones_empty_values_and_empty_keys_are_three_things(cluster: Cluste
     assert [(record.key, record.value) for record in single[0].read()] == sent * 2
 
 
-def test_other_buffers_are_copied(cluster: Cluster, single: Topic) -> None:
+def test_mutable_buffers_are_copied(cluster: Cluster, single: Topic) -> None:
     buffer = bytearray(b"abc")
     with cluster.producer() as producer:
         producer.send("single", memoryview(buffer), key=buffer, headers={"h": buffer})  # type: ignore[arg-type]
@@ -96,7 +97,7 @@ def test_other_buffers_are_copied(cluster: Cluster, single: Topic) -> None:
     assert (record.key, record.value, record.headers) == (b"abc", b"abc", (("h", b"abc"),))
 
 
-def test_headers_of_some_records_of_a_batch(cluster: Cluster, single: Topic) -> None:
+def test_batch_can_mix_records_with_and_without_headers(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send("single", b"0")
         producer.send("single", b"1", headers=[("a", b"1")])
@@ -139,7 +140,7 @@ def test_send_many_takes_pairs_and_records(cluster: Cluster, orders: Topic) -> N
     assert (record.value, record.timestamp, record.headers) == (b"record", 9, (("h", b"1"),))
 
 
-def test_send_many_takes_any_iterable_and_none_at_all(cluster: Cluster, single: Topic) -> None:
+def test_send_many_accepts_any_iterable_including_an_empty_one(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer:
         assert len(producer.send_many("single", ((None, b"%d" % i) for i in range(5)))) == 5
         assert list(producer.send_many("single", [])) == [] == producer.send_many("single", []).result()
@@ -169,13 +170,13 @@ def test_the_futures_of_send_many_are_in_the_order_of_the_items(
 @pytest.mark.parametrize(
     "items", [[b"x"], [(b"k",)], [(b"a", b"b", b"c")], ["kv"], [None], {"kv": 1}, [(b"k", 7)], [(7, b"v")]]
 )
-def test_what_is_no_item(cluster: Cluster, single: Topic, items: object) -> None:
+def test_send_many_rejects_invalid_items(cluster: Cluster, single: Topic, items: object) -> None:
     with cluster.producer() as producer, pytest.raises(SerializationError):
         producer.send_many("single", items)  # type: ignore[arg-type]
     assert values(single) == []
 
 
-# -- placing -----------------------------------------------------------------------------------------------
+# -- partitioning ------------------------------------------------------------------------------------------
 
 
 def test_equal_keys_stay_together_however_they_are_sent(cluster: Cluster) -> None:
@@ -184,12 +185,12 @@ def test_equal_keys_stay_together_however_they_are_sent(cluster: Cluster) -> Non
         producer.send_many("t", [(b"%d" % (i % 50), b"many") for i in range(500)])
         for i in range(500):
             producer.send("t", b"one", key=b"%d" % (i % 50))
-    places: dict[bytes | None, set[int]] = {}
+    partitions_of: dict[bytes | None, set[int]] = {}
     for number in range(7):
         for record in topic[number].read(max_records=9999):
-            places.setdefault(record.key, set()).add(number)
-    assert len(places) == 50 and all(len(numbers) == 1 for numbers in places.values())
-    assert len(set.union(*places.values())) == 7
+            partitions_of.setdefault(record.key, set()).add(number)
+    assert len(partitions_of) == 50 and all(len(numbers) == 1 for numbers in partitions_of.values())
+    assert len(set.union(*partitions_of.values())) == 7
 
 
 def test_records_without_a_key_stay_together_for_a_batch_and_reach_all_partitions(cluster: Cluster) -> None:
@@ -212,7 +213,7 @@ def test_one_big_send_many_without_keys_reaches_all_partitions(cluster: Cluster)
 
 
 @pytest.mark.parametrize("partitioner", ["murmur2", "round_robin", "sticky", "crc32"])
-def test_every_partitioner_places_singles_and_many(cluster: Cluster, partitioner: str) -> None:
+def test_every_partitioner_works_with_send_and_send_many(cluster: Cluster, partitioner: str) -> None:
     topic = cluster.create_topic("t", partitions=3)
     with cluster.producer(partitioner=partitioner) as producer:
         for i in range(30):
@@ -236,17 +237,17 @@ def test_unknown_partitions(cluster: Cluster, orders: Topic, partition: int) -> 
 
 
 @pytest.mark.parametrize("partition", ["0", 0.0, True, b"0", [0]])
-def test_what_is_no_partition(cluster: Cluster, orders: Topic, partition: object) -> None:
+def test_non_integer_partition_is_rejected(cluster: Cluster, orders: Topic, partition: object) -> None:
     with cluster.producer() as producer, pytest.raises(ConfigError) as caught:
         producer.send("orders", b"x", partition=partition)  # type: ignore[arg-type]
     assert caught.value.option == "partition"
 
 
-# -- refusing ----------------------------------------------------------------------------------------------
+# -- validation --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("topic", ["", "a b", "x" * 250, "..", 7, None, b"orders", ["orders"]])
-def test_impossible_topic_names(cluster: Cluster, orders: Topic, topic: object) -> None:
+def test_invalid_topic_names_are_rejected(cluster: Cluster, orders: Topic, topic: object) -> None:
     with cluster.producer() as producer:
         with pytest.raises(InvalidTopicError) as caught:
             producer.send(topic, b"x")  # type: ignore[arg-type]
@@ -255,14 +256,16 @@ def test_impossible_topic_names(cluster: Cluster, orders: Topic, topic: object) 
     assert caught.value.code == 17
 
 
-def test_internal_topics_are_refused(cluster: Cluster, single: Topic) -> None:
+def test_sending_to_internal_topics_is_rejected(cluster: Cluster, single: Topic) -> None:
     cluster.consumer_group("g", ["single"]).reset_offsets("earliest")
     with cluster.producer() as producer, pytest.raises(InvalidTopicError):
         producer.send("__consumer_offsets", b"x").result()
 
 
 @pytest.mark.parametrize("wrong", ["text", 7, 1.5, {"a": 1}, object()])
-def test_without_serializers_only_bytes_and_none(cluster: Cluster, single: Topic, wrong: object) -> None:
+def test_only_bytes_and_none_are_accepted_without_a_serializer(
+    cluster: Cluster, single: Topic, wrong: object
+) -> None:
     with cluster.producer() as producer:
         with pytest.raises(SerializationError, match="value_serializer"):
             producer.send("single", wrong)
@@ -275,7 +278,7 @@ def test_without_serializers_only_bytes_and_none(cluster: Cluster, single: Topic
     "headers",
     ["ab", b"ab", 7, [("a",)], [("a", "b")], [(b"a", b"b")], [("a", b"b", b"c")], ["ab"], [("\ud800", b"x")]],
 )
-def test_what_are_no_headers(cluster: Cluster, single: Topic, headers: object) -> None:
+def test_invalid_headers_are_rejected(cluster: Cluster, single: Topic, headers: object) -> None:
     with cluster.producer() as producer:
         with pytest.raises(SerializationError):
             producer.send("single", b"x", headers=headers)  # type: ignore[arg-type]
@@ -284,7 +287,7 @@ def test_what_are_no_headers(cluster: Cluster, single: Topic, headers: object) -
 
 
 @pytest.mark.parametrize("timestamp", [-1, "1", 1.0, True, 2**63])
-def test_what_is_no_timestamp(cluster: Cluster, single: Topic, timestamp: object) -> None:
+def test_invalid_timestamps_are_rejected(cluster: Cluster, single: Topic, timestamp: object) -> None:
     with cluster.producer() as producer, pytest.raises(InvalidTimestampError) as caught:
         producer.send("single", b"x", timestamp=timestamp)  # type: ignore[arg-type]
     assert caught.value.timestamp == timestamp
@@ -308,7 +311,7 @@ def test_oversized_records(cluster: Cluster, single: Topic) -> None:
                 call()
             assert (caught.value.topic, caught.value.allowed_bytes) == ("single", 1000)
             assert caught.value.size_bytes > 1000
-            assert "raise it and the topic's max.message.bytes" in str(caught.value)
+            assert "increase that option and the topic's max.message.bytes" in str(caught.value)
     assert values(single) == []
 
 
@@ -322,10 +325,10 @@ def test_a_null_key_on_a_compacted_topic(cluster: Cluster) -> None:
     assert values(topic) == [b"fine"]
 
 
-# -- batches and the topic's own limit ---------------------------------------------------------------------
+# -- batches and the topic's size limit --------------------------------------------------------------------
 
 
-def test_a_large_record_does_not_take_small_ones_down(cluster: Cluster, single: Topic) -> None:
+def test_large_record_does_not_cause_small_ones_to_fail(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         for _ in range(1000):
             producer.send("single", b"s" * 100)
@@ -364,7 +367,7 @@ def test_only_the_record_that_is_too_large_for_the_topic_fails(cluster: Cluster)
     assert [len(value or b"") for value in values(topic)] == [10, 20, 30, 40]
 
 
-def test_a_batch_goes_when_it_is_full(cluster: Cluster, single: Topic) -> None:
+def test_batch_is_sent_when_it_is_full(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=60_000, batch_size=1000) as producer:
         futures = [producer.send("single", b"x" * 92) for _ in range(10)]
         assert futures[0].done() and single[0].high_watermark == 10
@@ -372,7 +375,7 @@ def test_a_batch_goes_when_it_is_full(cluster: Cluster, single: Topic) -> None:
 
 
 @pytest.mark.parametrize("options", [{"linger_ms": 0}, {"batch_size": 0}, {"batch_size": 1}])
-def test_without_lingering_each_record_goes_at_once(
+def test_each_record_is_sent_immediately_without_lingering(
     cluster: Cluster, single: Topic, options: dict[str, int]
 ) -> None:
     with cluster.producer(**options) as producer:
@@ -383,13 +386,13 @@ def test_without_lingering_each_record_goes_at_once(
         assert single[0].high_watermark == 7
 
 
-def test_lingering_ends_by_itself(cluster: Cluster, single: Topic) -> None:
+def test_batch_is_sent_when_linger_ms_expires(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=20) as producer:
         arrived = threading.Event()
         producer.send("single", b"x").add_done_callback(lambda _: arrived.set())
         assert arrived.wait(60)
         arrived.clear()
-        producer.send("single", b"y").add_done_callback(lambda _: arrived.set())  # the thread sleeps by now
+        producer.send("single", b"y").add_done_callback(lambda _: arrived.set())  # its thread is idle now
         assert arrived.wait(60)
     assert values(single) == [b"x", b"y"]
 
@@ -412,9 +415,7 @@ def test_acks(cluster: Cluster, single: Topic, acks: object) -> None:
 # -- the buffer --------------------------------------------------------------------------------------------
 
 
-def test_a_full_buffer_blocks_and_then_refuses_the_record_it_did_not_take(
-    cluster: Cluster, single: Topic
-) -> None:
+def test_full_buffer_blocks_and_then_rejects_the_record(cluster: Cluster, single: Topic) -> None:
     with (
         cluster.producer(buffer_memory=3000, max_block_ms=30, batch_size=1000) as producer,
         busy_broker(cluster) as release,
@@ -433,7 +434,7 @@ def test_a_full_buffer_blocks_and_then_refuses_the_record_it_did_not_take(
         assert 6 <= taken <= 8
 
 
-def test_flush_and_result_time_out_and_may_be_asked_again(cluster: Cluster, single: Topic) -> None:
+def test_flush_and_result_time_out_and_can_be_retried(cluster: Cluster, single: Topic) -> None:
     with cluster.producer() as producer, busy_broker(cluster) as release:
         future = producer.send("single", b"x")
         with pytest.raises(StreamlogTimeoutError):
@@ -450,7 +451,7 @@ def test_flush_and_result_time_out_and_may_be_asked_again(cluster: Cluster, sing
 # -- topics that change ------------------------------------------------------------------------------------
 
 
-def test_a_topic_that_grows_is_used_at_once(cluster: Cluster, orders: Topic) -> None:
+def test_added_partitions_are_used_immediately(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send_many("orders", [(b"%d" % i, b"before") for i in range(50)])
         orders.add_partitions(6)
@@ -461,7 +462,7 @@ def test_a_topic_that_grows_is_used_at_once(cluster: Cluster, orders: Topic) -> 
     assert all(partition.high_watermark > 0 for partition in orders)
 
 
-def test_a_topic_deleted_under_the_producer(cluster: Cluster, orders: Topic) -> None:
+def test_sends_fail_after_the_topic_is_deleted(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         future = producer.send("orders", b"x")
         orders.delete()
@@ -470,7 +471,7 @@ def test_a_topic_deleted_under_the_producer(cluster: Cluster, orders: Topic) -> 
         assert isinstance(future.exception(), UnknownTopicOrPartitionError)
 
 
-def test_a_topic_made_anew_with_fewer_partitions(cluster: Cluster, orders: Topic) -> None:
+def test_producer_adapts_to_a_topic_recreated_with_fewer_partitions(cluster: Cluster, orders: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send("orders", b"zero", partition=0)
         lost = producer.send("orders", b"one", partition=1)
@@ -483,7 +484,7 @@ def test_a_topic_made_anew_with_fewer_partitions(cluster: Cluster, orders: Topic
     assert b"new" in values(again)
 
 
-def test_options_that_change_are_followed(cluster: Cluster, single: Topic) -> None:
+def test_topic_config_changes_take_effect(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send("single", b"no key").result()
         single.alter_config({"cleanup.policy": "compact"})
@@ -494,7 +495,7 @@ def test_options_that_change_are_followed(cluster: Cluster, single: Topic) -> No
 
 
 @pytest.mark.parametrize("kind", ["send", "send_many", "acked"])
-def test_eight_threads_lose_double_and_reorder_nothing(cluster: Cluster, kind: str) -> None:
+def test_eight_threads_do_not_lose_duplicate_or_reorder_records(cluster: Cluster, kind: str) -> None:
     topic = cluster.create_topic("t", partitions=3)
     each = {"send": 4000, "send_many": 6000, "acked": 150}[kind]
     failures: list[BaseException] = []
@@ -529,7 +530,7 @@ def test_eight_threads_lose_double_and_reorder_nothing(cluster: Cluster, kind: s
     assert len(seen) == 8 * each and set(seen.values()) == {1}
 
 
-def test_threads_that_meet_a_topic_at_once_lose_nothing(cluster: Cluster) -> None:
+def test_concurrent_first_sends_to_a_topic_lose_nothing(cluster: Cluster) -> None:
     for attempt in range(30):
         name = f"t{attempt}"
         topic = cluster.create_topic(name)
@@ -547,6 +548,19 @@ def test_threads_that_meet_a_topic_at_once_lose_nothing(cluster: Cluster) -> Non
             for thread in threads:
                 thread.join()
         assert topic[0].high_watermark == 40
+
+
+def test_slow_thread_does_not_replace_a_topic_buffer_with_an_outdated_one(cluster: Cluster) -> None:
+    topic = cluster.create_topic("t")
+    with cluster.producer() as producer:
+        accumulator = backend_of(producer)
+        outdated = accumulator._new_buffer(accumulator._images["t"])
+        topic.add_partitions(5)
+        current = accumulator.buffer_of("t")
+        accumulator._installed(outdated)
+        topic.add_partitions(6)
+        # Another thread chose partition 4 while `current` was up to date, and appends only now.
+        assert accumulator.append(current, 4, None, b"v", (), 1_000, 100).result().partition == 4
 
 
 def test_a_topic_that_keeps_growing_under_eight_threads_loses_nothing(cluster: Cluster) -> None:
@@ -572,15 +586,15 @@ def test_a_topic_that_keeps_growing_under_eight_threads_loses_nothing(cluster: C
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_interrupted_close_goes_on_at_the_next(
+def test_interrupted_close_is_completed_by_the_next_close(
     cluster: Cluster, single: Topic, kind: type[BaseException]
 ) -> None:
-    def closed(place: int) -> str | None:
+    def closed(point: int) -> str | None:
         producer = cluster.producer(linger_ms=60_000)
         for _ in range(3):
             producer.send("single", b"lingers")
         before = single[0].log_end_offset
-        where = interrupted_at(place, producer.close, kind)
+        where = interrupted_at(point, producer.close, kind)
         producer.close()
         assert single[0].log_end_offset == before + 3, where
         with pytest.raises(ClosedError):
@@ -588,13 +602,13 @@ def test_an_interrupted_close_goes_on_at_the_next(
         return where
 
     cluster.producer().close()
-    place, count = 1, 0
-    while closed(place):
-        place, count = place + 7, count + 1
+    point, count = 1, 0
+    while closed(point):
+        point, count = point + 7, count + 1
     assert count > 20
 
 
-def test_close_while_others_send_loses_nothing_that_was_taken(cluster: Cluster, single: Topic) -> None:
+def test_close_during_concurrent_sends_loses_no_accepted_record(cluster: Cluster, single: Topic) -> None:
     for _ in range(20):
         before = single[0].high_watermark
         producer = cluster.producer(linger_ms=10_000)
@@ -633,7 +647,7 @@ def test_send_from_a_signal_handler_in_the_middle_of_send(cluster: Cluster, sing
 
     def handler(number: int, frame: object) -> None:
         nonlocal handled, busy
-        if not busy:  # a handler may itself be interrupted; the order of such two is nobody's
+        if not busy:  # handlers can nest, and their order would be undefined
             busy = True
             producer.send("single", b"handler %d" % handled, key=b"handler")
             handled += 1
@@ -663,7 +677,7 @@ def test_send_from_a_signal_handler_in_the_middle_of_send(cluster: Cluster, sing
     ]
 
 
-def test_repr_and_small_things(cluster: Cluster, orders: Topic) -> None:
+def test_repr_partitions_for_and_pending_records(cluster: Cluster, orders: Topic) -> None:
     producer = cluster.producer()
     assert "acks=all" in repr(producer)
     assert producer.partitions_for("orders") == [0, 1]

@@ -1,4 +1,4 @@
-"""Futures and what flush and leaving `with` report: nothing is ever dropped silently."""
+"""Tests that futures, `flush` and leaving a `with` block never drop a failure silently."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from streamlog.errors import ClosedError, DeliveryError, InvalidRecordError
 
 @pytest.fixture
 def compacted(cluster: Cluster) -> Topic:
-    """A topic whose broker refuses records without a key: the one failure that comes back late."""
+    """A compacted topic, for which a record without a key fails at the broker rather than in `send`."""
     return cluster.create_topic("compacted", config={"cleanup.policy": "compact"})
 
 
-# -- flush and leaving -------------------------------------------------------------------------------------
+# -- flush and close ---------------------------------------------------------------------------------------
 
 
-def test_flush_raises_what_nobody_read_once(cluster: Cluster, compacted: Topic) -> None:
+def test_flush_raises_unretrieved_failures_once(cluster: Cluster, compacted: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         for number in range(3):
             producer.send("compacted", b"%d" % number, headers=[("h", b"%d" % number)], timestamp=number)
@@ -36,7 +36,7 @@ def test_flush_raises_what_nobody_read_once(cluster: Cluster, compacted: Topic) 
             for number in range(3)
         ]
         assert "3 records" in str(error)
-        producer.flush()  # told once
+        producer.flush()  # the failures are reported only once
         producer.send("compacted", b"fine", key=b"k")
     assert pickle.loads(pickle.dumps(error)).count == 3
 
@@ -49,19 +49,19 @@ def test_every_failed_record_is_in_the_error(cluster: Cluster, compacted: Topic)
     assert sorted(int(record.value or b"") for record in caught.value.failed) == list(range(5000))
 
 
-def test_failures_that_were_read_are_not_told_again(cluster: Cluster, compacted: Topic) -> None:
+def test_retrieved_failures_are_not_reported_again(cluster: Cluster, compacted: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         by_result, by_exception, unread = (producer.send("compacted", b"%d" % number) for number in range(3))
         with pytest.raises(InvalidRecordError):
             by_result.result()
         assert isinstance(by_exception.exception(), InvalidRecordError)
-        assert unread.done()  # knowing that it is over is not knowing how
+        assert unread.done()  # done() does not count as retrieving the failure
         with pytest.raises(DeliveryError) as caught:
             producer.flush()
         assert [record.value for record in caught.value.failed] == [b"2"]
 
 
-def test_leaving_raises_too_and_closes(cluster: Cluster, compacted: Topic) -> None:
+def test_exit_raises_delivery_error_and_closes_the_producer(cluster: Cluster, compacted: Topic) -> None:
     with pytest.raises(DeliveryError), cluster.producer(linger_ms=10_000) as producer:
         producer.send("compacted", b"x")
     with pytest.raises(ClosedError):
@@ -69,7 +69,7 @@ def test_leaving_raises_too_and_closes(cluster: Cluster, compacted: Topic) -> No
     producer.close()
 
 
-def test_one_topics_failure_does_not_keep_the_others(
+def test_failure_in_one_topic_does_not_block_other_topics(
     cluster: Cluster, compacted: Topic, single: Topic
 ) -> None:
     with pytest.raises(DeliveryError) as caught, cluster.producer(linger_ms=10_000) as producer:
@@ -78,7 +78,9 @@ def test_one_topics_failure_does_not_keep_the_others(
     assert caught.value.count == 1 and single[0].high_watermark == 1
 
 
-def test_an_exception_in_flight_is_the_news_and_carries_ours(cluster: Cluster, compacted: Topic) -> None:
+def test_exception_in_flight_propagates_with_the_delivery_error_as_context(
+    cluster: Cluster, compacted: Topic
+) -> None:
     with pytest.raises(KeyError) as caught, cluster.producer(linger_ms=10_000) as producer:
         producer.send("compacted", b"x")
         raise KeyError("mine")
@@ -86,7 +88,9 @@ def test_an_exception_in_flight_is_the_news_and_carries_ours(cluster: Cluster, c
     assert caught.value.__context__.__context__ is not caught.value
 
 
-def test_an_exception_with_a_past_carries_ours_behind_it(cluster: Cluster, compacted: Topic) -> None:
+def test_delivery_error_is_appended_to_an_existing_exception_chain(
+    cluster: Cluster, compacted: Topic
+) -> None:
     with pytest.raises(KeyError) as caught, cluster.producer(linger_ms=10_000) as producer:
         producer.send("compacted", b"x")
         try:
@@ -106,14 +110,14 @@ def test_an_exception_in_flight_does_not_keep_records_from_being_sent(
     assert single[0].high_watermark == 1
 
 
-def test_failures_somebody_read_are_forgotten(cluster: Cluster, compacted: Topic) -> None:
+def test_retrieved_failures_are_not_retained(cluster: Cluster, compacted: Topic) -> None:
     with cluster.producer(linger_ms=0) as producer:
         for _ in range(500):
             assert producer.send("compacted", b"x").exception() is not None
         assert len(backend_of(producer).sender.failed) < 200
 
 
-def test_a_batch_that_cannot_be_sealed_fails_alone_and_is_told(
+def test_batch_that_cannot_be_sealed_fails_alone_and_is_reported(
     cluster: Cluster, orders: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from streamlog.client.producing import producer_batch
@@ -140,7 +144,7 @@ def test_a_batch_that_cannot_be_sealed_fails_alone_and_is_told(
 # -- futures -----------------------------------------------------------------------------------------------
 
 
-def test_result_sends_at_once(cluster: Cluster, single: Topic) -> None:
+def test_result_sends_the_batch_immediately(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=60_000) as producer:
         first, second = producer.send("single", b"x"), producer.send("single", b"y")
         assert not first.done() and "pending" in repr(first)
@@ -159,7 +163,9 @@ def test_futures_outlive_the_producer(cluster: Cluster, single: Topic, compacted
     assert called == [fine]
 
 
-def test_an_error_raised_often_does_not_grow(cluster: Cluster, compacted: Topic) -> None:
+def test_traceback_does_not_grow_when_an_error_is_raised_repeatedly(
+    cluster: Cluster, compacted: Topic
+) -> None:
     with cluster.producer() as producer:
         future = producer.send("compacted", b"x")
         depths = []
@@ -191,13 +197,13 @@ def test_several_callbacks_of_one_record(cluster: Cluster, single: Topic) -> Non
     assert called == ["first", "second", "late"]
 
 
-def test_a_callback_that_reads_the_failure_has_been_told(cluster: Cluster, compacted: Topic) -> None:
+def test_failure_retrieved_by_a_callback_is_not_reported_again(cluster: Cluster, compacted: Topic) -> None:
     errors: list[BaseException | None] = []
     with cluster.producer() as producer:
         future = producer.send("compacted", b"x")
-        told = threading.Event()
-        future.add_done_callback(lambda f: (errors.append(f.exception()), told.set()))
-        assert told.wait(60)
+        notified = threading.Event()
+        future.add_done_callback(lambda f: (errors.append(f.exception()), notified.set()))
+        assert notified.wait(60)
     assert isinstance(errors[0], InvalidRecordError)
 
 
@@ -238,7 +244,7 @@ def test_futures_are_awaitable(cluster: Cluster, single: Topic, compacted: Topic
         asyncio.run(asyncio.wait_for(main(producer), 20))
 
 
-def test_waiting_for_a_future_does_not_hold_up_the_loop(cluster: Cluster, single: Topic) -> None:
+def test_awaiting_a_future_does_not_block_the_loop(cluster: Cluster, single: Topic) -> None:
     ticks = 0
 
     async def main(producer: Producer) -> None:

@@ -1,4 +1,4 @@
-"""`send_columns`: whole columns go where single records would, and what is wrong is told before anything is sent."""
+"""Tests that `send_columns` partitions like `send` and validates its input before sending anything."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from streamlog import Cluster, Record, Topic
-from streamlog.client.cluster.internals import brokers_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import (
     ConfigError,
     IllegalStateError,
@@ -24,16 +24,16 @@ def records(topic: Topic) -> list[Record]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_columns_go_where_their_records_would(cluster: Cluster, seed: int) -> None:
-    chance = random.Random(seed)
+def test_columns_are_partitioned_like_individual_records(cluster: Cluster, seed: int) -> None:
+    rng = random.Random(seed)
     one, many = cluster.create_topic("one", partitions=3), cluster.create_topic("many", partitions=3)
-    count = chance.choice([1, 50, 3_500])
-    values: list[bytes | None] = [chance.choice([None, b"v" * chance.randrange(200)]) for _ in range(count)]
-    keys: list[bytes | None] = [b"k%d" % chance.randrange(40) for _ in range(count)]
-    timestamps: Any = chance.choice([1_000, [1_000 + chance.randrange(50) for _ in range(count)]])
-    headers: Any = chance.choice([None, [(("h", b"%d" % n),) if n % 5 == 0 else () for n in range(count)]])
-    partition = chance.choice([None, 1])
-    with cluster.producer(batch_size=chance.choice([1_000, 131_072])) as producer:
+    count = rng.choice([1, 50, 3_500])
+    values: list[bytes | None] = [rng.choice([None, b"v" * rng.randrange(200)]) for _ in range(count)]
+    keys: list[bytes | None] = [b"k%d" % rng.randrange(40) for _ in range(count)]
+    timestamps: Any = rng.choice([1_000, [1_000 + rng.randrange(50) for _ in range(count)]])
+    headers: Any = rng.choice([None, [(("h", b"%d" % n),) if n % 5 == 0 else () for n in range(count)]])
+    partition = rng.choice([None, 1])
+    with cluster.producer(batch_size=rng.choice([1_000, 131_072])) as producer:
         for index in range(count):
             producer.send(
                 "one",
@@ -46,18 +46,18 @@ def test_columns_go_where_their_records_would(cluster: Cluster, seed: int) -> No
         sent = producer.send_columns(
             "many", values, keys, timestamps=timestamps, headers=headers, partition=partition
         )
-        places = sent.result()
+        results = sent.result()
     assert [(r.partition, r.offset, r.timestamp, r.key, r.value, r.headers) for r in records(many)] == [
         (r.partition, r.offset, r.timestamp, r.key, r.value, r.headers) for r in records(one)
     ]
     found = {(record.partition, record.offset): record for record in records(many)}
-    assert [found[place.partition, place.offset].key for place in places] == keys
-    assert [place.timestamp for place in places] == [
-        found[place.partition, place.offset].timestamp for place in places
+    assert [found[metadata.partition, metadata.offset].key for metadata in results] == keys
+    assert [metadata.timestamp for metadata in results] == [
+        found[metadata.partition, metadata.offset].timestamp for metadata in results
     ]
 
 
-def test_without_keys_all_partitions_get_some_and_without_a_time_it_is_now(
+def test_keyless_columns_reach_all_partitions_and_default_to_the_current_time(
     cluster: Cluster, orders: Topic
 ) -> None:
     before = brokers_of(cluster).runtime.clock.wall_ms()
@@ -68,7 +68,7 @@ def test_without_keys_all_partitions_get_some_and_without_a_time_it_is_now(
     assert all(before <= record.timestamp <= before + 60_000 for record in records(orders))
 
 
-def test_they_come_behind_what_was_sent_before(cluster: Cluster, single: Topic) -> None:
+def test_columns_stay_in_order_with_single_sends(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send("single", b"1")
         producer.send_columns("single", [b"2", b"3"])
@@ -76,7 +76,7 @@ def test_they_come_behind_what_was_sent_before(cluster: Cluster, single: Topic) 
     assert [record.value for record in records(single)] == [b"1", b"2", b"3", b"4"]
 
 
-def test_the_callers_lists_are_the_callers(cluster: Cluster, single: Topic) -> None:
+def test_caller_can_modify_its_lists_after_sending(cluster: Cluster, single: Topic) -> None:
     values: list[Any] = [b"1", bytearray(b"2"), memoryview(b"3")]
     with cluster.producer(linger_ms=10_000) as producer:
         producer.send_columns("single", values)
@@ -86,17 +86,17 @@ def test_the_callers_lists_are_the_callers(cluster: Cluster, single: Topic) -> N
 
 
 WRONG: list[tuple[type[Exception], str, dict[str, Any]]] = [
-    (SerializationError, r"values\[1\] is str 'b'", {"values": [b"a", "b"]}),
-    (SerializationError, r"keys\[0\] is int 1", {"values": [b"a", b"b"], "keys": [1, b"k"]}),
+    (SerializationError, r"values\[1\]: .*, got str 'b'", {"values": [b"a", "b"]}),
+    (SerializationError, r"keys\[0\]: .*, got int 1", {"values": [b"a", b"b"], "keys": [1, b"k"]}),
     (SerializationError, "values=b'ab'", {"values": b"ab"}),
     (SerializationError, "values=None", {"values": None}),
     (ConfigError, "2 values and 1 keys", {"values": [b"a", b"b"], "keys": [b"k"]}),
     (ConfigError, "2 values and 3 timestamps", {"values": [b"a", b"b"], "timestamps": [1, 2, 3]}),
     (ConfigError, "2 values and 1 headers", {"values": [b"a", b"b"], "headers": [()]}),
-    (SerializationError, r"timestamps\[1\] is float", {"values": [b"a", b"b"], "timestamps": [1, 2.5]}),
+    (SerializationError, r"timestamps\[1\]: .*, got float", {"values": [b"a", b"b"], "timestamps": [1, 2.5]}),
     (InvalidTimestampError, "-1", {"values": [b"a", b"b"], "timestamps": [1, -1]}),
     (InvalidTimestampError, "True", {"values": [b"a"], "timestamps": True}),
-    (SerializationError, "a header is a pair", {"values": [b"a"], "headers": [[("h", 3)]]}),
+    (SerializationError, "a header must be a .* pair", {"values": [b"a"], "headers": [[("h", 3)]]}),
     (SerializationError, "headers=3", {"values": [b"a"], "headers": 3}),
     (UnknownTopicOrPartitionError, "no partition 9", {"values": [b"a"], "partition": 9}),
     (TypeError, "'key'", {"values": [b"a"], "key": [b"a"]}),
@@ -104,7 +104,7 @@ WRONG: list[tuple[type[Exception], str, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("error", "match", "arguments"), WRONG, ids=[match for _, match, _ in WRONG])
-def test_what_is_wrong_is_told_and_nothing_is_sent(
+def test_invalid_columns_raise_and_nothing_is_sent(
     cluster: Cluster, single: Topic, error: type[Exception], match: str, arguments: dict[str, Any]
 ) -> None:
     with cluster.producer() as producer:
@@ -122,7 +122,7 @@ def test_small_records_fill_their_batches(cluster: Cluster, single: Topic) -> No
         assert 20 <= len({id(future.batch) for future in sent}) <= 24
 
 
-def test_a_record_that_is_too_large_is_refused(cluster: Cluster, single: Topic) -> None:
+def test_oversized_record_is_rejected(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(max_request_size=1_000) as producer:
         with pytest.raises(RecordTooLargeError):
             producer.send_columns("single", [b"x" * 1_001, b"y"])
@@ -130,7 +130,7 @@ def test_a_record_that_is_too_large_is_refused(cluster: Cluster, single: Topic) 
     assert single[0].high_watermark == 5
 
 
-def test_large_records_travel_in_batches_the_topic_takes(cluster: Cluster) -> None:
+def test_large_records_are_split_into_batches_within_the_topic_limit(cluster: Cluster) -> None:
     topic = cluster.create_topic("small", config={"max.message.bytes": 5_000})
     values: list[bytes | None] = [b"%d" % number * 300 for number in range(100)]
     with cluster.producer() as producer:
@@ -138,7 +138,7 @@ def test_large_records_travel_in_batches_the_topic_takes(cluster: Cluster) -> No
     assert [record.value for record in records(topic)] == values
 
 
-def test_a_transaction_holds_them_or_none(cluster: Cluster, single: Topic) -> None:
+def test_columns_in_a_transaction_are_atomic(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(transactional_id="t") as producer:
         with pytest.raises(IllegalStateError):
             producer.send_columns("single", [b"a"])

@@ -1,4 +1,4 @@
-"""Sorting records into batches: whole columns in, parts out. What is no record is refused before."""
+"""Tests for validating records and splitting columns into batches by partition and size."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streamlog import Cluster
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.client.producing.buffer_pool import Gate
+from streamlog.backends.local.admin import brokers_of
 from streamlog.client.producing.checks import check_headers, split_items
+from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, of_each, record_sizes
 from streamlog.client.producing.topic_buffer import TopicBuffer, by_partition
 from streamlog.config import ProducerConfig, TopicConfig
@@ -33,38 +33,38 @@ def test_pairs_become_columns() -> None:
     assert split_items([]) == ([], [], True)
 
 
-def test_a_tuple_of_another_length_is_shown() -> None:
-    with pytest.raises(SerializationError, match="tuple of 3"):
+def test_wrong_tuple_length_is_named_in_the_error() -> None:
+    with pytest.raises(SerializationError, match="tuple of length 3"):
         split_items([(b"a", b"1"), (b"a", b"b", b"c")])
 
 
 @given(st.lists(st.integers(0, 400), min_size=1, max_size=60), st.integers(0, 1500))
-def test_a_piece_takes_what_fits_and_at_least_one(sizes: list[int], room: int) -> None:
+def test_a_piece_takes_what_fits_and_at_least_one(sizes: list[int], capacity: int) -> None:
     records = Outgoing([None] * len(sizes), [b"x" * size for size in sizes], list(range(len(sizes))))
     seen: list[int] = []
-    for piece, piece_bytes in records.pieces(records.size_bytes(), room):
+    for piece, piece_bytes in records.pieces(records.size_bytes(), capacity):
         count, start = len(piece.values), len(seen)
         assert piece_bytes == piece.size_bytes() == sum(sizes[start : start + count]) + 8 * count
-        assert piece_bytes <= room or count == 1, "took more than fits"
+        assert piece_bytes <= capacity or count == 1, "took more than fits"
         end = start + count
-        left_out = end < len(sizes) and piece_bytes + sizes[end] + RECORD_OVERHEAD_BYTES <= room
+        left_out = end < len(sizes) and piece_bytes + sizes[end] + RECORD_OVERHEAD_BYTES <= capacity
         assert not left_out, "left out what fits"
         seen += piece.timestamps  # type: ignore[operator]
     assert seen == list(range(len(sizes)))
 
 
 @given(st.lists(st.tuples(st.none() | st.binary(max_size=9), st.none() | st.binary(max_size=9)), min_size=1))
-def test_what_a_record_takes_is_told_also_where_keys_or_values_are_missing(
+def test_record_sizes_handles_null_keys_and_values(
     pairs: list[tuple[bytes | None, bytes | None]],
 ) -> None:
     keys, values = [key for key, _ in pairs], [value for _, value in pairs]
-    told = record_sizes(keys, values)
-    assert told == [RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"") for key, value in pairs]
-    assert told == [record_sizes([key], [value])[0] for key, value in pairs]
+    estimated = record_sizes(keys, values)
+    assert estimated == [RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"") for key, value in pairs]
+    assert estimated == [record_sizes([key], [value])[0] for key, value in pairs]
 
 
 @given(st.lists(st.one_of(st.none(), st.binary(max_size=3)), min_size=1, max_size=80), st.integers(1, 40))
-def test_gathering_keeps_every_record_and_its_order(keys: list[bytes | None], partitions: int) -> None:
+def test_grouping_by_partition_keeps_every_record_in_order(keys: list[bytes | None], partitions: int) -> None:
     import streamlog
 
     with streamlog.open(":memory:gathering") as cluster:
@@ -85,7 +85,7 @@ def test_gathering_keeps_every_record_and_its_order(keys: list[bytes | None], pa
         assert {crc32(key) % partitions for key in part.keys if key is not None} <= {partition}
 
 
-def test_batches_stay_below_half_of_what_the_topic_takes(cluster: Cluster) -> None:
+def test_batch_size_is_capped_well_below_the_topic_limit(cluster: Cluster) -> None:
     buffer = buffer_of(cluster, 1, batch_size=10_000_000)
     assert buffer.batch_bytes + buffer.large_bytes < 1_048_588 * 0.7
     assert buffer_of.__defaults__ is None and buffer.batch_bytes < 10_000_000
@@ -104,9 +104,9 @@ def test_headers_become_a_tuple_of_pairs() -> None:
     assert check_headers(iter(())) == ()
 
 
-def test_neighbours_with_the_same_headers_are_looked_at_once() -> None:
-    asked = []
+def test_consecutive_identical_headers_are_checked_once() -> None:
+    calls = []
     one, other = [("file", b"a")], [("file", b"a")]
-    found = of_each(lambda headers: asked.append(headers) or len(asked), [one, one, other, one])
+    found = of_each(lambda headers: calls.append(headers) or len(calls), [one, one, other, one])
     assert list(found) == [1, 1, 2, 3]
-    assert [id(headers) for headers in asked] == [id(one), id(other), id(one)]
+    assert [id(headers) for headers in calls] == [id(one), id(other), id(one)]

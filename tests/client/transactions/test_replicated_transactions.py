@@ -1,4 +1,4 @@
-"""Transactions of a replicated cluster: all or none, whatever happens to its brokers, and read as soon as committed."""
+"""Tests that replicated transactions are atomic under broker faults and visible as soon as they commit."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.coordinators.coordinator_client import call
+from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.local.transaction_manager import hold_offsets
 from streamlog.broker.requests.api import InitProducerId, TransactionRequest
-from streamlog.client.cluster.internals import brokers_of
-from streamlog.client.transactions.transaction_manager import hold_offsets
+from streamlog.cluster.coordinator_client import call
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.errors import (
     ClosedError,
@@ -46,7 +46,7 @@ def read(cluster: Any, level: str = "read_committed") -> list[bytes]:
 
 
 @SEEDS
-def test_what_was_committed_is_read_at_once_and_what_was_aborted_never(seed: int) -> None:
+def test_committed_records_are_visible_immediately_and_aborted_ones_never(seed: int) -> None:
     with opened(seed) as (cluster, _), cluster.producer(transactional_id="t") as producer:
         committed: list[bytes] = []
         for number in range(6):
@@ -66,7 +66,7 @@ def test_what_was_committed_is_read_at_once_and_what_was_aborted_never(seed: int
 
 
 @SEEDS
-def test_one_that_comes_later_fences_and_aborts_the_one_before(seed: int) -> None:
+def test_newer_producer_fences_the_older_one_and_aborts_its_transaction(seed: int) -> None:
     with opened(seed) as (cluster, _):
         old = cluster.producer(transactional_id="t")
         transaction = old.transaction().__enter__()
@@ -79,27 +79,27 @@ def test_one_that_comes_later_fences_and_aborts_the_one_before(seed: int) -> Non
         old.close()
 
 
-def test_who_commits_what_a_newer_producer_has_ended_is_told_so() -> None:
-    """Also before that one has its epoch: it has asked, and was told to wait until the transaction is aborted."""
+def test_commit_of_a_transaction_aborted_by_a_newer_producer_reports_the_cause() -> None:
+    """This holds even while the newer producer has no epoch yet and is waiting for the abort to finish."""
     with opened(1) as (cluster, _), cluster.producer(transactional_id="t") as old:
         transaction = old.transaction().__enter__()
         old.send("out", b"old").result()
         with pytest.raises(ConcurrentTransactionsError):
             call(brokers_of(cluster), TransactionRequest("t", InitProducerId(60_000, 1_000)), 5_000)
-        with pytest.raises(TransactionAbortableError, match="aborted: another producer has come with its"):
+        with pytest.raises(TransactionAbortableError, match="aborted: another producer took over its"):
             transaction.commit()
         assert read(cluster) == []
 
 
 @SEEDS
-def test_what_is_open_for_too_long_is_aborted_and_its_producer_fenced(seed: int) -> None:
+def test_timed_out_transaction_is_aborted_and_the_producer_can_continue(seed: int) -> None:
     with opened(seed) as (cluster, simulation):
         producer = cluster.producer(transactional_id="t", transaction_timeout_ms=2_000)
         transaction = producer.transaction().__enter__()
         producer.send("out", b"slow", partition=0).result()
         with cluster.producer() as plain:
             plain.send("out", b"behind", partition=0)
-        assert read(cluster) == []  # held back by the open one
+        assert read(cluster) == []  # blocked by the open transaction
         simulation.sleep(4)
         assert read(cluster) == [b"behind"]
         with pytest.raises(TransactionAbortableError, match="longer than transaction_timeout_ms=2000"):
@@ -111,7 +111,7 @@ def test_what_is_open_for_too_long_is_aborted_and_its_producer_fenced(seed: int)
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_after_a_time_out_a_new_partition_is_abortable_as_the_commit_is(brokers: int) -> None:
+def test_adding_a_partition_after_the_timeout_raises_an_abortable_error(brokers: int) -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=brokers, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("out", 3, replication_factor=brokers)
@@ -177,10 +177,10 @@ FAULTS = [crash_the_coordinator, crash_a_leader, cut_the_coordinator_off, lose_m
 
 @SEEDS
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-def test_all_or_none_through_faults(seed: int, fault: Any) -> None:
-    """Each transaction is whole or not there; there if its commit returned, not there if it was aborted."""
+def test_transactions_are_atomic_under_faults(seed: int, fault: Any) -> None:
+    """Each transaction is atomic: fully visible if its commit returned, and invisible if it was aborted."""
     with opened(seed) as (cluster, simulation):
-        told: dict[int, str] = {}
+        outcomes: dict[int, str] = {}
 
         def writes() -> None:
             options = {"request_timeout_ms": 2_000, "delivery_timeout_ms": 20_000}
@@ -192,11 +192,11 @@ def test_all_or_none_through_faults(seed: int, fault: Any) -> None:
                                 producer.send("out", b"%d" % number, partition=partition)
                             if number % 4 == 3:
                                 raise LookupError
-                        told[number] = "committed"
+                        outcomes[number] = "committed"
                     except LookupError:
-                        told[number] = "aborted"
+                        outcomes[number] = "aborted"
                     except StreamlogError:
-                        told[number] = "in doubt"
+                        outcomes[number] = "in doubt"
                     simulation.sleep(0.5)
 
         writing = simulation.spawn(writes)
@@ -209,12 +209,16 @@ def test_all_or_none_through_faults(seed: int, fault: Any) -> None:
         for value in read(cluster):
             seen[int(value)] += 1
         assert set(seen.values()) <= {3}, seen
-        for number, fate in told.items():
-            assert fate == "in doubt" or (number in seen) == (fate == "committed"), (number, fate, seen)
-        assert len(told) == ROUNDS and "committed" in told.values()
+        for number, outcome in outcomes.items():
+            assert outcome == "in doubt" or (number in seen) == (outcome == "committed"), (
+                number,
+                outcome,
+                seen,
+            )
+        assert len(outcomes) == ROUNDS and "committed" in outcomes.values()
 
 
-# -- reading, processing, writing --------------------------------------------------------------------------------------
+# -- consume, transform, produce -----------------------------------------------------------------------------
 
 
 def fill(cluster: Any, count: int) -> None:
@@ -224,23 +228,23 @@ def fill(cluster: Any, count: int) -> None:
             producer.send("in", b"%04d" % number, key=b"%d" % number)
 
 
-def process(cluster: Any, simulation: Simulation, name: str, is_over: Any, **options: Any) -> Any:
-    """A worker that copies "in" to "out", exactly once; it begins anew after what it cannot go on from."""
+def process(cluster: Any, simulation: Simulation, name: str, is_finished: Any, **options: Any) -> Any:
+    """Start a worker that copies "in" to "out" exactly once, and recreates its clients after an error."""
 
     def work() -> None:
         group = cluster.consumer_group("g", ["in"], enable_auto_commit=False, session_timeout_ms=6_000)
-        chance = simulation.random
-        while not is_over():
+        rng = simulation.random
+        while not is_finished():
             try:
                 with (
                     group.consumer() as consumer,
                     cluster.producer(transactional_id=name, **options) as producer,
                 ):
-                    while not is_over():
+                    while not is_finished():
                         with producer.transaction(consumer):
                             for record in consumer.poll(0.5, max_records=7):
                                 producer.send("out", record.value, key=record.key)
-                            if chance.random() < 0.1:
+                            if rng.random() < 0.1:
                                 raise LookupError
             except LookupError:
                 continue
@@ -252,17 +256,17 @@ def process(cluster: Any, simulation: Simulation, name: str, is_over: Any, **opt
 
 @SEEDS
 @pytest.mark.parametrize("fault", [None, *FAULTS], ids=lambda fault: getattr(fault, "__name__", "no fault"))
-def test_output_is_input_exactly_once_through_faults(seed: int, fault: Any) -> None:
+def test_each_input_record_is_output_exactly_once_under_faults(seed: int, fault: Any) -> None:
     with opened(seed) as (cluster, simulation):
         fill(cluster, 200)
-        over: list[bool] = []
+        finished: list[bool] = []
         options = {
             "request_timeout_ms": 2_000,
             "delivery_timeout_ms": 20_000,
             "transaction_timeout_ms": 15_000,
         }
         workers = [
-            process(cluster, simulation, f"t{n}" if n else "t", lambda: bool(over), **options)
+            process(cluster, simulation, f"t{n}" if n else "t", lambda: bool(finished), **options)
             for n in range(2)
         ]
         for number in range(3):
@@ -274,7 +278,7 @@ def test_output_is_input_exactly_once_through_faults(seed: int, fault: Any) -> N
             if sum(group.lag().values()) == 0 and len(group.lag()) == 3:
                 break
             simulation.sleep(0.5)
-        over.append(True)
+        finished.append(True)
         for worker in workers:
             worker.result()
         simulation.sleep(20)
@@ -282,8 +286,8 @@ def test_output_is_input_exactly_once_through_faults(seed: int, fault: Any) -> N
 
 
 @SEEDS
-def test_who_takes_a_partition_over_waits_for_the_transaction_that_commits_its_offset(seed: int) -> None:
-    """KIP-447: else it would read again what an open transaction is about to commit."""
+def test_new_partition_owner_waits_for_pending_transactional_offsets(seed: int) -> None:
+    """KIP-447: otherwise it would reread records whose offsets an open transaction is about to commit."""
     with opened(seed) as (cluster, simulation):
         fill(cluster, 30)
         group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
@@ -294,13 +298,13 @@ def test_who_takes_a_partition_over_waits_for_the_transaction_that_commits_its_o
             while len(got) < 30:
                 got += first.poll(1)
             transaction.commit_offsets(first)
-            hold_offsets(transaction)  # held from now on, and then it hangs
+            hold_offsets(transaction)  # the offsets are now pending, and the transaction stalls
             first.close()
             second = group.consumer()
             assert second.poll(2) == [] and group.offsets() == {}
-            with pytest.raises(UnstableOffsetCommitError, match="a transaction is about to commit"):
+            with pytest.raises(UnstableOffsetCommitError, match="has a pending transactional offset commit"):
                 group.consumer(default_api_timeout_ms=500).committed(("in", 0))
-            simulation.sleep(5)  # its time is over: aborted
+            simulation.sleep(5)  # the transaction times out and is aborted
             got = []
             while len(got) < 30:
                 got += second.poll(1)
@@ -310,7 +314,7 @@ def test_who_takes_a_partition_over_waits_for_the_transaction_that_commits_its_o
 
 
 @SEEDS
-def test_offsets_of_a_transaction_survive_the_coordinator_of_their_group(seed: int) -> None:
+def test_transactional_offsets_survive_a_group_coordinator_crash(seed: int) -> None:
     with opened(seed) as (cluster, simulation):
         fill(cluster, 30)
         group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
@@ -331,7 +335,7 @@ def test_offsets_of_a_transaction_survive_the_coordinator_of_their_group(seed: i
 
 
 @pytest.mark.parametrize("timeout", [1, None])
-def test_a_producer_is_closed_in_its_time_though_nobody_can_abort_its_transaction(
+def test_close_respects_its_timeout_if_the_transaction_cannot_be_aborted(
     timeout: int | None,
 ) -> None:
     with opened(0) as (cluster, simulation):

@@ -1,4 +1,4 @@
-"""Where consumers stand after a transaction has ended, or while nobody knows how it has."""
+"""Tests for consumer positions after a transaction ends, and while its outcome is unknown."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 
 import streamlog
 from streamlog import TopicPartition
+from streamlog.backends.local import transaction_manager
+from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.transactions import transaction_manager
-from streamlog.client.transactions.transaction_manager import call_transaction
 from streamlog.errors import ConfigError, StreamlogTimeoutError
 from tests.waiting import SECONDS_MAX
 
@@ -43,7 +43,7 @@ def setting() -> Any:
 
 @pytest.mark.parametrize("to", [0, 1, 3, 8])
 @pytest.mark.parametrize("polled_before", [False, True])
-def test_an_abort_leads_back_to_the_entry_whatever_was_sought(
+def test_abort_rewinds_to_the_first_uncommitted_record_despite_seeks(
     setting: Setting, to: int, polled_before: bool
 ) -> None:
     with setting.producer.transaction(setting.consumer):
@@ -60,23 +60,23 @@ def test_an_abort_leads_back_to_the_entry_whatever_was_sought(
     assert setting.poll(3) == [2, 3, 4]
 
 
-@pytest.mark.parametrize("strike", [StreamlogTimeoutError("no coordinator"), KeyboardInterrupt()])
+@pytest.mark.parametrize("exc", [StreamlogTimeoutError("no coordinator"), KeyboardInterrupt()])
 @pytest.mark.parametrize("has_begun", [False, True])
-def test_what_is_in_hand_as_a_transaction_cannot_begin_comes_again(
-    setting: Setting, monkeypatch: pytest.MonkeyPatch, strike: BaseException, has_begun: bool
+def test_polled_records_are_redelivered_if_a_transaction_fails_to_begin(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch, exc: BaseException, has_begun: bool
 ) -> None:
-    """The next one would commit it, and nobody has processed it."""
+    """Otherwise the next transaction would commit records that were never processed."""
     begin = transaction_manager.TransactionManager.begin
 
-    def struck(manager: Any, ongoing: Any) -> None:
+    def interrupting(manager: Any, ongoing: Any) -> None:
         monkeypatch.undo()
         if has_begun:
             begin(manager, ongoing)
-        raise strike
+        raise exc
 
     assert setting.poll(2) == [0, 1]
-    monkeypatch.setattr(transaction_manager.TransactionManager, "begin", struck)
-    with pytest.raises(type(strike)), setting.producer.transaction(setting.consumer):
+    monkeypatch.setattr(transaction_manager.TransactionManager, "begin", interrupting)
+    with pytest.raises(type(exc)), setting.producer.transaction(setting.consumer):
         pytest.fail("it has not begun")
     assert setting.poll(2) == [0, 1]
     with setting.producer.transaction(setting.consumer):
@@ -85,17 +85,15 @@ def test_what_is_in_hand_as_a_transaction_cannot_begin_comes_again(
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-@pytest.mark.parametrize("made_anew", [False, True])
-def test_a_topic_deleted_meanwhile_does_not_keep_a_transaction_from_being_committed(
-    brokers: int, made_anew: bool
-) -> None:
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_transaction_commits_even_if_its_input_topic_is_deleted(brokers: int, is_recreated: bool) -> None:
     with streamlog.open(":memory:", sync="off", brokers=brokers) as cluster:
         setting = Setting(cluster)
         with setting.producer.transaction(setting.consumer):
             assert len(setting.poll(10)) == 10
             setting.producer.send("out", b"x")
             cluster.delete_topic("in")
-            if made_anew:
+            if is_recreated:
                 cluster.create_topic("in")
         assert len(cluster.topic("out")[0].read(0)) == 1 and setting.group.offsets() == {}
 
@@ -109,7 +107,7 @@ def test_a_seek_without_a_poll_is_undone_too(setting: Setting) -> None:
     assert setting.poll(2) == [1, 2]
 
 
-def test_what_was_sought_is_committed_and_a_seek_outside_stays(setting: Setting) -> None:
+def test_seek_inside_a_transaction_is_committed_and_seek_outside_survives_an_abort(setting: Setting) -> None:
     with setting.producer.transaction(setting.consumer):
         setting.poll(1)
         setting.consumer.seek(IN, 5)
@@ -123,13 +121,13 @@ def test_what_was_sought_is_committed_and_a_seek_outside_stays(setting: Setting)
 
 @pytest.mark.parametrize("is_committed", [False, True])
 @pytest.mark.parametrize("next_step", ["poll", "iterate", "begin", "seek", "commit"])
-def test_nothing_is_handed_out_before_the_outcome_is_known(
+def test_no_records_are_returned_until_the_outcome_is_known(
     setting: Setting, monkeypatch: pytest.MonkeyPatch, is_committed: bool, next_step: str
 ) -> None:
-    """The coordinator does not answer for a while: neither to the commit nor to the abort that follows."""
+    """For a while, the coordinator responds to neither the commit nor the abort that follows it."""
     silent = True
 
-    def asked(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
+    def intercept(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
         if not silent:
             return call_transaction(backend, transactional_id, event, timeout_ms)
         if is_committed and event.is_commit:
@@ -137,7 +135,7 @@ def test_nothing_is_handed_out_before_the_outcome_is_known(
         raise StreamlogTimeoutError("not answered", timeout_ms=timeout_ms)
 
     setting.producer.transaction().__enter__().abort()
-    monkeypatch.setattr(transaction_manager, "call_transaction", asked)
+    monkeypatch.setattr(transaction_manager, "call_transaction", intercept)
     with pytest.raises(StreamlogTimeoutError), setting.producer.transaction(setting.consumer):
         assert setting.poll(3) == [0, 1, 2]
         setting.producer.send("out", b"x")
@@ -164,15 +162,15 @@ def test_nothing_is_handed_out_before_the_outcome_is_known(
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
-def test_the_group_knows_how_it_ended_where_the_producer_is_fenced(
+def test_committed_offsets_resolve_the_outcome_if_the_producer_is_fenced(
     setting: Setting, monkeypatch: pytest.MonkeyPatch, is_committed: bool
 ) -> None:
-    def asked(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
+    def intercept(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
         if is_committed and event.is_commit:
             call_transaction(backend, transactional_id, event, timeout_ms)
         raise StreamlogTimeoutError("not answered", timeout_ms=timeout_ms)
 
-    monkeypatch.setattr(transaction_manager, "call_transaction", asked)
+    monkeypatch.setattr(transaction_manager, "call_transaction", intercept)
     with pytest.raises(StreamlogTimeoutError), setting.producer.transaction(setting.consumer):
         assert setting.poll(3) == [0, 1, 2]
         setting.producer.send("out", b"x")
@@ -184,25 +182,25 @@ def test_the_group_knows_how_it_ended_where_the_producer_is_fenced(
         assert setting.poll(1) == [3 if is_committed else 0]
 
 
-@pytest.mark.parametrize("is_asked_late", [False, True])
-def test_who_polls_may_learn_an_outcome_while_the_next_transaction_is_open(
-    setting: Setting, monkeypatch: pytest.MonkeyPatch, is_asked_late: bool
+@pytest.mark.parametrize("is_sent_late", [False, True])
+def test_poll_can_resolve_an_outcome_while_the_next_transaction_is_open(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch, is_sent_late: bool
 ) -> None:
     asks, may_go_on = threading.Event(), threading.Event()
     poller = threading.Thread(target=setting.poll, args=(1,))
     is_silent = True
 
-    def asked(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
+    def intercept(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> Any:
         if is_silent:
             raise StreamlogTimeoutError("not answered", timeout_ms=timeout_ms)
         if threading.current_thread() is not poller:
             return call_transaction(backend, transactional_id, event, timeout_ms)
-        answer = None if is_asked_late else call_transaction(backend, transactional_id, event, timeout_ms)
+        response = None if is_sent_late else call_transaction(backend, transactional_id, event, timeout_ms)
         asks.set()
         assert may_go_on.wait(SECONDS_MAX)
-        return answer or call_transaction(backend, transactional_id, event, timeout_ms)
+        return response or call_transaction(backend, transactional_id, event, timeout_ms)
 
-    monkeypatch.setattr(transaction_manager, "call_transaction", asked)
+    monkeypatch.setattr(transaction_manager, "call_transaction", intercept)
     with pytest.raises(StreamlogTimeoutError), setting.producer.transaction(setting.consumer):
         setting.poll(3)
         setting.producer.send("out", b"aborted")
@@ -219,7 +217,7 @@ def test_who_polls_may_learn_an_outcome_while_the_next_transaction_is_open(
         assert [record.value for record in reader] == [b"first", b"second"]
 
 
-def test_what_was_lost_in_an_aborted_transaction_does_not_abort_the_next(setting: Setting) -> None:
+def test_partitions_lost_in_an_aborted_transaction_do_not_abort_the_next(setting: Setting) -> None:
     with setting.producer.transaction(setting.consumer) as transaction:
         assert setting.poll(3) == [0, 1, 2]
         with setting.group.consumer() as other:
@@ -232,7 +230,7 @@ def test_what_was_lost_in_an_aborted_transaction_does_not_abort_the_next(setting
     assert setting.group.offsets()[IN] == 3
 
 
-def test_who_may_take_part(setting: Setting) -> None:
+def test_commit_offsets_rejects_unsuitable_consumers(setting: Setting) -> None:
     for consumer in (None, setting.group, setting.cluster.consumer(), setting.cluster.consumer(group_id="g")):
         with setting.producer.transaction() as transaction, pytest.raises(ConfigError):
             transaction.commit_offsets(consumer)
@@ -240,7 +238,7 @@ def test_who_may_take_part(setting: Setting) -> None:
 
 @pytest.mark.parametrize("brokers", [1, 3])
 def test_the_first_offsets_of_a_cluster_may_be_committed_by_a_transaction(brokers: int) -> None:
-    """Nobody has asked for a group before: the consumer was told where to begin."""
+    """No group has been used yet, because the consumer seeks to its start offset explicitly."""
     with streamlog.open(":memory:", brokers=brokers) as cluster:
         cluster.create_topic("t", partitions=1)
         with cluster.producer(transactional_id="x", transaction_timeout_ms=5_000) as producer:
@@ -255,7 +253,7 @@ def test_the_first_offsets_of_a_cluster_may_be_committed_by_a_transaction(broker
         assert cluster.consumer_group("g").offsets() == {TopicPartition("t", 0): 2}, "behind the first marker"
 
 
-def test_chosen_offsets_are_committed_instead_of_the_positions(setting: Setting) -> None:
+def test_explicit_offsets_are_committed_instead_of_the_positions(setting: Setting) -> None:
     group, consumer, producer = setting.group, setting.consumer, setting.producer
     setting.poll(6)
     with producer.transaction() as transaction:
@@ -278,7 +276,7 @@ def test_chosen_offsets_are_committed_instead_of_the_positions(setting: Setting)
         assert other.poll(5)[0].offset == 9
 
 
-def test_what_are_no_offsets_leaves_the_transaction_as_it_is(setting: Setting) -> None:
+def test_invalid_offsets_leave_the_transaction_usable(setting: Setting) -> None:
     setting.poll(1)
     with setting.producer.transaction() as transaction:
         for wrong in (7, {IN: -1}, {"in": 3}):

@@ -1,4 +1,4 @@
-"""Transactions as their users write them: all or none, with offsets, fenced, timed out, interrupted by errors."""
+"""Tests for the public transaction API: atomicity, offsets, fencing, timeouts and errors."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.broker.coordinators.coordinator_client import call_transaction
+from streamlog.backends.local import transaction_manager
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.requests import api
-from streamlog.client.cluster.internals import brokers_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.producing.producer import backend_of as producer_backend_of
-from streamlog.client.transactions import transaction_manager
+from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.errors import (
     CommitFailedError,
@@ -41,7 +41,7 @@ def cluster(tmp_path: Path) -> Iterator[Any]:
 
 
 def read(cluster: Any, isolation_level: str = "read_committed", topic: str = "out") -> list[bytes]:
-    """Values, sorted: partitions are read in any order."""
+    """Return the topic's values, sorted because partitions are read in any order."""
     with cluster.consumer(isolation_level=isolation_level, stop_at_end=True) as consumer:
         consumer.assign([(topic, number) for number in range(len(cluster.topic(topic)))])
         return sorted(record.value for record in consumer)
@@ -57,10 +57,10 @@ def fill(cluster: Any, count: int) -> None:
         producer.send_many("in", [(b"%d" % (number % 7), b"%03d" % number) for number in range(count)])
 
 
-# -- all or none -------------------------------------------------------------------------------------------------------
+# -- atomicity -----------------------------------------------------------------------------------------------
 
 
-def test_what_is_committed_is_read_in_all_partitions(cluster: Any) -> None:
+def test_committed_records_are_visible_in_all_partitions(cluster: Any) -> None:
     with cluster.producer(transactional_id="t") as producer:
         with producer.transaction():
             producer.send_many("out", [(b"%d" % number, b"%d" % number) for number in range(9)])
@@ -70,7 +70,7 @@ def test_what_is_committed_is_read_in_all_partitions(cluster: Any) -> None:
         assert single.result().offset == 0 and read(cluster, topic="in") == [b"single"]
 
 
-def test_an_exception_aborts_and_comes_out(cluster: Any) -> None:
+def test_exception_aborts_the_transaction_and_propagates(cluster: Any) -> None:
     with cluster.producer(transactional_id="t") as producer:
         with pytest.raises(KeyError), producer.transaction():
             producer.send("out", b"never").result()
@@ -81,7 +81,7 @@ def test_an_exception_aborts_and_comes_out(cluster: Any) -> None:
     assert read(cluster, "read_uncommitted") == [b"after", b"never"]
 
 
-def test_a_transaction_may_be_ended_by_hand_once(cluster: Any) -> None:
+def test_transaction_can_be_ended_explicitly_only_once(cluster: Any) -> None:
     with cluster.producer(transactional_id="t") as producer:
         with producer.transaction() as transaction:
             producer.send("out", b"1")
@@ -92,7 +92,7 @@ def test_a_transaction_may_be_ended_by_hand_once(cluster: Any) -> None:
         with producer.transaction() as transaction:
             producer.send("out", b"2")
             transaction.abort()
-        with pytest.raises(IllegalStateError, match="begun once"):
+        with pytest.raises(IllegalStateError, match="used only once"):
             transaction.__enter__()
         with pytest.raises(IllegalStateError, match="has not begun"):
             producer.transaction().commit()
@@ -115,7 +115,7 @@ def test_outside_of_a_transaction_nothing_is_sent(cluster: Any) -> None:
             lambda: producer.send("out", b"x"),
             lambda: producer.send_many("out", [(None, b"x")] * 5),
         ):
-            with pytest.raises(IllegalStateError, match="inside of a transaction only"):
+            with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
                 send()
         with producer.transaction():
             producer.send("out", b"1")
@@ -124,16 +124,19 @@ def test_outside_of_a_transaction_nothing_is_sent(cluster: Any) -> None:
     assert read(cluster, "read_uncommitted") == [b"1"]
 
 
-def test_one_at_a_time(cluster: Any) -> None:
+def test_only_one_transaction_can_be_open_at_a_time(cluster: Any) -> None:
     with cluster.producer(transactional_id="t") as producer, producer.transaction():
         producer.send("out", b"1")
-        with pytest.raises(IllegalStateError, match="open already"), producer.transaction():
+        with (
+            pytest.raises(IllegalStateError, match="already has an open transaction"),
+            producer.transaction(),
+        ):
             pass
         producer.send("out", b"2")
     assert read(cluster) == [b"1", b"2"]
 
 
-def test_a_record_that_cannot_be_written_keeps_it_from_being_committed(cluster: Any) -> None:
+def test_failed_record_prevents_the_commit(cluster: Any) -> None:
     cluster.create_topic("latest", config={"cleanup.policy": "compact"})
     with cluster.producer(transactional_id="t", linger_ms=0) as producer:
         for is_read in (True, False):
@@ -150,7 +153,7 @@ def test_a_record_that_cannot_be_written_keeps_it_from_being_committed(cluster: 
     assert read(cluster) == [b"later"]
 
 
-def test_closing_aborts_what_is_open(cluster: Any) -> None:
+def test_closing_aborts_the_open_transaction(cluster: Any) -> None:
     producer = cluster.producer(transactional_id="t")
     producer.transaction().__enter__()
     producer.send("out", b"1").result()
@@ -160,8 +163,8 @@ def test_closing_aborts_what_is_open(cluster: Any) -> None:
     assert "closed" in repr(producer)
 
 
-def test_how_records_of_an_aborted_transaction_fail_is_no_news(cluster: Any) -> None:
-    """The record was still to be tried again; `flush` and leaving the producer told that it was not written."""
+def test_failures_of_aborted_records_are_not_reported_again(cluster: Any) -> None:
+    """The record is awaiting a retry when it is aborted; neither `flush` nor `close` may report it."""
     with cluster.producer(transactional_id="t", linger_ms=0) as producer:
         for _ in range(2):
             with pytest.raises(KeyError), producer.transaction():
@@ -175,7 +178,7 @@ def test_how_records_of_an_aborted_transaction_fail_is_no_news(cluster: Any) -> 
     assert read(cluster) == []
 
 
-def test_many_transactions_of_several_producers_at_once(cluster: Any) -> None:
+def test_many_concurrent_transactions_from_several_producers(cluster: Any) -> None:
     expected: list[bytes] = []
     lock = threading.Lock()
 
@@ -202,7 +205,7 @@ def test_many_transactions_of_several_producers_at_once(cluster: Any) -> None:
     assert read(cluster) == sorted(expected)
 
 
-def test_a_waiting_consumer_is_woken_by_the_end(cluster: Any) -> None:
+def test_commit_wakes_a_waiting_consumer(cluster: Any) -> None:
     with cluster.consumer(isolation_level="read_committed") as consumer:
         consumer.assign([("out", number) for number in range(3)])
         with cluster.producer(transactional_id="t") as producer, producer.transaction():
@@ -211,7 +214,7 @@ def test_a_waiting_consumer_is_woken_by_the_end(cluster: Any) -> None:
         assert [record.value for record in consumer.poll(5)] == [b"1"]
 
 
-# -- with offsets ------------------------------------------------------------------------------------------------------
+# -- with offsets --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_polled_inside", [True, False])
@@ -238,7 +241,7 @@ def test_read_process_write_is_exactly_once_whatever_fails(cluster: Any, is_poll
     assert set(group.lag().values()) == {0}
 
 
-def test_offsets_alone_are_a_transaction_too(cluster: Any) -> None:
+def test_transaction_can_contain_only_offsets(cluster: Any) -> None:
     fill(cluster, 5)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     with group.consumer() as consumer, cluster.producer(transactional_id="t") as producer:
@@ -252,7 +255,7 @@ def test_offsets_alone_are_a_transaction_too(cluster: Any) -> None:
 
 
 def test_a_member_that_lost_its_partitions_commits_nothing(cluster: Any) -> None:
-    """The zombie of KIP-447: its transaction must not move the offsets of who has the partitions now."""
+    """KIP-447: a zombie's transaction must not move the offsets of the partitions' new owner."""
     fill(cluster, 20)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False, session_timeout_ms=6_000)
     with cluster.producer(transactional_id="zombie") as producer:
@@ -262,7 +265,7 @@ def test_a_member_that_lost_its_partitions_commits_nothing(cluster: Any) -> None
         transaction.__enter__()
         for record in records:
             producer.send("out", b"zombie " + record.value, key=record.key)
-        engine_of(zombie).assignment.leave()  # as if its session had ended
+        engine_of(zombie).assignment.leave()  # as if its session had expired
         with group.consumer() as successor, cluster.producer(transactional_id="other") as other:
             done = 0
             while done < 20:
@@ -277,21 +280,21 @@ def test_a_member_that_lost_its_partitions_commits_nothing(cluster: Any) -> None
     assert sum(group.offsets().values()) == 20
 
 
-def test_consumers_that_do_not_fit_are_named(cluster: Any) -> None:
+def test_unsuitable_consumers_are_rejected_with_the_reason(cluster: Any) -> None:
     with cluster.producer(transactional_id="t") as producer:
         automatic = cluster.consumer_group("g", ["in"]).consumer()
         with automatic, pytest.raises(ConfigError, match="enable_auto_commit=False"):
             producer.transaction(automatic)
-        with cluster.consumer() as consumer, pytest.raises(ConfigError, match="has none"):
+        with cluster.consumer() as consumer, pytest.raises(ConfigError, match="has no group"):
             producer.transaction(consumer)
-        with pytest.raises(ConfigError, match="allowed: a consumer of a group"):
+        with pytest.raises(ConfigError, match="expected a consumer that belongs to a group"):
             producer.transaction("g")
 
 
-# -- fencing, timeouts, restarts -----------------------------------------------------------------------------------------
+# -- fencing, timeouts, restarts -----------------------------------------------------------------------------
 
 
-def test_a_newer_producer_fences_the_older_one_and_aborts_what_it_had_open(cluster: Any) -> None:
+def test_newer_producer_fences_the_older_one_and_aborts_its_transaction(cluster: Any) -> None:
     older = cluster.producer(transactional_id="t")
     transaction = older.transaction()
     transaction.__enter__()
@@ -301,9 +304,9 @@ def test_a_newer_producer_fences_the_older_one_and_aborts_what_it_had_open(clust
     with newer.transaction():
         newer.send("out", b"newer")
     older.send("out", b"late")
-    with pytest.raises(ProducerFencedError) as told:
+    with pytest.raises(ProducerFencedError) as raised:
         transaction.commit()
-    assert told.value.fatal and "fenced" in repr(older)
+    assert raised.value.fatal and "fenced" in repr(older)
     with pytest.raises(ProducerFencedError), older.transaction():
         pass
     with pytest.raises(ProducerFencedError):
@@ -313,7 +316,7 @@ def test_a_newer_producer_fences_the_older_one_and_aborts_what_it_had_open(clust
     assert read(cluster) == [b"newer"]
 
 
-def test_what_is_open_for_too_long_is_aborted() -> None:
+def test_timed_out_transaction_is_aborted() -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("out")
@@ -334,14 +337,16 @@ def test_what_is_open_for_too_long_is_aborted() -> None:
         assert read(cluster) == [b"plain"]
 
 
-def test_a_timeout_above_the_clusters_is_refused(tmp_path: Path) -> None:
+def test_timeout_above_the_cluster_maximum_is_rejected(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", transaction_max_timeout_ms=1_000) as cluster:
-        with pytest.raises(InvalidTransactionTimeoutError, match=r"transaction\.max\.timeout\.ms=1000"):
+        with pytest.raises(
+            InvalidTransactionTimeoutError, match=r"expected 1 to 1000 \(transaction\.max\.timeout\.ms\)"
+        ):
             cluster.producer(transactional_id="t")
         cluster.producer(transactional_id="t", transaction_timeout_ms=1_000).close()
 
 
-def test_a_restart_keeps_what_was_committed_and_aborts_what_was_open(tmp_path: Path) -> None:
+def test_restart_keeps_committed_transactions_and_aborts_open_ones(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         cluster.create_topic("out", partitions=3)
         with cluster.producer(transactional_id="t") as producer, producer.transaction():
@@ -350,7 +355,7 @@ def test_a_restart_keeps_what_was_committed_and_aborts_what_was_open(tmp_path: P
         open_one.transaction().__enter__()
         open_one.send("out", b"left").result()
         identity = identity_of(producer)
-        # As if the process had died: nothing of the producer is closed in an orderly way.
+        # Simulate a process crash by skipping the producer's orderly shutdown.
         producer_backend_of(open_one).is_closed = True
     with streamlog.open(tmp_path / "c", sync="off") as cluster:
         with cluster.producer() as plain:
@@ -363,8 +368,8 @@ def test_a_restart_keeps_what_was_committed_and_aborts_what_was_open(tmp_path: P
         assert read(cluster) == [b"1"] + [b"2"] * 9 + [b"3"]
 
 
-def test_the_end_that_is_asked_for_again_is_the_same(cluster: Any) -> None:
-    """A delayed EndTxn decides about no later transaction."""
+def test_retried_end_txn_is_idempotent(cluster: Any) -> None:
+    """A delayed EndTxn does not affect a later transaction."""
     backend = brokers_of(cluster)
     with cluster.producer(transactional_id="t") as producer:
         with producer.transaction():
@@ -384,24 +389,24 @@ def test_the_end_that_is_asked_for_again_is_the_same(cluster: Any) -> None:
 
 @pytest.mark.parametrize("is_done", [True, False])
 @pytest.mark.parametrize("with_records", [True, False])
-def test_an_interrupt_at_the_commit_leaves_it_whole(
+def test_interrupt_during_commit_keeps_the_transaction_atomic(
     cluster: Any, monkeypatch: pytest.MonkeyPatch, is_done: bool, with_records: bool
 ) -> None:
-    """Ctrl-C before the coordinator was asked, or after it has answered: the consumer stands where that left it."""
+    """Ctrl-C arrives before the request or after the response; the position matches the outcome."""
     fill(cluster, 10)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
-    asked: list[Any] = []
+    requests: list[Any] = []
 
-    def struck(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
-        if isinstance(event, api.EndTxn) and not asked:
-            asked.append(event)
+    def interrupting(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
+        if isinstance(event, api.EndTxn) and not requests:
+            requests.append(event)
             if is_done:
                 call_transaction(backend, transactional_id, event)
             raise KeyboardInterrupt
         return call_transaction(backend, transactional_id, event)
 
     with group.consumer() as consumer, cluster.producer(transactional_id="t") as producer:
-        monkeypatch.setattr(transaction_manager, "call_transaction", struck)
+        monkeypatch.setattr(transaction_manager, "call_transaction", interrupting)
         done = 0
         while done < 10 or sum(group.lag().values()):
             try:
@@ -415,26 +420,26 @@ def test_an_interrupt_at_the_commit_leaves_it_whole(
     assert read(cluster) == ([b"%03d" % number for number in range(10)] if with_records else [])
 
 
-def test_what_another_thread_sends_while_it_ends_is_refused(
+def test_send_while_the_transaction_is_ending_is_rejected(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refused: list[BaseException] = []
+    rejections: list[BaseException] = []
 
     def sends(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
         if isinstance(event, api.EndTxn):
-            with pytest.raises(IllegalStateError) as told:
+            with pytest.raises(IllegalStateError) as raised:
                 producer.send("out", b"late")
-            refused.append(told.value)
+            rejections.append(raised.value)
         return call_transaction(backend, transactional_id, event)
 
     with cluster.producer(transactional_id="t") as producer:
         monkeypatch.setattr(transaction_manager, "call_transaction", sends)
         with producer.transaction():
             producer.send("out", b"1")
-    assert len(refused) == 1 and read(cluster, "read_uncommitted") == [b"1"]
+    assert len(rejections) == 1 and read(cluster, "read_uncommitted") == [b"1"]
 
 
-def test_one_member_of_a_group_a_transaction(cluster: Any) -> None:
+def test_transaction_accepts_offsets_from_only_one_member_of_a_group(cluster: Any) -> None:
     fill(cluster, 20)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     with (
@@ -454,12 +459,12 @@ def test_one_member_of_a_group_a_transaction(cluster: Any) -> None:
         with producer.transaction() as transaction:
             transaction.commit_offsets(one)
             transaction.commit_offsets(one)
-            with pytest.raises(IllegalStateError, match="one transaction, one member"):
+            with pytest.raises(IllegalStateError, match="only one member of each group"):
                 transaction.commit_offsets(other)
 
 
-def test_partitions_that_are_lost_between_two_polls_keep_it_from_being_committed(cluster: Any) -> None:
-    """Their new owner processes the same records: the output must not be there twice."""
+def test_partitions_lost_between_polls_prevent_the_commit(cluster: Any) -> None:
+    """Their new owner processes the same records, so committing would duplicate the output."""
     fill(cluster, 20)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     with (
@@ -469,7 +474,10 @@ def test_partitions_that_are_lost_between_two_polls_keep_it_from_being_committed
         cluster.producer(transactional_id="other") as another,
     ):
         waiting: list[Any] = []
-        with pytest.raises(CommitFailedError, match="went to another member"), producer.transaction(one):
+        with (
+            pytest.raises(CommitFailedError, match="reassigned to another member"),
+            producer.transaction(one),
+        ):
             for _ in range(6):
                 for record in one.poll(0.2):
                     producer.send("out", record.value, key=record.key)
@@ -488,7 +496,7 @@ def test_partitions_that_are_lost_between_two_polls_keep_it_from_being_committed
     assert read(cluster) == [b"%03d" % number for number in range(20)]
 
 
-def test_a_producer_may_rest_for_longer_than_its_id_is_remembered() -> None:
+def test_producer_can_stay_idle_past_transactional_id_expiration() -> None:
     simulation = Simulation(0)
     with (
         streamlog.open(
@@ -512,7 +520,7 @@ def test_a_producer_may_rest_for_longer_than_its_id_is_remembered() -> None:
             producer.send("out", b"never")
 
 
-def test_offsets_that_were_refused_keep_their_transaction_from_being_committed(cluster: Any) -> None:
+def test_rejected_offsets_prevent_the_commit(cluster: Any) -> None:
     fill(cluster, 20)
     group = cluster.consumer_group("g", ["in"], enable_auto_commit=False)
     with (
@@ -526,12 +534,12 @@ def test_offsets_that_were_refused_keep_their_transaction_from_being_committed(c
             while not other.assignment:
                 other.poll(0.01)
                 one.poll(0.01)
-            with pytest.raises(CommitFailedError, match="went to another member"):
+            with pytest.raises(CommitFailedError, match="reassigned to another member"):
                 transaction.commit_offsets(one)
     assert read(cluster) == []
 
 
-def test_an_interrupt_of_an_abort_lets_nothing_into_the_next_transaction(
+def test_interrupted_abort_leaks_no_records_into_the_next_transaction(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
@@ -540,11 +548,11 @@ def test_an_interrupt_of_an_abort_lets_nothing_into_the_next_transaction(
         producer.send("out", b"written").result()
         producer.send("out", b"gathered")
 
-        def struck(transaction: Any) -> None:
+        def interrupting(transaction: Any) -> None:
             monkeypatch.undo()
             raise KeyboardInterrupt
 
-        monkeypatch.setattr(producer_backend_of(producer).transactions, "_end_after_all", struck)
+        monkeypatch.setattr(producer_backend_of(producer).transactions, "_abort_or_confirm", interrupting)
         with pytest.raises(KeyboardInterrupt):
             transaction.abort()
         with producer.transaction():
@@ -552,20 +560,20 @@ def test_an_interrupt_of_an_abort_lets_nothing_into_the_next_transaction(
     assert read(cluster) == [b"next"] and read(cluster, "read_uncommitted") == [b"next", b"written"]
 
 
-def test_records_of_a_thread_that_comes_too_late_belong_to_no_transaction(
+def test_late_append_from_another_thread_joins_no_transaction(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another thread has passed the gate when the transaction ends, and appends then."""
+    """Another thread passes the open-transaction check, but appends only after the transaction has ended."""
     with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
         buffer = producer_backend_of(producer).buffer_of("out")
         late = (buffer, 0, None, b"late", (), 1, 100)
 
         def appends(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
-            answer = call_transaction(backend, transactional_id, event)
+            response = call_transaction(backend, transactional_id, event)
             if isinstance(event, api.EndTxn):
-                with pytest.raises(IllegalStateError, match="inside of a transaction only"):
+                with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
                     producer_backend_of(producer).append(*late)
-            return answer
+            return response
 
         monkeypatch.setattr(transaction_manager, "call_transaction", appends)
         for value in (b"1", b"2"):
@@ -574,7 +582,7 @@ def test_records_of_a_thread_that_comes_too_late_belong_to_no_transaction(
     assert read(cluster, "read_uncommitted") == [b"1", b"2"]
 
 
-def test_what_is_aborted_before_it_was_sent_fails(cluster: Any) -> None:
+def test_records_aborted_before_they_are_sent_fail(cluster: Any) -> None:
     with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
         with producer.transaction() as transaction:
             future = producer.send("out", b"gathered")
@@ -584,11 +592,11 @@ def test_what_is_aborted_before_it_was_sent_fails(cluster: Any) -> None:
     assert all(partition.log_end_offset == 0 for partition in cluster.topic("out"))
 
 
-# -- not in this version -------------------------------------------------------------------------------------------------
+# -- adding brokers, and commit cost -------------------------------------------------------------------------
 
 
-def test_a_broker_that_joins_meanwhile_takes_part(cluster: Any) -> None:
-    """What went straight to the one broker, and what goes through the dispatcher, are one transaction."""
+def test_broker_can_be_added_during_a_transaction(cluster: Any) -> None:
+    """Records sent directly to the single broker and later through the dispatcher form one transaction."""
     with cluster.producer(transactional_id="t", linger_ms=0) as producer:
         for number in range(2):
             with producer.transaction():
@@ -600,10 +608,8 @@ def test_a_broker_that_joins_meanwhile_takes_part(cluster: Any) -> None:
     assert read(cluster) == [b"01", b"02", b"03", b"11", b"12", b"13"]
 
 
-def test_a_broker_that_joins_while_a_transaction_is_committed_takes_part(
-    cluster: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its last records go through the dispatcher, though its end was to go straight to the one broker."""
+def test_broker_can_be_added_during_a_commit(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The last records go through the dispatcher, although the commit was prepared for a single broker."""
     with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
         accumulator = producer_backend_of(producer)
         send_all = accumulator.send_all
@@ -619,9 +625,9 @@ def test_a_broker_that_joins_while_a_transaction_is_committed_takes_part(
     assert read(cluster) == [b"1"]
 
 
-def test_the_last_records_and_the_end_are_one_commit(cluster: Any) -> None:
+def test_last_records_and_end_txn_share_one_lmdb_commit(cluster: Any) -> None:
     with cluster.producer(transactional_id="t", linger_ms=1_000) as producer:
-        for _ in range(2):  # the first makes the topic of transactions
+        for _ in range(2):  # the first iteration creates __transaction_state
             before = brokers_of(cluster).broker.environment.last_transaction_id()
             with producer.transaction():
                 producer.send_many("out", [(b"%d" % number, b"x") for number in range(50)])

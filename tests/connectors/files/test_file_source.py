@@ -241,11 +241,11 @@ def test_what_readers_may_wonder_about_is_told_once(logs: Path, copy, caplog) ->
     [told] = caplog.messages
     assert (
         told
-        == f"{logs / 'a.log'} has Windows line ends, and their \\r stays in the records; `tr -d '\\r'` removes it"
+        == f"{logs / 'a.log'} has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
     )
     append(logs / "c.log", b'{"a": 1,}\n')
     assert copy(format="json") == [b'{"a": 1,}']
-    assert "c.log has a line that became a value as it is: not JSON" in caplog.messages[-1]
+    assert "c.log has a line that became a value as it is: invalid JSON" in caplog.messages[-1]
 
 
 def test_json_over_several_lines_is_told(logs: Path, copy, caplog) -> None:

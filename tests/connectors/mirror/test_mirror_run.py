@@ -11,7 +11,6 @@ import pytest
 
 import streamlog
 from streamlog import Cluster, TopicPartition
-from streamlog.clock import ManualClock
 from streamlog.connectors.mirror import mirror_run as mirroring
 from streamlog.connectors.mirror.mirror_positions import PREFIX
 from streamlog.connectors.mirror.mirror_run import Mirror
@@ -26,6 +25,7 @@ from streamlog.errors import (
     RecordTooLargeError,
 )
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.testing import Faults
 from tests.integration.mirrored import contents, fill
 

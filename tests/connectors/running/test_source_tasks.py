@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from threading import Event
 
 import pytest
 
 import streamlog
 from streamlog import Record, connectors
+from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.errors import ConnectorError
 from streamlog.testing import Simulation
 from tests import waiting
@@ -91,6 +93,26 @@ def test_one_that_fails(cluster) -> None:
     with connectors.Worker(cluster) as worker:
         worker.source("shop", Broken("a", "b"), to="rows", tasks_max=2)
         with pytest.raises(ConnectorError, match="'shop' has failed: ZeroDivisionError"):
+            worker.run(stop_at_end=True)
+
+
+def test_task_that_fails_while_it_is_being_checked_fails_the_connector(cluster, monkeypatch) -> None:
+    may_fail = Event()
+
+    def fail() -> None:
+        may_fail.wait()
+        raise ValueError("too late")
+
+    def has_ended(task: SourceConnector) -> bool:
+        if task._thread is None:
+            return True
+        may_fail.set()
+        return task._thread.join()
+
+    monkeypatch.setattr(SourceConnector, "has_ended", property(has_ended))
+    with connectors.Worker(cluster) as worker:
+        worker.source("shop", Tables("a", pause=fail), to="rows")
+        with pytest.raises(ConnectorError, match="too late"):
             worker.run(stop_at_end=True)
 
 

@@ -79,7 +79,7 @@ def test_lines_of_logs_are_messages() -> None:
         (b"[1]", {"@timestamp": "2026-01-02T03:04:05.006Z", "message": "[1]"}),
         (b"", {"@timestamp": "2026-01-02T03:04:05.006Z", "message": ""}),
         (None, {"@timestamp": "2026-01-02T03:04:05.006Z", "message": None}),
-        (b'{"a":' * 100_000 + b"1" + b"}" * 100_000, None),
+        pytest.param(b'{"a":' * 500_000 + b"1" + b"}" * 500_000, None, id="too deep for any Python version"),
     ],
 )
 def test_json_objects_are_documents(value, expected) -> None:

@@ -12,10 +12,10 @@ import pytest
 
 from streamlog import Record, connectors
 from streamlog.connectors.running.redacting import without_passwords
-from streamlog.connectors.settings import places
+from streamlog.connectors.settings import endpoints
+from streamlog.connectors.settings.endpoints import Step
 from streamlog.connectors.settings.kafka_connect import KINDS, steps_of
 from streamlog.connectors.settings.placeholders import filled
-from streamlog.connectors.settings.places import Step
 from streamlog.connectors.settings.properties import parse_properties
 from streamlog.connectors.settings.settings import read_settings
 from streamlog.errors import ConfigError
@@ -54,7 +54,7 @@ def test_they_run(cluster: Any, folder: Path) -> None:
     with connectors.Worker(cluster) as worker:
         for name, config in (("in", FILES), ("out", sink), ("db", database)):
             for step in steps_of(name, {option: str(value) for option, value in config.items()}):
-                places.add(worker, *step)
+                endpoints.add(worker, *step)
         worker.run(stop_at_end=True)
     assert (folder / "copy").read_text() == "one\ntwo\n"
     import sqlite3
@@ -148,7 +148,7 @@ def test_search_engines_buckets_and_webhooks(config: dict[str, str], target: str
     """Nothing is started: these are nobody's servers."""
     [step] = steps_of("s", {**config, "topics": "orders"})
     assert step == Step("s", ["topic:orders"], target, {"errors_tolerance": "none", **options})
-    places.check(step.source, step.target)
+    endpoints.check(step.source, step.target)
 
 
 def test_kafka_connects_http_sink_sends(cluster: Any) -> None:
@@ -169,7 +169,7 @@ def test_kafka_connects_http_sink_sends(cluster: Any) -> None:
             "connection.password": "a:b",
         }
         [step] = steps_of("hook", config)
-        places.add(worker, *step)
+        endpoints.add(worker, *step)
         worker.run(stop_at_end=True)
         [request] = server.requests
     assert (request.target, request.body, request.headers["x-one"]) == ("/hook", b"[1,2]", "1")
@@ -305,7 +305,7 @@ def test_no_two_places_have_one_name() -> None:
     ]
     urls = ["s3://a/b.log", "s3://a-b.log", "sqlite:///a/b.log", "sqlite:////a/b.log"]
     pairs = [(path, "lines") for path in (*paths, *urls)] + [("/a", "to-lines"), ("/a/to", "lines")]
-    names = {places.name_for(*pair) for pair in pairs}
+    names = {endpoints.name_for(*pair) for pair in pairs}
     assert len(names) == len(pairs) and {"a-b.log-to-lines", "a_b.log-to-lines"} < names
-    assert places.name_for(*pairs[1]) == places.name_for(*pairs[1])
+    assert endpoints.name_for(*pairs[1]) == endpoints.name_for(*pairs[1])
     assert all(re.fullmatch(r"[\w.-]+", name, re.ASCII) for name in names)

@@ -1,4 +1,4 @@
-"""Which ACLs can be made, and which a filter finds."""
+"""ACL validation and filter matching."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ GROUP = Acl(3, "orders", 3, "User:bob", "*", 3, 3)
         (AclFilter(), {ORDERS, PREFIX, ALL, GROUP}),
         (AclFilter(resource_type=2), {ORDERS, PREFIX, ALL}),
         (AclFilter(name="orders"), {ORDERS, GROUP}),
-        (AclFilter(2, "orders", 2), {ORDERS, PREFIX, ALL}),  # MATCH: what applies to it
-        (AclFilter(2, "orders", 4), set()),  # PREFIXED: no ACL is written so
+        (AclFilter(2, "orders", 2), {ORDERS, PREFIX, ALL}),  # MATCH: all ACLs that apply to the name
+        (AclFilter(2, "orders", 4), set()),  # PREFIXED: no ACL has exactly this prefix
         (AclFilter(2, "ord", 4), {PREFIX}),
         (AclFilter(2, "ordinary", 2), {PREFIX, ALL}),
         (AclFilter(pattern_type=4), {PREFIX}),
@@ -31,35 +31,35 @@ GROUP = Acl(3, "orders", 3, "User:bob", "*", 3, 3)
         (AclFilter(permission=2), {ALL}),
     ],
 )
-def test_what_a_filter_finds(wanted: AclFilter, found: set[Acl]) -> None:
+def test_filter_selects_the_matching_acls(wanted: AclFilter, found: set[Acl]) -> None:
     image = ClusterImage()
     (created,), errors = decide_create(image, [ORDERS, PREFIX, ALL, GROUP, ORDERS])
     assert errors == [None] * 5
     image.apply(created)
     assert len(image.acls) == 4
     assert decide_create(image, [ORDERS]) == ([], [None])
-    records, answers = decide_delete(image, [wanted, AclFilter(name="nowhere")])
-    assert (set(answers[0]), answers[1]) == (found, [])
+    records, responses = decide_delete(image, [wanted, AclFilter(name="nowhere")])
+    assert (set(responses[0]), responses[1]) == (found, [])
     for record in records:
         image.apply(record)
     assert image.acls == {ORDERS, PREFIX, ALL, GROUP} - found
 
 
 @pytest.mark.parametrize(
-    ("acl", "said"),
+    ("acl", "expected"),
     [
         (Acl(4, "mine", 3, "User:a", "*", 3, 3), "kafka-cluster"),
-        (Acl(2, "", 3, "User:a", "*", 3, 3), "name of a resource"),
+        (Acl(2, "", 3, "User:a", "*", 3, 3), "requires a resource name"),
         (Acl(2, "t", 3, "alice", "*", 3, 3), "User:alice"),
-        (Acl(1, "t", 3, "User:a", "*", 3, 3), "no ResourceType"),
-        (Acl(2, "t", 2, "User:a", "*", 3, 3), "no PatternType"),
-        (Acl(2, "t", 3, "User:a", "*", 1, 3), "no Operation"),
-        (Acl(2, "t", 3, "User:a", "*", 3, 9), "no Permission"),
+        (Acl(1, "t", 3, "User:a", "*", 3, 3), "invalid ResourceType"),
+        (Acl(2, "t", 2, "User:a", "*", 3, 3), "invalid PatternType"),
+        (Acl(2, "t", 3, "User:a", "*", 1, 3), "invalid Operation"),
+        (Acl(2, "t", 3, "User:a", "*", 3, 9), "invalid Permission"),
     ],
 )
-def test_what_cannot_be_made_says_why(acl: Acl, said: str) -> None:
-    with pytest.raises(InvalidRequestError, match=said):
+def test_invalid_acl_is_rejected_with_a_reason(acl: Acl, expected: str) -> None:
+    with pytest.raises(InvalidRequestError, match=expected):
         check_acl(acl)
     records, (error,) = decide_create(ClusterImage(), [acl])
     assert records == []
-    assert said in str(error)
+    assert expected in str(error)

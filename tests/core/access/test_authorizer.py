@@ -1,4 +1,4 @@
-"""Who may do what, in the order of precedence. The sentences are those of Kafka's StandardAuthorizer."""
+"""Authorization decisions and their precedence, following the rules of Kafka's StandardAuthorizer."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def deny(
 
 @pytest.mark.parametrize("by_default", [False, True])
 @pytest.mark.parametrize(
-    ("acls", "operation", "allowed"),  # None: as the default says
+    ("acls", "operation", "allowed"),  # None: the default applies
     [
         ([], READ, None),
         ([allow("orders", READ)], READ, True),
@@ -36,13 +36,13 @@ def deny(
         ([allow("orders", READ), deny("orders", Operation.ALL)], READ, False),
         ([allow("orders", Operation.ALL)], WRITE, True),
         ([allow("ord", READ, pattern=PREFIXED)], READ, True),
-        ([allow("ord", READ)], READ, None),  # a literal that only begins alike is about something else
+        ([allow("ord", READ)], READ, None),  # a literal name does not match as a prefix
         ([allow("*", READ)], READ, True),
         ([allow("orders", READ, "User:*")], READ, True),
         ([allow("orders", READ, "Group:*")], READ, False),
         ([allow("orders", READ, host="10.0.0.1")], READ, True),
         ([allow("orders", READ, host="10.0.0.2")], READ, False),
-        ([allow("orders", READ, "User:bob")], READ, False),  # an ACL for anybody ends the default
+        ([allow("orders", READ, "User:bob")], READ, False),  # any ACL on the resource disables the default
         ([deny("orders", READ, "User:bob")], READ, False),
         *(
             ([allow("orders", operation)], DESCRIBE, True)
@@ -51,8 +51,8 @@ def deny(
         ([allow("orders", Operation.CREATE)], DESCRIBE, False),
         ([allow("orders", Operation.ALTER_CONFIGS)], Operation.DESCRIBE_CONFIGS, True),
         ([allow("orders", Operation.ALTER_CONFIGS)], DESCRIBE, False),
-        ([allow("orders", READ), deny("orders", READ)], DESCRIBE, True),  # a denial implies nothing
-        ([Acl(3, "orders", LITERAL, "User:alice", "*", READ, 3)], READ, None),  # a group of that name
+        ([allow("orders", READ), deny("orders", READ)], DESCRIBE, True),  # DENY implies no other operation
+        ([Acl(3, "orders", LITERAL, "User:alice", "*", READ, 3)], READ, None),  # a group with the same name
     ],
 )
 def test_precedence(acls: list[Acl], operation: Operation, allowed: bool | None, by_default: bool) -> None:
@@ -62,7 +62,7 @@ def test_precedence(acls: list[Acl], operation: Operation, allowed: bool | None,
     assert judge.allows("User:admin", *question) is True
 
 
-def test_a_change_holds_from_the_next_question_on() -> None:
+def test_acl_change_applies_to_the_next_check() -> None:
     acls = frozenset({allow("orders", READ)})
     judge = Authorizer(lambda: acls)
     question = ("User:alice", "h", READ, ResourceType.TOPIC, "orders")
@@ -87,7 +87,7 @@ def test_a_change_holds_from_the_next_question_on() -> None:
         ([allow("orders", WRITE), deny("others", WRITE)], True),
     ],
 )
-def test_whether_there_is_any_topic_to_write_to(acls: list[Acl], allowed: bool) -> None:
+def test_allows_any_reports_whether_some_topic_is_writable(acls: list[Acl], allowed: bool) -> None:
     judge = Authorizer(lambda: frozenset(acls))
     assert judge.allows_any("User:alice", "h", WRITE, ResourceType.TOPIC) is allowed
     assert Authorizer(lambda: frozenset(acls), ["User:alice"]).allows_any(

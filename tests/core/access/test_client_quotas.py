@@ -1,4 +1,4 @@
-"""Which quota holds for whom, and which may be made."""
+"""Client quotas: precedence and validation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from streamlog.errors import InvalidRequestError
 PRODUCER = "producer_byte_rate"
 CONSUMER = "consumer_byte_rate"
 
-# In Kafka's order: who is asked first, and with whom the limit is shared.
+# Kafka's order of precedence. Each pair is the quota's entity and the entity that shares the limit.
 LEVELS = [
     (("alice", "etl"), ("alice", "etl")),
     (("alice", ""), ("alice", "etl")),
@@ -26,12 +26,12 @@ LEVELS = [
 
 
 @pytest.mark.parametrize("first", range(len(LEVELS)))
-def test_the_most_specific_quota_holds(first: int) -> None:
-    quotas = {of_whom: {PRODUCER: float(rank)} for rank, (of_whom, _) in enumerate(LEVELS) if rank >= first}
+def test_most_specific_quota_applies(first: int) -> None:
+    quotas = {entity: {PRODUCER: float(rank)} for rank, (entity, _) in enumerate(LEVELS) if rank >= first}
     assert find_quota(quotas, PRODUCER, "alice", "etl") == Quota(float(first), *LEVELS[first][1])
 
 
-def test_a_line_without_the_limit_is_passed_by() -> None:
+def test_entry_without_the_requested_limit_is_skipped() -> None:
     quotas = {
         ("alice", "etl"): {CONSUMER: 1.0},
         ("bob", None): {PRODUCER: 2.0},
@@ -42,7 +42,7 @@ def test_a_line_without_the_limit_is_passed_by() -> None:
 
 
 def altered(image: ClusterImage, *alterations: Alteration) -> list[bool]:
-    """Which of them hold now."""
+    """Apply the alterations and return whether each one succeeded."""
     records, errors = decide_alter(image, alterations)
     for record in records:
         image.apply(record)
@@ -50,7 +50,7 @@ def altered(image: ClusterImage, *alterations: Alteration) -> list[bool]:
     return [error is None for error in errors]
 
 
-def test_what_is_not_named_stays() -> None:
+def test_alteration_keeps_the_limits_that_it_does_not_name() -> None:
     image = ClusterImage()
     assert altered(image, Alteration("alice", None, {PRODUCER: 1.0, CONSUMER: 2.0})) == [True]
     assert altered(image, Alteration("alice", None, {PRODUCER: 3.0})) == [True]
@@ -61,7 +61,7 @@ def test_what_is_not_named_stays() -> None:
     assert image.client_quotas == {}
 
 
-def test_nothing_is_written_where_nothing_changes() -> None:
+def test_no_op_alteration_writes_no_record() -> None:
     image = ClusterImage()
     image.apply(ClientQuotasChanged([ClientQuotas("alice", None, {PRODUCER: 1.0})]))
     same = [Alteration("alice", None, {PRODUCER: 1.0}), Alteration("bob", None, {PRODUCER: None})]
@@ -87,7 +87,7 @@ def test_nothing_is_written_where_nothing_changes() -> None:
         ("alice", None, {"request_percentage": float("inf")}),
     ],
 )
-def test_what_is_refused_leaves_the_others_alone(
+def test_invalid_alteration_does_not_affect_the_others(
     user: str | None, client_id: str | None, changes: dict[str, float | None]
 ) -> None:
     image = ClusterImage()
@@ -96,12 +96,12 @@ def test_what_is_refused_leaves_the_others_alone(
     assert image.client_quotas == {("bob", ""): {"request_percentage": 1.5}}
 
 
-def test_whole_numbers_are_kept_as_they_will_be_read() -> None:
+def test_integer_limits_are_stored_as_floats() -> None:
     image = ClusterImage()
     assert altered(image, Alteration("alice", None, {PRODUCER: 1_000})) == [True]
     assert isinstance(image.client_quotas["alice", None][PRODUCER], float)
 
 
-def test_nobody_is_altered_twice_at_once() -> None:
+def test_duplicate_entity_in_one_request_is_rejected() -> None:
     one = Alteration("alice", None, {PRODUCER: 1.0})
     assert altered(ClusterImage(), one, Alteration("alice", "", {PRODUCER: 1.0}), one) == [True, True, False]

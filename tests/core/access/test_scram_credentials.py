@@ -26,7 +26,7 @@ def codes(errors: dict[str, StreamlogError | None]) -> dict[str, int]:
     return {user: 0 if error is None else error.code for user, error in errors.items()}
 
 
-def test_credentials_are_made_replaced_and_deleted() -> None:
+def test_credentials_are_created_replaced_and_deleted() -> None:
     image = image_with(credential("alice"))
     newer, other = credential("alice", iterations=8192), credential("bob", SHA_512, size=64)
     records, errors = decide_alter(image, [newer, other], [])
@@ -52,7 +52,7 @@ def test_credentials_are_made_replaced_and_deleted() -> None:
         ([], [("bob", "PLAIN")], 33),
     ],
 )
-def test_of_one_user_all_is_altered_or_nothing(
+def test_alterations_of_one_user_are_atomic(
     upserted: list[ScramCredential], deleted: list[tuple[str, str]], code: int
 ) -> None:
     right = credential("eve")
@@ -61,16 +61,16 @@ def test_of_one_user_all_is_altered_or_nothing(
     assert records == [ScramCredentialsChanged([right])]
 
 
-def test_a_user_has_a_name() -> None:
+def test_empty_user_name_is_rejected() -> None:
     assert codes(decide_alter(ClusterImage(), [credential("")], [])[1]) == {"": 93}
 
 
-def test_who_is_asked_for() -> None:
+def test_describe_reports_unknown_and_duplicate_users() -> None:
     both = [credential("alice"), credential("alice", SHA_512, size=64)]
-    answers = describe(image_with(*both), ["alice", "bob", "eve", "eve"])
-    assert answers["alice"] == both
-    assert [getattr(answers[user], "code", 0) for user in ("bob", "eve")] == [91, 92]
+    responses = describe(image_with(*both), ["alice", "bob", "eve", "eve"])
+    assert responses["alice"] == both
+    assert [getattr(responses[user], "code", 0) for user in ("bob", "eve")] == [91, 92]
 
 
-def test_keys_are_in_no_repr() -> None:
+def test_repr_hides_the_keys() -> None:
     assert "kk" not in repr(credential()) + repr(ScramCredentialsChanged([credential()]))

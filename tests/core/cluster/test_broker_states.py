@@ -1,4 +1,4 @@
-"""Brokers register, are fenced, come back and shut down; their partitions follow at once."""
+"""Broker registration, fencing, unfencing and shutdown, and their immediate effect on partitions."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ from tests.core.clusters import allow, changed_topics, cluster, digits, partitio
 
 
 def shown(image: ClusterImage) -> str:
-    """Leader and ISR of every partition, as `0:012 -:1`."""
+    """Format the leader and ISR of every partition, as in `0:012 -:1`."""
     return " ".join(
         f"{digits([p.leader]) if p.leader >= 0 else '-'}:{digits(p.isr)}" for _, _, p in image.partitions()
     )
 
 
 def three() -> ClusterImage:
-    """Three partitions whose leaders are 0, 1, 2; of the last one only 2 is in sync."""
+    """Return an image with partitions led by brokers 0, 1 and 2; the last has only its leader in sync."""
     return cluster(
         partition("0", "012", "012"), partition("1", "120", "120"), partition("2", "201", "2"), brokers="012"
     )
 
 
-# -- fencing and coming back -----------------------------------------------------------------------------------------
+# -- fencing and unfencing -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -59,13 +59,13 @@ def three() -> ClusterImage:
         ([2, 1, 0], "-:0 -:1 -:2"),
     ],
 )
-def test_fenced_brokers_leave_leaderships_and_isrs_at_once(fenced: list[int], leaders: str) -> None:
+def test_fenced_brokers_lose_leadership_and_leave_isrs_immediately(fenced: list[int], leaders: str) -> None:
     image = three()
     records = take(image, fence(image, fenced))
     assert shown(image) == leaders
     assert [r for r in records if isinstance(r, BrokerFenced)] == [BrokerFenced(b, 1) for b in sorted(fenced)]
     assert image.active_brokers() == sorted({0, 1, 2} - set(fenced))
-    assert fence(image, fenced) == []  # again: nothing left to decide
+    assert fence(image, fenced) == []  # fencing is idempotent
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_fenced_brokers_leave_leaderships_and_isrs_at_once(fenced: list[int], le
         ([0, 1, 2], [], "-:2 -:2 -:2"),
     ],
 )
-def test_who_has_something_left_takes_the_place_of_who_lost_everything(
+def test_replica_with_data_replaces_one_that_lost_its_store(
     lost: list[int], down: list[int], leaders: str
 ) -> None:
     image = three()
@@ -90,7 +90,7 @@ def test_who_has_something_left_takes_the_place_of_who_lost_everything(
     assert shown(image) == leaders
 
 
-def test_a_partition_that_has_nothing_to_do_with_it_is_not_touched() -> None:
+def test_fencing_does_not_change_unaffected_partitions() -> None:
     image = three()
     assert changed_topics(fence(image, [0])) == [("t", 0), ("t", 1)]
 
@@ -104,7 +104,9 @@ def test_a_partition_that_has_nothing_to_do_with_it_is_not_touched() -> None:
         ([0, 1, 2], "0:0 1:1 2:2"),
     ],
 )
-def test_who_comes_back_leads_where_it_was_the_last(back: list[int], leaders: str) -> None:
+def test_unfenced_broker_leads_partitions_where_it_was_the_last_isr_member(
+    back: list[int], leaders: str
+) -> None:
     image = three()
     take(image, fence(image, [0, 1, 2]))
     records = take(image, unfence(image, back))
@@ -113,7 +115,7 @@ def test_who_comes_back_leads_where_it_was_the_last(back: list[int], leaders: st
     assert unfence(image, back) == []
 
 
-def test_where_the_topic_allows_it_any_replica_leads_rather_than_none() -> None:
+def test_unclean_election_picks_any_replica_if_the_topic_allows_it() -> None:
     image = three()
     take(image, fence(image, [2], allow))
     assert shown(image) == "0:01 1:10 0:0"
@@ -141,7 +143,7 @@ def test_a_broker_that_shuts_down_does_not_lead_when_it_is_unfenced() -> None:
     assert shown(image) == "0:01 1:10 -:2"
 
 
-# -- controlled shutdown ---------------------------------------------------------------------------------------------
+# -- controlled shutdown -------------------------------------------------------------------------------------
 
 
 def test_a_controlled_shutdown_moves_what_it_can_and_names_the_rest() -> None:
@@ -155,24 +157,24 @@ def test_a_controlled_shutdown_moves_what_it_can_and_names_the_rest() -> None:
     assert (again.records, again.remaining) == ([], [("t", 2)])
 
 
-def test_a_controlled_shutdown_of_a_broker_with_heirs_leaves_nothing() -> None:
+def test_controlled_shutdown_leaves_no_partitions_if_all_have_other_in_sync_replicas() -> None:
     image = three()
     shutdown = controlled_shutdown(image, 0)
     take(image, shutdown.records)
     assert (shown(image), shutdown.remaining) == ("1:12 1:12 2:2", [])
 
 
-def test_who_may_still_get_in_sync_with_the_only_one_that_is() -> None:
+def test_catching_up_lists_active_followers_of_a_sole_isr_member() -> None:
     image = three()
     assert [catching_up(image, broker_id) for broker_id in (0, 1, 2)] == [set(), set(), {0, 1}]
     take(image, fence(image, [1]))
     assert catching_up(image, 2) == {0}
 
 
-# -- registering -----------------------------------------------------------------------------------------------------
+# -- registering ---------------------------------------------------------------------------------------------
 
 
-def test_each_registration_is_a_new_life_that_begins_fenced() -> None:
+def test_each_registration_gets_a_new_epoch_and_starts_fenced() -> None:
     image = ClusterImage()
     assert take(image, register(image, 4, "a")) == [BrokerRegistered(4, "a", 1, fenced=True)]
     take(image, unfence(image, [4]))
@@ -181,7 +183,7 @@ def test_each_registration_is_a_new_life_that_begins_fenced() -> None:
     assert image.brokers[4] == BrokerImage("b", 2, fenced=True)
 
 
-def test_who_registers_again_has_lost_what_its_former_life_led() -> None:
+def test_broker_that_registers_again_loses_its_leaderships() -> None:
     image = three()
     take(image, controlled_shutdown(image, 1).records)
     take(image, register(image, 1, "again"))
@@ -193,26 +195,28 @@ def test_who_registers_again_has_lost_what_its_former_life_led() -> None:
 
 
 @pytest.mark.parametrize("broker_id", [-1, True, "1", 1.0, None])
-def test_what_is_no_broker_id_does_not_register(broker_id: int) -> None:
-    with pytest.raises(InvalidRequestError, match="int >= 0"):
+def test_invalid_broker_id_cannot_register(broker_id: int) -> None:
+    with pytest.raises(InvalidRequestError, match="integer >= 0"):
         register(ClusterImage(), broker_id, "i")
 
 
 @pytest.mark.parametrize(("broker_id", "broker_epoch"), [(0, 0), (0, 2), (9, 1)])
-def test_a_message_of_a_former_life_is_stale(broker_id: int, broker_epoch: int) -> None:
+def test_message_with_a_wrong_broker_epoch_is_stale(broker_id: int, broker_epoch: int) -> None:
     check_broker_epoch(three(), 0, 1)
     with pytest.raises(StaleBrokerEpochError, match=f"broker {broker_id}"):
         check_broker_epoch(three(), broker_id, broker_epoch)
 
 
-def test_decisions_about_unknown_brokers_are_refused() -> None:
+def test_decisions_about_unknown_brokers_are_rejected() -> None:
     image = three()
     for decide in (
         lambda: fence(image, [0, 7]),
         lambda: unfence(image, [7]),
         lambda: controlled_shutdown(image, 7),
     ):
-        with pytest.raises(BrokerIdNotRegisteredError, match=r"no broker 7; allowed: \[0, 1, 2\]"):
+        with pytest.raises(
+            BrokerIdNotRegisteredError, match=r"unknown broker 7; registered brokers: \[0, 1, 2\]"
+        ):
             decide()
 
 
@@ -250,8 +254,8 @@ def caught_up(image: ClusterImage, number: int, isr: tuple[int, ...]) -> list[ob
     return [*alter_partition(image, proposal).records]
 
 
-def test_new_terms_for_leaders_of_several_replicas() -> None:
-    """At each opening: the same leaders and in-sync sets, in higher epochs; those with one replica go on."""
+def test_new_terms_bumps_the_epochs_of_replicated_partitions_only() -> None:
+    """At each opening, leaders and ISRs stay the same, and the epochs of replicated partitions increase."""
     from streamlog.core.cluster import topic_changes
     from streamlog.core.cluster.broker_states import new_terms
     from streamlog.core.cluster.cluster_image import BrokerRegistered, ClusterImage

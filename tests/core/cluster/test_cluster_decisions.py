@@ -1,7 +1,7 @@
-"""Whatever is decided in whatever order: the image's invariants hold, and no committed record is lost.
+"""Controller decisions in any order preserve the image's invariants and lose no committed record.
 
-The model beside the image knows which replica has which records. A leader commits a record once all of its in-sync
-set has it; a broker joins the in-sync set by `alter_partition` once it has all its leader has.
+A model alongside the image tracks which replica has which records. A leader commits a record once its whole
+ISR has it. A broker joins the ISR through `alter_partition` once it has caught up with its leader.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ class Decisions(RuleBasedStateMachine):
         super().__init__()
         self.image = ClusterImage()
         self.records: list[MetadataRecord] = []
-        self.committed: dict[int, int] = {}  # by log id: how many records clients were promised
-        self.copies: dict[int, dict[int, int]] = {}  # by log id and broker: how many of them it has
-        self.lost: set[int] = set()  # log ids with an unclean election behind them
+        self.committed: dict[int, int] = {}  # number of acknowledged records, by log ID
+        self.copies: dict[int, dict[int, int]] = {}  # number of stored records, by log ID and broker
+        self.lost: set[int] = set()  # IDs of logs that have had an unclean election
         self.topic_ids = 0
 
     def decide(self, records: list[MetadataRecord]) -> None:
@@ -66,7 +66,7 @@ class Decisions(RuleBasedStateMachine):
                 self.watch(topic, before[after.log_id][1], after)
 
     def watch(self, topic: TopicImage, before: PartitionImage, after: PartitionImage) -> None:
-        """What may happen to a partition without a leader's proposal (those are made by `propose`)."""
+        """Check a partition change that no leader proposed (`propose` checks the proposed ones)."""
         grown = set(after.isr) - set(before.isr)
         if grown:
             assert allows(topic) and after.is_recovering, (before, after)
@@ -84,7 +84,7 @@ class Decisions(RuleBasedStateMachine):
             return
         self.decide(result if isinstance(result, list) else result.records)
 
-    # -- brokers and topics ------------------------------------------------------------------------------------------
+    # -- brokers and topics ----------------------------------------------------------------------------------
 
     @initialize(count=st.integers(1, 4))
     def begin(self, count: int) -> None:
@@ -147,7 +147,7 @@ class Decisions(RuleBasedStateMachine):
         if name in self.image.topics and len(self.image.topics[name].partitions) < 4:
             self.attempt(lambda: [topic_changes.decide_add_partitions(self.image, name, 4)])
 
-    # -- leaders -----------------------------------------------------------------------------------------------------
+    # -- leaders ---------------------------------------------------------------------------------------------
 
     @rule(election=st.sampled_from(["preferred", "unclean"]))
     def elect(self, election: str) -> None:
@@ -174,11 +174,11 @@ class Decisions(RuleBasedStateMachine):
         if name in self.image.topics:
             self.decide(reassign(self.image, name, {number: to}, allows).records)
 
-    # -- replicas ----------------------------------------------------------------------------------------------------
+    # -- replicas --------------------------------------------------------------------------------------------
 
     @rule(name=topics, number=numbers)
     def commit(self, name: str, number: int) -> None:
-        """A record reaches all in-sync replicas, and its producer is told."""
+        """Replicate a record to all in-sync replicas and acknowledge it."""
         try:
             p = self.image.partition(name, number)
         except StreamlogError:
@@ -190,7 +190,7 @@ class Decisions(RuleBasedStateMachine):
 
     @rule(target=proposals, name=topics, number=numbers, joins=brokers, leaves=st.none() | brokers)
     def prepare(self, name: str, number: int, joins: int, leaves: int | None) -> Proposal | None:
-        """A leader makes up its mind; until `propose` the world may have changed."""
+        """Prepare a leader's proposal. The cluster may change before `propose` submits it."""
         try:
             p = self.image.partition(name, number)
         except StreamlogError:
@@ -219,7 +219,8 @@ class Decisions(RuleBasedStateMachine):
             alteration = alter_partition(self.image, proposal, allows)
         except StreamlogError:
             return
-        # Accepted: nothing happened since it was prepared, so the joining broker has caught up by now.
+        # The proposal was accepted, so nothing changed since it was prepared and the joining broker has
+        # caught up.
         name = self.image.topic_names[proposal.topic_id]
         before = self.image.partition(name, proposal.number)
         copies = self.copies.setdefault(before.log_id, {})
@@ -233,7 +234,7 @@ class Decisions(RuleBasedStateMachine):
         for broker_id in set(before.replicas) - set(after.replicas):
             copies.pop(broker_id, None)
 
-    # -- what always holds -------------------------------------------------------------------------------------------
+    # -- invariants ------------------------------------------------------------------------------------------
 
     @invariant()
     def nothing_committed_is_lost(self) -> None:

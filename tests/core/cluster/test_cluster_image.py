@@ -1,4 +1,4 @@
-"""The cluster image: what each record does to it, and that bytes, checkpoints and former formats give it back."""
+"""The cluster image: the effect of each record, serialization, checkpoints and older formats."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ decode = msgspec.msgpack.Decoder(MetadataRecord).decode
 
 
 def stored(record: MetadataRecord) -> MetadataRecord:
-    """What comes back from the log: bytes in between."""
+    """Return the record after a round trip through its stored encoding."""
     return decode(msgspec.msgpack.encode(record))  # type: ignore[no-any-return]
 
 
@@ -48,7 +48,7 @@ def folded(*records: MetadataRecord) -> ClusterImage:
     image = ClusterImage()
     for record in records:
         image.apply(stored(record))
-        image.apply(stored(record))  # re-runnable
+        image.apply(stored(record))  # applying is idempotent
     return image
 
 
@@ -64,7 +64,7 @@ def moved(number: int, **fields: object) -> PartitionChange:
     return PartitionChange("t", "id-t", number, msgspec.structs.replace(partition, **fields))
 
 
-# One record of each kind after `three_brokers() + TOPIC`, and what is then true.
+# One record of each kind, applied after `three_brokers() + TOPIC`, and its expected effect.
 ACL = Acl(2, "t", 3, "User:alice", "*", 3, 3)
 QUOTAS = ClientQuotas("alice", "", {"producer_byte_rate": 9.0})
 CREDENTIAL = ScramCredential("alice", "SCRAM-SHA-256", 4096, b"salt", b"stored", b"server")
@@ -72,7 +72,7 @@ EFFECTS: list[tuple[MetadataRecord, str, object]] = [
     (BrokerRegistered(3, "i"), "image.brokers[3]", BrokerImage("i")),
     (BrokerRegistered(1, "j", 2, True), "image.brokers[1]", BrokerImage("j", 2, True)),
     (BrokerFenced(1, 1), "image.active_brokers()", [0, 2]),
-    (BrokerFenced(1, 0), "image.active_brokers()", [0, 1, 2]),  # of a former life
+    (BrokerFenced(1, 0), "image.active_brokers()", [0, 1, 2]),  # a stale broker epoch
     (BrokerFenced(7, 1), "image.active_brokers()", [0, 1, 2]),
     (BrokerShuttingDown(1, 1), "image.inactive_brokers()", [1]),
     (BrokerShuttingDown(1, 0), "image.inactive_brokers()", []),
@@ -121,7 +121,7 @@ EFFECTS: list[tuple[MetadataRecord, str, object]] = [
 
 
 @pytest.mark.parametrize(("record", "expression", "value"), EFFECTS)
-def test_each_record_does_this(record: MetadataRecord, expression: str, value: object) -> None:
+def test_each_record_has_its_expected_effect(record: MetadataRecord, expression: str, value: object) -> None:
     image = folded(*three_brokers(), TOPIC, record)
     assert eval(expression) == value
     restored = folded(image.checkpoint())
@@ -129,7 +129,7 @@ def test_each_record_does_this(record: MetadataRecord, expression: str, value: o
     assert restored.topic_names == image.topic_names
 
 
-def test_every_kind_of_record_has_an_effect_here() -> None:
+def test_effects_table_covers_every_record_type() -> None:
     kinds = {type(record) for record, _, _ in EFFECTS} | {ImageCheckpoint}
     assert kinds == set(MetadataRecord.__args__)
 
@@ -147,7 +147,7 @@ FORMAT_1_IMAGE = (
 )
 
 
-def test_records_and_checkpoints_of_before_there_were_several_brokers_still_load() -> None:
+def test_records_and_checkpoints_in_the_single_broker_format_still_load() -> None:
     image, restored = ClusterImage(), ClusterImage()
     for value in FORMAT_1:
         image.apply(decode(value))
@@ -163,17 +163,17 @@ def test_records_and_checkpoints_of_before_there_were_several_brokers_still_load
 def test_a_partition_under_reassignment_knows_its_targets() -> None:
     partition = PartitionImage(16, (2, 3, 0, 1), (0, 1), 0, 4, 7, (2, 3), (0, 1))
     assert partition.is_reassigning and partition.targets == (2, 3)
-    at_rest = PartitionImage(16, (2, 3), (2, 3), 2, 4, 8)
-    assert not at_rest.is_reassigning and at_rest.targets == (2, 3)
+    settled = PartitionImage(16, (2, 3), (2, 3), 2, 4, 8)
+    assert not settled.is_reassigning and settled.targets == (2, 3)
 
 
 @pytest.mark.parametrize(("name", "number"), [("nix", 0), ("t", 2), ("t", -1)])
-def test_an_unknown_topic_or_partition_is_named(name: str, number: int) -> None:
+def test_error_names_the_unknown_topic(name: str, number: int) -> None:
     with pytest.raises(UnknownTopicOrPartitionError, match=name):
         folded(*three_brokers(), TOPIC).partition(name, number)
 
 
-# A partition that breaks an invariant; the brokers 0, 1, 2 are active, 3 is fenced, 4 shuts down.
+# Partitions that each break one invariant. Brokers 0, 1 and 2 are active, 3 is fenced, 4 is shutting down.
 BROKEN = {
     "log id of another": PartitionImage(17, (0,), (0,), 0, 0, 0),
     "log id too low": PartitionImage(15, (0,), (0,), 0, 0, 0),
@@ -195,7 +195,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_each_invariant_can_be_broken(name: str) -> None:
+def test_check_invariants_detects_each_violation(name: str) -> None:
     image = folded(
         *three_brokers(),
         BrokerRegistered(3, "i", 1, True),

@@ -1,4 +1,4 @@
-"""Elections by hand, per partition errors, and when leadership is given back."""
+"""Manual leader elections, per-partition errors, and rebalancing to preferred leaders."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from streamlog.core.cluster.partition_changes import Election
 from streamlog.errors import InvalidRequestError
 from tests.core.clusters import add_topic, changed_topics, cluster, digits, partition, take
 
-# One partition; 3 is fenced. Errors in the order of precedence.
-ASKED = """
+# There is one partition, and broker 3 is fenced. The errors are listed in order of precedence.
+CASES = """
 leader replicas isr partition | election  | error
 0      012      012 9         | preferred | UnknownTopicOrPartitionError
 0      012      012 0         | preferred | ElectionNotNeededError
@@ -25,13 +25,13 @@ leader replicas isr partition | election  | error
 """
 
 
-@pytest.mark.parametrize("row", ASKED.strip().splitlines()[1:])
-def test_what_an_election_is_refused_for_in_order(row: str) -> None:
+@pytest.mark.parametrize("row", CASES.strip().splitlines()[1:])
+def test_election_errors_follow_the_order_of_precedence(row: str) -> None:
     given, election, expected = (cell.strip() for cell in row.split("|"))
     leader, replicas, isr, number = given.split()
     image = cluster(partition(leader, replicas, isr), fenced="3")
-    asked = ("t", int(number))
-    outcome = elect_leaders(image, [asked, asked], election)
+    requested = ("t", int(number))
+    outcome = elect_leaders(image, [requested, requested], election)
     take(image, outcome.records)
     if ":" in expected:
         after = image.partition("t", 0)
@@ -39,10 +39,12 @@ def test_what_an_election_is_refused_for_in_order(row: str) -> None:
         assert after.is_recovering == (election == "unclean")
     else:
         assert outcome.records == []
-        assert {where: type(error).__name__ for where, error in outcome.errors.items()} == {asked: expected}
+        assert {where: type(error).__name__ for where, error in outcome.errors.items()} == {
+            requested: expected
+        }
 
 
-def test_one_refused_partition_does_not_stop_the_others() -> None:
+def test_one_rejected_partition_does_not_stop_the_others() -> None:
     image = cluster(partition("1", "01", "01"), partition("1", "01", "1"), partition("0", "01", "01"))
     outcome = elect_leaders(image, [("t", 2), ("nix", 0), ("t", 0), ("t", 1)], Election.PREFERRED)
     assert changed_topics(outcome.records) == [("t", 0)]
@@ -53,7 +55,7 @@ def test_one_refused_partition_does_not_stop_the_others() -> None:
     }
 
 
-def test_of_all_partitions_those_that_need_no_election_are_no_errors() -> None:
+def test_electing_all_partitions_reports_no_error_for_those_that_need_no_election() -> None:
     image = cluster(partition("1", "01", "01"), partition("1", "01", "1"), partition("0", "01", "01"))
     outcome = elect_leaders(image, None, "preferred")
     assert changed_topics(outcome.records) == [("t", 0)]
@@ -61,23 +63,23 @@ def test_of_all_partitions_those_that_need_no_election_are_no_errors() -> None:
 
 
 @pytest.mark.parametrize("election", ["online", Election.ONLINE, "", None, "PREFERRED"])
-def test_clients_cannot_ask_for_other_elections(election: str) -> None:
-    with pytest.raises(InvalidRequestError, match="'preferred', 'unclean'"):
+def test_clients_cannot_request_other_election_types(election: str) -> None:
+    with pytest.raises(InvalidRequestError, match="'preferred' or 'unclean'"):
         elect_leaders(cluster(partition("0", "01", "01")), None, election)
     assert election_of("unclean") is Election.UNCLEAN
 
 
-# -- giving leadership back ------------------------------------------------------------------------------------------
+# -- rebalancing to preferred leaders ------------------------------------------------------------------------
 
 
 def imbalanced(lost: int, kept: int, **cluster_options: str) -> ClusterImage:
-    """Broker 0 is preferred for `lost + kept` partitions and leads `kept` of them."""
+    """Return an image where broker 0 is preferred for `lost + kept` partitions and leads `kept` of them."""
     partitions = [partition("1", "01", "01")] * lost + [partition("0", "01", "01")] * kept
     return cluster(*partitions, **cluster_options)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
-    ("lost", "kept", "percentage", "given_back"),
+    ("lost", "kept", "percentage", "expected_moves"),
     [
         (0, 10, 0, 0),
         (1, 9, 0, 1),
@@ -88,23 +90,23 @@ def imbalanced(lost: int, kept: int, **cluster_options: str) -> ClusterImage:
         (10, 0, 100, 0),
     ],
 )
-def test_leadership_is_given_back_above_the_percentage(
-    lost: int, kept: int, percentage: int, given_back: int
+def test_leadership_is_rebalanced_above_the_imbalance_percentage(
+    lost: int, kept: int, percentage: int, expected_moves: int
 ) -> None:
     image = imbalanced(lost, kept)
-    assert imbalanced_partitions(image, percentage) == [("t", number) for number in range(given_back)]
+    assert imbalanced_partitions(image, percentage) == [("t", number) for number in range(expected_moves)]
     take(image, elect_leaders(image, imbalanced_partitions(image, percentage), "preferred").records)
     assert imbalanced_partitions(image, percentage) == []
 
 
-def test_each_broker_is_weighed_for_itself() -> None:
+def test_imbalance_is_computed_per_broker() -> None:
     image = imbalanced(1, 0)
     add_topic(image, "u", [partition("1", "12", "12")] * 19 + [partition("2", "12", "12")])
     assert imbalanced_partitions(image, 10) == [("t", 0)]
     assert imbalanced_partitions(image, 4) == [("t", 0), ("u", 19)]
 
 
-def test_only_what_an_election_would_give_is_given_back() -> None:
+def test_only_partitions_with_an_electable_preferred_leader_are_rebalanced() -> None:
     image = cluster(
         partition("1", "31", "1"),  # the preferred leader is fenced
         partition("1", "01", "1"),  # not in sync

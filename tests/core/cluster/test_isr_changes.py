@@ -1,4 +1,4 @@
-"""AlterPartition: the compare-and-swap, its errors in Kafka's order, and what it completes."""
+"""AlterPartition: the compare-and-swap, its errors in Kafka's order, and completing reassignments."""
 
 from __future__ import annotations
 
@@ -18,15 +18,16 @@ def proposal(isr: str, broker_id: int = 0, **fields: object) -> Proposal:
     return msgspec.structs.replace(given, **fields)
 
 
-def propose(image: ClusterImage, asked: Proposal) -> Alteration:
-    alteration = alter_partition(image, asked)
+def propose(image: ClusterImage, requested: Proposal) -> Alteration:
+    alteration = alter_partition(image, requested)
     take(image, alteration.records)
     assert alteration.partition == image.partition("t", 0)
     return alteration
 
 
-# Each row mends what the row before it was refused for. Partition t-0: leader 0, replicas 01234, ISR 01; broker 3 is
-# fenced, 4 shuts down, epochs 5 and 9, broker epochs 1. The recovering column is the proposal's; "-" leaves as is.
+# Each row fixes the reason that the previous row was rejected. Partition t-0 has leader 0, replicas 01234,
+# ISR 01, leader epoch 5 and partition epoch 9. Broker 3 is fenced, broker 4 is shutting down, and all broker
+# epochs are 1. The "recovering" column belongs to the proposal; "-" means empty.
 REFUSED = """
 broker epoch topic number leader_epoch partition_epoch isr    recovering seen | error
 1      7     id-x  7      6            8               -      yes        -    | StaleBrokerEpochError
@@ -52,11 +53,11 @@ broker epoch topic number leader_epoch partition_epoch isr    recovering seen | 
 
 
 @pytest.mark.parametrize("row", REFUSED.strip().splitlines()[1:])
-def test_what_a_proposal_is_refused_for_in_order(row: str) -> None:
+def test_proposal_errors_follow_the_order_of_precedence(row: str) -> None:
     given, expected = row.split("|")
     broker, epoch, topic_id, number, leader_epoch, partition_epoch, isr, recovering, seen = given.split()
     image = cluster(partition("0", "01234", "01"), brokers="012345", fenced="3", leaving="4")
-    asked = Proposal(
+    requested = Proposal(
         int(broker),
         int(epoch),
         topic_id,
@@ -68,11 +69,11 @@ def test_what_a_proposal_is_refused_for_in_order(row: str) -> None:
         {} if seen == "-" else {2: int(seen)},
     )
     if expected.strip() == "-":
-        assert propose(image, asked).partition.isr == ids(isr)
+        assert propose(image, requested).partition.isr == ids(isr)
         return
     before = image.checkpoint()
     with pytest.raises(StreamlogError) as caught:
-        alter_partition(image, asked)
+        alter_partition(image, requested)
     assert type(caught.value).__name__ == expected.strip()
     assert image.checkpoint() == before
 
@@ -96,15 +97,15 @@ def test_of_two_proposals_with_the_same_partition_epoch_one_wins() -> None:
     propose(image, proposal("0", partition_epoch=PARTITION_EPOCH + 1))
 
 
-def test_a_leader_that_was_elected_uncleanly_says_when_it_has_recovered() -> None:
+def test_uncleanly_elected_leader_reports_when_it_has_recovered() -> None:
     image = cluster(partition("0", "012", "0", recovering=True))
     assert propose(image, proposal("0", is_recovering=True)).records == []
-    with pytest.raises(StreamlogError, match="recovering is alone"):
+    with pytest.raises(StreamlogError, match="recovering leader must be its only member"):
         alter_partition(image, proposal("01", is_recovering=True))
     assert not propose(image, proposal("01")).partition.is_recovering
 
 
-def test_a_proposal_that_completes_a_reassignment_is_told_what_became_of_it() -> None:
+def test_proposal_that_completes_a_reassignment_returns_the_resulting_partition() -> None:
     image = cluster(partition("0", "201", "01", "2", "1"))
     alteration = propose(image, proposal("012"))
     after = alteration.partition
@@ -112,10 +113,10 @@ def test_a_proposal_that_completes_a_reassignment_is_told_what_became_of_it() ->
     assert (alteration.error, after.leader_epoch) == (
         None,
         LEADER_EPOCH + 1,
-    )  # 1 left: what it sends is refused
+    )  # broker 1 was removed, so its requests must be rejected
 
 
-def test_a_proposal_may_cost_the_leader_its_leadership() -> None:
+def test_proposal_that_completes_a_reassignment_can_replace_the_leader() -> None:
     image = cluster(partition("0", "210", "01", "2", "0"))
     alteration = propose(image, proposal("012"))
     after = alteration.partition
@@ -124,7 +125,7 @@ def test_a_proposal_may_cost_the_leader_its_leadership() -> None:
     assert alteration.error.leader == 2
 
 
-def test_the_topics_choice_of_unclean_elections_changes_nothing_for_a_leader_that_stays() -> None:
+def test_unclean_election_setting_does_not_affect_a_proposal_that_keeps_the_leader() -> None:
     image = cluster(partition("0", "012", "01"))
     after = alter_partition(image, proposal("0"), allow).partition
     assert (after.leader, after.isr, after.is_recovering) == (0, (0,), False)

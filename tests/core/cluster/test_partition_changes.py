@@ -1,4 +1,4 @@
-"""How one partition changes: leaders, the last in-sync member, reassignments, epochs."""
+"""Changes to one partition: leader choice, the last in-sync replica, reassignments and epochs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from streamlog.core.cluster.partition_changes import (
 )
 from tests.core.clusters import EPOCHS, check_epochs, cluster, digits, ids, partition
 
-# A partition, who is no longer alive, what is elected for; what it becomes, and which epochs rise (l, p).
+# Columns: the partition, the dead brokers and the election type, the result, and the epochs that increase (l
+# for the leader epoch, p for the partition epoch).
 LEAVING = """
 leader replicas isr | dead election  | leader isr recovering | epochs
 0      012      012 | -    online    | 0      012 no         | -
@@ -53,7 +54,7 @@ leader replicas isr | dead election  | leader isr recovering | epochs
 
 
 @pytest.mark.parametrize("row", LEAVING.strip().splitlines()[1:])
-def test_a_broker_that_is_not_alive_leaves(row: str) -> None:
+def test_dead_broker_loses_leadership_and_leaves_the_isr(row: str) -> None:
     given, event, expected, epochs = ([*cells.split()] for cells in row.split("|"))
     dead, election = ids(event[0]), Election(event[1])
     before = partition(*given)
@@ -67,7 +68,7 @@ def test_a_broker_that_is_not_alive_leaves(row: str) -> None:
     assert (after is before) == (rises == (0, 0))
 
 
-# A reassignment under way, and the ISR that is reached. Nobody is dead.
+# A reassignment in progress and the ISR that it reaches. All brokers are alive.
 COMPLETING = """
 leader replicas adding removing | isr  | leader replicas isr adding removing | epochs
 0      201      2      -        | 01   | 0      201      01  2      -        | -
@@ -98,8 +99,8 @@ def test_a_reassignment_completes_once_all_targets_are_in_sync(row: str) -> None
     assert rises == ("l" in epochs[0], "p" in epochs[0])
 
 
-def test_the_chosen_leader_is_the_one_of_the_definition_in_every_small_case() -> None:
-    """Kafka's choice of a leader, read as a naive program, over every partition of three replicas."""
+def test_choose_leader_matches_the_reference_model_in_every_small_case() -> None:
+    """Compare with a naive version of Kafka's leader choice for every partition of three replicas."""
     for replicas in permutations((0, 1, 2)):
         for leader, mask, alive_mask, election in product(range(-1, 3), range(8), range(8), Election):
             isr = [b for b in range(3) if mask >> b & 1]
@@ -126,7 +127,7 @@ def test_reordering_replicas_is_a_change_without_a_new_leader() -> None:
     check_epochs(before, after)
 
 
-def test_a_decision_about_many_partitions_is_cut_into_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decision_about_many_partitions_is_split_into_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partition_changes, "CHANGES_PER_RECORD_MAX", 2)
     image = cluster(*[partition("0", "01", "01")] * 5)
     topic, changes = image.topic("t"), ChangedPartitions()
@@ -139,6 +140,6 @@ def test_a_decision_about_many_partitions_is_cut_into_records(monkeypatch: pytes
 
 
 @pytest.mark.parametrize(("value", "allowed"), [(None, False), ("false", False), ("true", True)])
-def test_unclean_elections_are_the_topics_choice(value: str | None, allowed: bool) -> None:
+def test_unclean_elections_follow_the_topic_config(value: str | None, allowed: bool) -> None:
     config = {} if value is None else {"unclean.leader.election.enable": value}
     assert by_override(TopicImage("t", "id", config, ())) is allowed

@@ -1,4 +1,4 @@
-"""Reassignments: begun, replaced, completed, cancelled; and the internal topics' growth."""
+"""Starting, replacing, completing and cancelling reassignments, and adding replicas to internal topics."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ def shown(p: PartitionImage) -> str:
     return " ".join([leader, *map(digits, (p.replicas, p.isr, p.adding, p.removing))])
 
 
-# Before, the target ("cancel" cancels), and after; the epochs that rise. Brokers 0 to 5; 5 is fenced.
+# Columns: the partition before, the target replicas (or "cancel"), the partition after, and the epochs that
+# increase. The brokers are 0 to 5, and 5 is fenced.
 MOVES = """
 leader replicas isr adding removing | to     | leader replicas isr adding removing | epochs
 0      01       01  -      -        | 01     | 0      01       01  -      -        | -
@@ -57,7 +58,7 @@ leader replicas isr adding removing | to     | leader replicas isr adding removi
 
 
 @pytest.mark.parametrize("row", MOVES.strip().splitlines()[1:])
-def test_where_the_replicas_go(row: str) -> None:
+def test_reassignment_produces_the_expected_partition(row: str) -> None:
     given, target, expected, epochs = (" ".join(cell.split()) for cell in row.split("|"))
     leader, replicas, isr, adding, removing = given.split()
     image = cluster(partition(leader, replicas, isr, adding, removing), brokers="012345", fenced="5")
@@ -71,7 +72,7 @@ def test_where_the_replicas_go(row: str) -> None:
     check_epochs(before, after)
 
 
-# In the order of precedence. The partition is t-0: replicas 01, both in sync; brokers 0 to 3.
+# The errors in order of precedence. Partition t-0 has replicas 01, both in sync. The brokers are 0 to 3.
 REFUSED = """
 partition | to        | error
 7         | None      | UnknownTopicOrPartitionError
@@ -87,20 +88,20 @@ partition | to        | error
 
 
 @pytest.mark.parametrize("row", REFUSED.strip().splitlines()[1:])
-def test_what_a_reassignment_is_refused_for(row: str) -> None:
+def test_invalid_reassignment_is_rejected(row: str) -> None:
     number, target, expected = (cell.strip() for cell in row.split("|"))
     image = cluster(partition("0", "01", "01"), partition("0", "01", "01"))
     outcome = reassign(image, "t", {int(number): eval(target), 1: [2]})
     assert [type(error).__name__ for error in outcome.errors.values()] == [expected]
-    assert changed_topics(outcome.records) == [("t", 1)]  # the other one is not stopped by it
+    assert changed_topics(outcome.records) == [("t", 1)]  # the other partition is still reassigned
 
 
-def test_an_unknown_topic_is_refused_as_a_whole() -> None:
+def test_unknown_topic_fails_the_whole_request() -> None:
     with pytest.raises(UnknownTopicOrPartitionError, match="nix"):
         reassign(ClusterImage(), "nix", {0: [0]})
 
 
-def test_cancelling_where_nobody_of_before_is_in_sync_takes_an_unclean_election() -> None:
+def test_cancelling_needs_an_unclean_election_if_no_original_replica_is_in_sync() -> None:
     def stuck() -> ClusterImage:
         return cluster(partition("2", "2013", "2", "2", "013"), fenced="0")
 
@@ -117,21 +118,21 @@ def test_cancelling_where_nobody_of_before_is_in_sync_takes_an_unclean_election(
     assert shown(image.partition("t", 0)) == "- 013 0 - -"
 
 
-def test_cancelling_twice_is_refused() -> None:
+def test_cancelling_twice_is_rejected() -> None:
     image = cluster(partition("0", "210", "01", "2", "0"))
     take(image, reassign(image, "t", {0: None}).records)
     [error] = reassign(image, "t", {0: None}).errors.values()
     assert isinstance(error, NoReassignmentInProgressError)
 
 
-def test_a_target_that_is_fenced_is_waited_for() -> None:
+def test_reassignment_waits_for_a_fenced_target() -> None:
     image = cluster(partition("0", "01", "01"))
     take(image, reassign(image, "t", {0: [2, 1]}).records)
     take(image, fence(image, [2]))
     assert shown(image.partition("t", 0)) == "0 210 01 2 0"
 
 
-# -- internal topics -------------------------------------------------------------------------------------------------
+# -- internal topics -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -157,7 +158,7 @@ def test_internal_topics_are_spread_over_three_brokers(
     assert raise_internal_factors(image, ids(brokers)) == []
 
 
-def test_neither_users_topics_nor_what_is_being_moved_is_touched() -> None:
+def test_raising_internal_factors_skips_user_topics_and_ongoing_reassignments() -> None:
     image = cluster(partition("0", "0", "0"))
     assert raise_internal_factors(image, [0, 1, 2, 3]) == []
     image = cluster(partition("0", "10", "0", "1", "0"), topic=CONSUMER_OFFSETS_TOPIC)

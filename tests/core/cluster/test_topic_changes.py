@@ -78,11 +78,11 @@ def test_log_ids_are_dense_and_never_used_twice() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "says"),
+    ("name", "expected"),
     [
         ("", "empty"),
-        (".", "cannot be called"),
-        ("..", "cannot be called"),
+        (".", "name cannot be '.'"),
+        ("..", "name cannot be '..'"),
         ("a" * 250, "too long"),
         ("a b", "' '"),
         ("käse", "'ä'"),
@@ -93,54 +93,54 @@ def test_log_ids_are_dense_and_never_used_twice() -> None:
         (7, "not int"),
     ],
 )
-def test_names_kafka_refuses_are_refused_with_the_reason(name: object, says: str) -> None:
-    with pytest.raises(InvalidTopicError, match=says) as caught:
+def test_names_that_kafka_rejects_are_rejected_with_the_reason(name: object, expected: str) -> None:
+    with pytest.raises(InvalidTopicError, match=expected) as caught:
         validate_topic_name(name)
     assert caught.value.facts["topic"] == name
 
 
 @pytest.mark.parametrize("name", ["a", "A-1_x.y", "x" * 249, "..."])
-def test_names_kafka_allows(name: str) -> None:
+def test_names_that_kafka_allows_are_accepted(name: str) -> None:
     assert validate_topic_name(name) == name
 
 
-def test_names_that_would_collide_in_metrics_are_refused() -> None:
+def test_names_that_would_collide_in_metrics_are_rejected() -> None:
     image = image_with("a.b")
     with pytest.raises(InvalidTopicError, match=r"'a_b' collides with 'a\.b'"):
         create(image, "a_b")
     create(image, "a-b")
 
 
-def test_a_topic_exists_once() -> None:
+def test_creating_an_existing_topic_raises() -> None:
     with pytest.raises(TopicAlreadyExistsError, match="exist_ok"):
         create(image_with("a"), "a")
 
 
 @pytest.mark.parametrize("partitions", [0, -2, True, 1.5, "3", 10**6])
-def test_impossible_partition_counts(partitions: object) -> None:
-    with pytest.raises(InvalidPartitionsError, match="allowed: 1 to"):
+def test_invalid_partition_count_is_rejected(partitions: object) -> None:
+    with pytest.raises(InvalidPartitionsError, match="expected 1 to"):
         create(image_with(), "a", partitions)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(("factor", "brokers"), [(0, 1), (2, 1), (-5, 3), (4, 3)])
-def test_impossible_replication_factors(factor: int, brokers: int) -> None:
+def test_invalid_replication_factor_is_rejected(factor: int, brokers: int) -> None:
     with pytest.raises(InvalidReplicationFactorError, match=f"1 to {brokers}"):
         create(image_with(brokers=brokers), "a", factor=factor)
 
 
-def test_partitions_are_only_added() -> None:
+def test_partition_count_can_only_increase() -> None:
     image = image_with("a")
     for total in (2, 1, 0, True, "4"):
         with pytest.raises(InvalidPartitionsError, match="must be larger"):
             decide_add_partitions(image, "a", total)  # type: ignore[arg-type]
     record = decide_add_partitions(image, "a", 5)
     image.apply(record)
-    image.apply(record)  # re-runnable
+    image.apply(record)  # applying is idempotent
     assert len(image.topic("a").partitions) == 5
     image.check_invariants()
 
 
-def test_records_of_a_former_topic_of_that_name_change_nothing() -> None:
+def test_records_of_a_deleted_topic_do_not_affect_a_new_one_with_its_name() -> None:
     image = image_with("a")
     grown = decide_add_partitions(image, "a", 5)
     changed = decide_change_config(image, "a", {"retention.ms": "5"})
@@ -162,7 +162,7 @@ def test_options_are_set_and_reset() -> None:
     assert image.topic("a").config == {"flush.ms": "1"}
 
 
-def test_what_is_unknown_or_internal_cannot_be_deleted() -> None:
+def test_unknown_and_internal_topics_cannot_be_deleted() -> None:
     image = image_with(CONSUMER_OFFSETS_TOPIC)
     with pytest.raises(InvalidRequestError, match="internal"):
         decide_delete_topic(image, CONSUMER_OFFSETS_TOPIC)
@@ -170,8 +170,8 @@ def test_what_is_unknown_or_internal_cannot_be_deleted() -> None:
         decide_delete_topic(image, "nix")
 
 
-def test_an_internal_topic_does_not_grow() -> None:
-    """A group lives in the partition its name hashes to: another number of partitions would lose all of them."""
+def test_partitions_cannot_be_added_to_an_internal_topic() -> None:
+    """A group is stored in the partition that its name hashes to, so a new count would lose the groups."""
     image = image_with(CONSUMER_OFFSETS_TOPIC)
     with pytest.raises(InvalidRequestError, match="internal"):
         decide_add_partitions(image, CONSUMER_OFFSETS_TOPIC, 60, [0])
@@ -193,12 +193,12 @@ def test_leaders_followers_and_successors_are_spread_evenly(brokers: int) -> Non
         for place in range(factor):
             held = [replicas[place] for replicas in assignments]
             assert [held.count(broker) for broker in range(brokers)] == [rounds] * brokers
-        # Whose leader fails, its partitions go to all the others, equally.
-        heirs = [(replicas[0], replicas[1]) for replicas in assignments if factor > 1]
-        assert len(set(heirs)) == len(heirs)
+        # When a leader fails, its partitions are spread evenly over all other brokers.
+        successors = [(replicas[0], replicas[1]) for replicas in assignments if factor > 1]
+        assert len(set(successors)) == len(successors)
 
 
-def test_the_dealing_goes_on_where_the_last_topic_ended() -> None:
+def test_replica_assignment_continues_where_the_previous_topic_ended() -> None:
     image = image_with(brokers=3)
     for name in ("a", "b"):
         image.apply(create(image, name, 2, 2))
@@ -208,7 +208,7 @@ def test_the_dealing_goes_on_where_the_last_topic_ended() -> None:
     image.check_invariants()
 
 
-def test_only_active_brokers_are_dealt_replicas() -> None:
+def test_only_active_brokers_are_assigned_replicas() -> None:
     image = image_with(brokers=4)
     image.apply(BrokerFenced(0, 0))
     image.apply(BrokerShuttingDown(2, 0))
@@ -219,7 +219,7 @@ def test_only_active_brokers_are_dealt_replicas() -> None:
     image.check_invariants()
 
 
-def test_an_internal_topic_gets_replicas_on_brokers_that_are_down_when_somebody_first_needs_it() -> None:
+def test_internal_topic_gets_replicas_on_brokers_that_are_down_at_its_creation() -> None:
     image = image_with(brokers=4)
     for broker_id in (0, 2, 3):
         image.apply(BrokerFenced(broker_id, 0))
@@ -233,8 +233,8 @@ def test_new_partitions_have_as_many_replicas_as_the_reassignment_will_leave() -
     image = image_with(brokers=3)
     image.apply(create(image, "a", 1, 2))
     partition = image.partition("a", 0)
-    under_way = msgspec.structs.replace(partition, replicas=(2, 0, 1), adding=(2,), removing=(0, 1))
-    image.apply(PartitionsChanged([PartitionChange("a", "id-a", 0, under_way)]))
+    reassigning = msgspec.structs.replace(partition, replicas=(2, 0, 1), adding=(2,), removing=(0, 1))
+    image.apply(PartitionsChanged([PartitionChange("a", "id-a", 0, reassigning)]))
     assert [len(replicas) for replicas in decide_add_partitions(image, "a", 2).assignments] == [1]
     for broker_id in (1, 2):
         image.apply(BrokerFenced(broker_id, 0))
@@ -242,7 +242,8 @@ def test_new_partitions_have_as_many_replicas_as_the_reassignment_will_leave() -
         decide_create_topic(image, "b", "id-b", 1, 2, {})
 
 
-# In the order of precedence: each row mends what the row before it was refused for. Brokers 0, 1, 2; 2 is fenced.
+# The errors in order of precedence: each row fixes the reason that the previous row was rejected. The brokers
+# are 0, 1 and 2, and 2 is fenced.
 CREATIONS = """
 name     partitions factor assignments              refused with
 a b      0          0      {0: []}                  InvalidTopicError
@@ -266,8 +267,8 @@ new      1          2      None                     -
 
 
 @pytest.mark.parametrize("row", CREATIONS.strip().splitlines()[1:])
-def test_what_a_new_topic_is_refused_for_in_order(row: str) -> None:
-    rest, refusal = row.rsplit(maxsplit=1)
+def test_topic_creation_errors_follow_the_order_of_precedence(row: str) -> None:
+    rest, rejection = row.rsplit(maxsplit=1)
     rest, assignments = re.split(r" +(?=None|\{)", rest)
     name, partitions, factor = rest.rsplit(maxsplit=2)
     image = image_with("ta_ken", "taken", brokers=3, partitions=1)  # `ta_ken` collides with `ta.ken`
@@ -276,10 +277,10 @@ def test_what_a_new_topic_is_refused_for_in_order(row: str) -> None:
     def decide() -> TopicCreated:
         return decide_create_topic(image, name, "id", int(partitions), int(factor), {}, eval(assignments))
 
-    if refusal != "-":
+    if rejection != "-":
         with pytest.raises(StreamlogError) as caught:
             decide()
-        assert type(caught.value).__name__ == refusal
+        assert type(caught.value).__name__ == rejection
         return
     image.apply(decide())
     image.check_invariants()
@@ -296,7 +297,7 @@ def test_replicas_that_are_assigned_to_fenced_brokers_begin_outside_of_the_isr()
 
 
 @pytest.mark.parametrize(
-    ("total", "assignments", "refusal"),
+    ("total", "assignments", "rejection"),
     [
         (2, [[0]], InvalidPartitionsError),
         (3, [[0], [1]], InvalidReplicaAssignmentError),
@@ -306,16 +307,16 @@ def test_replicas_that_are_assigned_to_fenced_brokers_begin_outside_of_the_isr()
         (3, [[1]], InvalidReplicaAssignmentError),  # broker 1 is fenced
     ],
 )
-def test_impossible_assignments_of_new_partitions(
-    total: int, assignments: list[list[int]], refusal: type[Exception]
+def test_invalid_assignments_of_new_partitions_are_rejected(
+    total: int, assignments: list[list[int]], rejection: type[Exception]
 ) -> None:
     image = image_with("a", brokers=2)
     image.apply(BrokerFenced(1, 0))
-    with pytest.raises(refusal):
+    with pytest.raises(rejection):
         decide_add_partitions(image, "a", total, assignments)
 
 
-def test_brokers_have_options_of_their_own_and_of_the_cluster() -> None:
+def test_per_broker_and_cluster_wide_configs_are_stored_separately() -> None:
     image = image_with(brokers=2)
     image.apply(decide_change_broker_config(image, "1", {"a": "1", "b": "2"}))
     image.apply(decide_change_broker_config(image, CLUSTER_DEFAULT, {"a": "3"}))
@@ -323,7 +324,7 @@ def test_brokers_have_options_of_their_own_and_of_the_cluster() -> None:
     assert image.broker_configs == {"1": {"b": "2"}, "": {"a": "3"}}
     image.apply(decide_change_broker_config(image, "1", {"b": None}))
     assert image.broker_configs == {"": {"a": "3"}}
-    with pytest.raises(BrokerIdNotRegisteredError, match=r"no broker '2'; there are 0, 1"):
+    with pytest.raises(BrokerIdNotRegisteredError, match=r"unknown broker '2'; valid broker ids: 0, 1"):
         decide_change_broker_config(image, "2", {"a": "1"})
 
 
@@ -332,7 +333,7 @@ steps = st.lists(st.tuples(st.sampled_from(["create", "grow", "delete", "config"
 
 
 @given(steps)
-def test_replay_and_checkpoint_give_the_image_that_decisions_gave(
+def test_replay_and_checkpoint_reproduce_the_image(
     history: list[tuple[str, str, int]],
 ) -> None:
     image, log = image_with(brokers=2), [BrokerRegistered(0, "i"), BrokerRegistered(1, "i")]
@@ -350,7 +351,7 @@ def test_replay_and_checkpoint_give_the_image_that_decisions_gave(
                 record = decide_change_config(image, name, {"retention.ms": str(count)})
         except StreamlogError:
             continue
-        # What is stored is bytes: the record must survive them.
+        # Records are stored as bytes, so each must survive a round trip.
         record = msgspec.msgpack.decode(msgspec.msgpack.encode(record), type=MetadataRecord)  # type: ignore[arg-type]
         image.apply(record)
         image.check_invariants()
@@ -366,7 +367,7 @@ def test_replay_and_checkpoint_give_the_image_that_decisions_gave(
     restored.check_invariants()
 
 
-def test_producer_ids_are_given_away_once() -> None:
+def test_producer_id_blocks_do_not_overlap() -> None:
     image = ClusterImage()
     records, first = decide_producer_ids(image)
     assert image.next_producer_id == 0, "a decision changes nothing"

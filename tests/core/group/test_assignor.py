@@ -1,4 +1,4 @@
-"""The assignors against Kafka's fixtures, a naive model over all small cases, and the clock."""
+"""The assignors, checked against Kafka's fixtures and a naive model of all small cases, and for speed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NAMES = sorted(ASSIGNORS)
 
 
 def partitions(text: str) -> list[TopicPartition]:
-    """`t0p1 t1p0`"""
+    """Parse a list of partitions such as `t0p1 t1p0`."""
     return [TopicPartition(*_split(word)) for word in text.split()]
 
 
@@ -46,7 +46,7 @@ def subscriptions(**members: str) -> dict[str, Subscription]:
 def owning(
     members: Mapping[str, Subscription], owned: Mapping[str, list[TopicPartition]], generation: int = 1
 ) -> dict[str, Subscription]:
-    """The members as they join again, with what they had - as both sticky assignors carry it."""
+    """Return the members' subscriptions on rejoining, with owned partitions for both sticky assignors."""
     return {
         member_id: msgspec.structs.replace(
             subscription,
@@ -115,7 +115,7 @@ def test_sticky_fixture_a_member_leaves() -> None:
 # -- all assignors -----------------------------------------------------------------------------------------
 
 
-def test_members_come_by_instance_id_then_by_member_id() -> None:
+def test_members_are_ordered_by_instance_id_then_by_member_id() -> None:
     members = {
         "a": Subscription(("t",)),
         "z": Subscription(("t",), group_instance_id="i-2"),
@@ -127,7 +127,7 @@ def test_members_come_by_instance_id_then_by_member_id() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_static_member_keeps_its_share_under_a_new_id(name: str) -> None:
+def test_static_member_keeps_its_partitions_under_a_new_member_id(name: str) -> None:
     def assign(**ids: str) -> list[list[TopicPartition]]:
         members = {ids[i]: Subscription(("t",), group_instance_id=i) for i in ("i1", "i2", "i3")}
         assigned = ASSIGNORS[name].assign({"t": 7}, members)
@@ -152,17 +152,17 @@ def test_missing_topics_and_idle_members(name: str) -> None:
 
 
 def small_cases() -> Iterator[tuple[dict[str, int], dict[str, Subscription]]]:
-    """Every subscription of 1 to 3 members to 2 topics of 0 to 4 partitions."""
-    wishes = ["", "t0", "t1", "t0 t1"]
+    """Yield every subscription of 1 to 3 members to two topics, with up to 4 and 3 partitions."""
+    topic_lists = ["", "t0", "t1", "t0 t1"]
     for counts in itertools.product(range(5), range(4)):
         for members in (1, 2, 3):
-            for chosen in itertools.product(wishes, repeat=members):
-                named = {f"C{number}": wish for number, wish in enumerate(chosen)}
+            for chosen in itertools.product(topic_lists, repeat=members):
+                named = {f"C{number}": topic_list for number, topic_list in enumerate(chosen)}
                 yield {"t0": counts[0], "t1": counts[1]}, subscriptions(**named)
 
 
 def wanted(counts: Mapping[str, int], members: Mapping[str, Subscription]) -> list[TopicPartition]:
-    """Every partition somebody subscribes to."""
+    """Return all partitions of the subscribed topics."""
     topics = {topic for subscription in members.values() for topic in subscription.topics}
     return [TopicPartition(t, n) for t in sorted(topics & counts.keys()) for n in range(counts[t])]
 
@@ -191,8 +191,7 @@ def test_all_small_cases(name: str) -> None:
 
 
 def test_range_per_topic() -> None:
-    """The naive model of range: per topic within one of each other, in runs, the first members the longer
-    ones."""
+    """Each topic is split into contiguous ranges that differ in size by at most one, longer ones first."""
     for counts, members in small_cases():
         assigned = RANGE.assign(counts, members)
         for topic in counts:
@@ -207,7 +206,7 @@ def test_range_per_topic() -> None:
             assert not lengths or lengths[0] - lengths[-1] <= 1
 
 
-# -- sticky: as even as can be, and as little moved as can be ----------------------------------------------
+# -- sticky: best balance with the fewest moves --------------------------------------------------------------
 
 
 def cost(loads: list[int]) -> int:
@@ -215,8 +214,7 @@ def cost(loads: list[int]) -> int:
 
 
 def best_cost(counts: Mapping[str, int], members: Mapping[str, Subscription]) -> int:
-    """The smallest sum of squared loads over all assignments, by trying them all (per topic, only numbers
-    matter)."""
+    """Return the smallest sum of squared loads by exhaustive search over the counts per topic."""
     order = sorted(members)
     loads = {tuple([0] * len(order))}
     for topic, count in counts.items():
@@ -231,15 +229,15 @@ def best_cost(counts: Mapping[str, int], members: Mapping[str, Subscription]) ->
 
 
 @pytest.mark.parametrize("name", ["sticky", "cooperative-sticky"])
-def test_no_assignment_is_more_even(name: str) -> None:
+def test_sticky_assignment_is_optimally_balanced(name: str) -> None:
     for counts, members in small_cases():
         assigned = ASSIGNORS[name].assign(counts, members)
         loads = [len(of_member) for of_member in assigned.values()]
         assert cost(loads) == best_cost(counts, members), f"{counts} {members} {assigned}"
 
 
-def test_no_assignment_is_more_even_from_any_previous_one() -> None:
-    """Also where the way to balance is a chain over members that do not share a topic."""
+def test_sticky_assignment_is_optimally_balanced_from_any_previous_assignment() -> None:
+    """This includes cases that need a chain of moves between members that share no topic."""
     source = random.Random(1)
     for _ in range(400):
         counts = {f"t{n}": source.randint(0, 3) for n in range(4)}
@@ -249,15 +247,15 @@ def test_no_assignment_is_more_even_from_any_previous_one() -> None:
         }
         owned: dict[str, list[TopicPartition]] = {member_id: [] for member_id in members}
         for partition in wanted(counts, members):
-            owned[source.choice(sorted(members))].append(partition)  # also ones it does not subscribe to
+            owned[source.choice(sorted(members))].append(partition)  # even from unsubscribed topics
         assigned = STICKY.assign(counts, owning(members, owned))
         check_assigned(counts, members, assigned)
         loads = [len(of_member) for of_member in assigned.values()]
         assert cost(loads) == best_cost(counts, members), f"{counts} {members} {owned} => {assigned}"
 
 
-def test_a_chain_of_three() -> None:
-    """C0 can give to C1 only and C1 to C2 only; 3 2 1 becomes 2 2 2."""
+def test_sticky_balances_through_a_chain_of_three_members() -> None:
+    """C0 can pass partitions only to C1, and C1 only to C2. The loads 3, 2, 1 become 2, 2, 2."""
     counts = {"t0": 3, "t1": 2, "t2": 1}
     members = subscriptions(C0="t0", C1="t0 t1", C2="t1 t2")
     owned = {"C0": partitions("t0p0 t0p1 t0p2"), "C1": partitions("t1p0 t1p1"), "C2": partitions("t2p0")}
@@ -268,8 +266,8 @@ def test_a_chain_of_three() -> None:
     }
 
 
-def test_with_equal_subscriptions_nothing_moves_without_need() -> None:
-    """Against the naive count: a member may keep what it had up to its fair share."""
+def test_sticky_moves_the_fewest_partitions_with_equal_subscriptions() -> None:
+    """Compare with a naive count, in which each member keeps its partitions up to its fair share."""
     source = random.Random(2)
     for _ in range(400):
         count, size = source.randint(0, 12), source.randint(1, 5)
@@ -283,19 +281,19 @@ def test_with_equal_subscriptions_nothing_moves_without_need() -> None:
         assigned = STICKY.assign({"t": count}, owning(members, owned))
         kept = sum(len(set(assigned[m]) & set(owned[m])) for m in members)
         fair, longer = divmod(count, size)
-        had = sorted((len(of_member) for of_member in owned.values()), reverse=True)
-        most = sum(min(h, fair + (position < longer)) for position, h in enumerate(had))
+        held_before = sorted((len(of_member) for of_member in owned.values()), reverse=True)
+        most = sum(min(h, fair + (position < longer)) for position, h in enumerate(held_before))
         assert kept == most, f"{owned} => {assigned}"
 
 
-def test_a_second_run_changes_nothing() -> None:
+def test_sticky_assignment_is_idempotent() -> None:
     for counts, members in small_cases():
         first = STICKY.assign(counts, members)
         again = STICKY.assign(counts, owning(members, first))
         assert {m: sorted(p) for m, p in again.items()} == {m: sorted(p) for m, p in first.items()}
 
 
-def test_of_two_claims_the_newer_generation_counts() -> None:
+def test_claim_from_the_newer_generation_wins() -> None:
     members = {
         **owning(subscriptions(C0="t"), {"C0": partitions("tp0 tp1")}, generation=4),
         **owning(subscriptions(C1="t"), {"C1": partitions("tp0 tp1")}, generation=5),
@@ -303,7 +301,7 @@ def test_of_two_claims_the_newer_generation_counts() -> None:
     assert STICKY.assign({"t": 4}, members) == {"C0": partitions("tp2 tp3"), "C1": partitions("tp0 tp1")}
 
 
-def test_of_two_claims_in_one_generation_neither_counts() -> None:
+def test_conflicting_claims_from_one_generation_are_both_ignored() -> None:
     members = owning(subscriptions(C0="t", C1="t"), {"C0": partitions("tp1"), "C1": partitions("tp1 tp0")})
     assigned = STICKY.assign({"t": 2}, members)
     assert assigned == {"C0": partitions("tp1"), "C1": partitions("tp0")}
@@ -319,10 +317,10 @@ def test_sticky_user_data_round_trip() -> None:
 # -- cooperative -------------------------------------------------------------------------------------------
 
 
-def test_cooperative_leaves_out_what_moves() -> None:
+def test_cooperative_withholds_moving_partitions_until_the_second_round() -> None:
     members = subscriptions(C0="t", C1="t")
-    had = {"C0": partitions("tp0 tp1 tp2 tp3")}
-    first = COOPERATIVE_STICKY.assign({"t": 4}, owning(members, had))
+    held_before = {"C0": partitions("tp0 tp1 tp2 tp3")}
+    first = COOPERATIVE_STICKY.assign({"t": 4}, owning(members, held_before))
     assert first == {"C0": partitions("tp0 tp1"), "C1": []}
     second = COOPERATIVE_STICKY.assign({"t": 4}, owning(members, first))
     assert second == {"C0": partitions("tp0 tp1"), "C1": partitions("tp2 tp3")}
@@ -337,26 +335,28 @@ def test_cooperative_generation_of_an_old_client_is_in_its_user_data() -> None:
 
 
 def test_a_partition_is_never_owned_by_two_and_two_rounds_suffice() -> None:
-    """A random history: members come, go, change topics; partitions are added. Members give up at once what
-    they lose."""
+    """Members randomly join, leave and change topics, and partitions are added.
+
+    Members release revoked partitions immediately.
+    """
     source = random.Random(3)
     for _ in range(60):
         counts = {"t0": 3, "t1": 5}
         owned: dict[str, list[TopicPartition]] = {}
-        wishes: dict[str, str] = {}
+        topic_lists: dict[str, str] = {}
         generation = 0
         for _ in range(8):
             name = f"C{source.randint(0, 4)}"
-            if name in wishes and source.random() < 0.5:
-                del wishes[name]
+            if name in topic_lists and source.random() < 0.5:
+                del topic_lists[name]
                 owned.pop(name, None)
             else:
-                wishes[name] = source.choice(["t0", "t1", "t0 t1"])
+                topic_lists[name] = source.choice(["t0", "t1", "t0 t1"])
                 owned.setdefault(name, [])
             counts["t0"] += source.random() < 0.3
             for _ in range(2):
                 generation += 1
-                members = owning(subscriptions(**wishes), owned, generation)
+                members = owning(subscriptions(**topic_lists), owned, generation)
                 assigned = COOPERATIVE_STICKY.assign(counts, members)
                 for member_id, of_member in assigned.items():
                     for partition in of_member:
@@ -385,12 +385,12 @@ def _hundred_members() -> Iterator[tuple[str, dict[str, int], dict[str, Subscrip
             for n in range(100)
         }
         yield f"{label}, unequal", counts, mixed
-        all_of_them = [TopicPartition(t, n) for t in topics for n in range(counts[t])]
-        yield f"{label}, one had all", counts, owning(equal, {"C000": all_of_them})
+        all_partitions = [TopicPartition(t, n) for t in topics for n in range(counts[t])]
+        yield f"{label}, one had all", counts, owning(equal, {"C000": all_partitions})
 
 
 def _lines_of(act: Callable[[], object]) -> int:
-    """How many lines of Python run: the same on a busy machine as on an idle one."""
+    """Count the executed lines of Python, a measure that does not depend on the machine's load."""
     seen = 0
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -409,8 +409,8 @@ def _lines_of(act: Callable[[], object]) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
-def test_a_hundred_members_and_a_thousand_partitions_are_no_work_to_speak_of(name: str) -> None:
-    """A million lines take about 200 ms. To look at each topic once for each pair of members takes ten million."""
+def test_assigning_a_thousand_partitions_to_a_hundred_members_is_cheap(name: str) -> None:
+    """A million lines take about 200 ms. Checking each topic for each pair of members takes ten million."""
     for label, counts, members in _hundred_members():
         lines = _lines_of(partial(ASSIGNORS[name].assign, counts, members))
         assert lines < 1_200_000, f"{name}, {label}: {lines}"

@@ -1,4 +1,4 @@
-"""Subscription and assignment bytes, as ConsumerProtocol*.json says."""
+"""The encoding of subscriptions and assignments, as specified in Kafka's ConsumerProtocol*.json."""
 
 from __future__ import annotations
 
@@ -46,21 +46,21 @@ def test_assignment_bytes() -> None:
     data = bytes.fromhex(f"0003 {PARTITIONS_HEX} ffffffff")
     assert encode_assignment(Assignment((T0, T1, U0))) == data
     assert decode_assignment(data) == Assignment((T0, T1, U0))
-    assert decode_assignment(b"") == Assignment()  # a member the leader forgot
+    assert decode_assignment(b"") == Assignment()  # a member that the leader omitted
 
 
 def test_topics_are_written_sorted() -> None:
-    """So that a member that asks for the same topics again is seen as unchanged."""
+    """Sorting makes a repeated subscription to the same topics compare as unchanged."""
     assert encode_subscription(Subscription(("b", "a"))) == encode_subscription(Subscription(("a", "b")))
 
 
-def test_a_newer_version_is_read_as_ours() -> None:
+def test_newer_version_is_read_as_the_latest_supported_one() -> None:
     newer = b"\x00\x09" + encode_subscription(FULL)[2:] + b"something new"
     assert decode_subscription(newer) == FULL
     assert encode_subscription(FULL, 9) == encode_subscription(FULL, 3)
 
 
-def test_every_cut_of_a_subscription_is_an_error() -> None:
+def test_every_truncated_subscription_raises() -> None:
     data = encode_subscription(FULL)
     for length in range(len(data)):
         with pytest.raises(ValueError, match=r".+"):
@@ -77,7 +77,7 @@ def test_sticky_user_data() -> None:
     data = encode_sticky_user_data([T0, T1, U0], 5)
     assert data == bytes.fromhex(f"{PARTITIONS_HEX} 00000005")
     assert decode_sticky_user_data(data) == ((T0, T1, U0), 5)
-    assert decode_sticky_user_data(data[:-4]) == ((T0, T1, U0), NO_GENERATION)  # its version 0
+    assert decode_sticky_user_data(data[:-4]) == ((T0, T1, U0), NO_GENERATION)  # version 0
     assert decode_sticky_user_data(b"garbage") == ((), NO_GENERATION)
     assert decode_sticky_user_data(None) == ((), NO_GENERATION)
 

@@ -1,4 +1,4 @@
-"""A decision in the making."""
+"""`GroupDraft`, which collects the changes of one group decision."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ def member(member_id: str, **fields: Any) -> Member:
     return Member(member_id, None, "c", "/h", 60, 10, "consumer", (("range", b""),), **fields)
 
 
-def test_nothing_done_is_an_empty_decision() -> None:
+def test_unchanged_draft_gives_an_empty_decision() -> None:
     assert draft().finish().is_empty
 
 
-def test_one_group_record_however_often_it_is_asked_for() -> None:
+def test_repeated_store_group_writes_one_record() -> None:
     one = draft()
     one.store_group()
     one.store_group()
@@ -36,7 +36,7 @@ def test_one_group_record_however_often_it_is_asked_for() -> None:
     assert decision.changes[0].state.version == 1
 
 
-def test_become_asserts_the_table_and_stamps_wall_time() -> None:
+def test_become_checks_the_transition_and_records_the_wall_time() -> None:
     one = draft()
     one.become(State.PREPARING_REBALANCE)
     assert one.group.state_timestamp_ms == 5000
@@ -44,7 +44,7 @@ def test_become_asserts_the_table_and_stamps_wall_time() -> None:
         one.become(State.STABLE)
 
 
-def test_sessions_begin_only_where_a_sign_of_life_is_owed() -> None:
+def test_session_starts_only_for_members_that_must_send_heartbeats() -> None:
     one = draft()
     for m in (member("a"), member("b", is_joining=True), member("c", sync_token=1), member("d", is_new=True)):
         one.start_session(m)
@@ -54,22 +54,22 @@ def test_sessions_begin_only_where_a_sign_of_life_is_owed() -> None:
 def test_parked_requests_are_answered_once() -> None:
     one = draft()
     joining = one.put(member("a", join_token=7, is_joining=True, is_new=True))
-    joined = one.answer_join(joining, "yes")
-    one.answer_join(joined, "again")
+    joined = one.reply_to_join(joining, "yes")
+    one.reply_to_join(joined, "again")
     waiting = one.put(member("b", sync_token=8))
-    one.answer_sync(one.answer_sync(waiting, "yes"), "again")
+    one.reply_to_sync(one.reply_to_sync(waiting, "yes"), "again")
     assert one.replies == [(7, "yes"), (8, "yes")]
     assert one.group.sessions == {"a": 110, "b": 110}
 
 
-def test_removing_answers_and_hands_on_the_lead() -> None:
+def test_removing_a_member_fails_its_parked_request_and_picks_a_new_leader() -> None:
     one = draft()
     one.put(member("a", sync_token=1))
     one.put(member("b"))
     one.group.leader = "a"
     one.remove("a")
     assert one.group.leader == "b"
-    assert [(token, type(answer)) for token, answer in one.replies] == [(1, UnknownMemberIdError)]
+    assert [(token, type(response)) for token, response in one.replies] == [(1, UnknownMemberIdError)]
     one.remove("b")
     assert one.group.leader is None
     assert one.group.members == {}

@@ -1,4 +1,4 @@
-"""The laws of a machine, held by the group over random histories; and what the scripts do not show."""
+"""The state machine invariants of a group over random histories, and cases that the scripted tests omit."""
 
 from __future__ import annotations
 
@@ -34,8 +34,10 @@ def new_machine(limits: GroupLimits = LIMITS, incarnation: str = "x", group_id: 
 
 
 class History:
-    """A random history of one group: members that know little, a log, and every law looked at after every
-    step."""
+    """A random history of one group, with its log and with members whose information may be stale.
+
+    Every invariant is checked after every step.
+    """
 
     def __init__(self, seed: int, delay_ms: int) -> None:
         self.random = random.Random(seed)
@@ -57,10 +59,10 @@ class History:
         return f"{prefix}-{self.ids}"
 
     def step(self) -> None:
-        chance = self.random.random()
-        if chance < 0.04:
+        roll = self.random.random()
+        if roll < 0.04:
             self.restart()
-        elif chance < 0.2:
+        elif roll < 0.2:
             self.now_ms += self.random.choice([1, 5, 20, 100])
             self.decide(None)
         else:
@@ -69,7 +71,7 @@ class History:
             event = self.event()
             self.decide(event)
             if self.random.random() < 0.2:
-                self.decide(event)  # handed in again
+                self.decide(event)  # the same event is submitted again
 
     def event(self) -> events.GroupEvent:
         source = self.random
@@ -176,7 +178,7 @@ class History:
             assert replayed.group.to_stored() == self.machine.group.to_stored(), "law 3"
 
     def restart(self) -> None:
-        """The coordinator fails over, or the process dies: parked requests are lost with their callers."""
+        """Simulate a failover or a process crash, which drops the parked requests and their callers."""
         if self.random.random() < 0.5:
             self.incarnation += "'"
         self.parked.clear()
@@ -188,7 +190,7 @@ class History:
         assert incarnations <= {"", self.incarnation}, "members of another opening live"
 
     def silence(self) -> None:
-        """Nobody says anything any more: everything ends."""
+        """Run all deadlines without further requests, and assert that the group ends up empty."""
         for _ in range(10_000):
             deadline_ms = self.machine.next_deadline_ms()
             if deadline_ms is None:
@@ -201,7 +203,7 @@ class History:
 
 @pytest.mark.parametrize("delay_ms", [0, 15])
 @pytest.mark.parametrize("block", range(4))
-def test_laws_over_random_histories(block: int, delay_ms: int) -> None:
+def test_invariants_hold_over_random_histories(block: int, delay_ms: int) -> None:
     seen: set[State] = set()
     for seed in range(block * 15, block * 15 + 15):
         history = History(seed, delay_ms)
@@ -214,7 +216,7 @@ def test_laws_over_random_histories(block: int, delay_ms: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1000, 1400))
-def test_laws_over_long_histories(seed: int) -> None:
+def test_invariants_hold_over_long_histories(seed: int) -> None:
     history = History(seed, seed % 2 * 15)
     for _ in range(600):
         history.step()
@@ -248,14 +250,14 @@ def test_two_events_of_one_turn_see_each_other_through_a_fork() -> None:
         decisions.append(decision)
     assert [token for decision in decisions for token, _ in decision.replies] == [1, 2, 3]
     assert machine.is_vacant
-    for _ in range(2):  # cut short and applied again from the start
+    for _ in range(2):  # as if interrupted and applied again from the start
         for decision in decisions:
             machine.apply(decision)
     assert dump(machine) == dump(fork)
     assert machine.committed("a", 0) == OffsetAndMetadata(5)
 
 
-def test_a_decision_made_from_an_older_state_is_a_bug() -> None:
+def test_applying_a_decision_out_of_order_fails_an_assertion() -> None:
     machine = new_machine()
     first, fork = machine.handle(join(1), 0), machine.fork()
     fork.apply(first)
@@ -264,7 +266,7 @@ def test_a_decision_made_from_an_older_state_is_a_bug() -> None:
         machine.apply(second)
 
 
-def test_an_interrupt_of_a_transactions_end_loses_none_of_its_offsets() -> None:
+def test_interrupt_while_ending_a_transaction_loses_none_of_its_offsets() -> None:
     def held() -> GroupMachine:
         machine = new_machine()
         for number in range(2):
@@ -277,11 +279,11 @@ def test_an_interrupt_of_a_transactions_end_loses_none_of_its_offsets() -> None:
     for place in range(1, 1 + count_places(partial(held().apply, ended))):
         machine = held()
         interrupted_at(place, partial(machine.apply, ended))
-        machine.apply(ended)  # the next turn finishes what this one has left
+        machine.apply(ended)  # the next turn completes the interrupted one
         assert len(machine.all_committed()) == 2 and machine.is_stable("t", 0)
 
 
-def test_the_end_of_a_transaction_leaves_what_a_later_one_has_committed_since() -> None:
+def test_ending_a_transaction_keeps_the_pending_offsets_of_a_later_one() -> None:
     machine = new_machine()
     for producer_id, offset in ((7, 5), (8, 6)):
         commit = events.OffsetCommit(token=1, offsets={TopicPartition("t", 0): OffsetAndMetadata(offset)})
@@ -315,7 +317,7 @@ def test_the_view_is_immutable_and_follows_the_state() -> None:
         view.state = State.DEAD  # type: ignore[misc]
 
 
-def test_a_sign_of_life_moves_the_end_of_the_session_only() -> None:
+def test_heartbeat_changes_only_the_session_deadline() -> None:
     machine = new_machine()
     post(machine, join(1, session_timeout_ms=50))
     post(machine, events.SyncGroup(token=2, member_id="c-1", generation=1))
@@ -325,7 +327,7 @@ def test_a_sign_of_life_moves_the_end_of_the_session_only() -> None:
     assert machine.next_deadline_ms() == 70 and machine.view() is view and machine.group.version == version
     left = machine.handle(events.LeaveGroup(token=4, members=(events.LeavingMember("c-1"),)), 30)
     machine.apply(left)
-    machine.apply(alive)  # a turn that was cut short is applied from its start
+    machine.apply(alive)  # an interrupted turn is applied again from its start
     assert machine.next_deadline_ms() is None
 
 
@@ -348,7 +350,7 @@ def test_wall_time_is_stored_monotonic_time_is_not() -> None:
     assert len(machine.handle(events.ExpireOffsets(), 6, 1100).records) == 1
 
 
-def test_replay_takes_any_mixture_and_names_what_is_torn() -> None:
+def test_replay_skips_unknown_records_and_rejects_truncated_ones() -> None:
     machine = new_machine()
     machine.replay(b"\x00\x03\x00\x01g", b"something of KIP-848", 0)
     machine.replay(encode_offset_key("g", PARTITIONS[0]), None, 0)
@@ -380,7 +382,7 @@ def test_sessions_of_replayed_members_begin_when_the_loading_is_finished() -> No
     assert reply == [(3, events.SyncGroupReply("consumer", "range", b"all"))]
 
 
-def test_a_heartbeat_and_a_commit_are_cheap_in_records() -> None:
+def test_heartbeat_writes_no_record_and_commit_writes_one_per_partition() -> None:
     machine = new_machine()
     post(machine, join(1))
     post(machine, events.SyncGroup(token=2, member_id="c-1", generation=1))

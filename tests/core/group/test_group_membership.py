@@ -1,4 +1,4 @@
-"""Requests of members: the corners the scripts leave out."""
+"""Group membership requests: edge cases that the scripted tests omit."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_session_timeout_has_bounds(timeout_ms: int) -> None:
     assert driver.machine.is_vacant
 
 
-def test_ids_that_cannot_be_stored_are_refused_before_they_do_harm() -> None:
+def test_ids_that_cannot_be_stored_are_rejected() -> None:
     for group_id in ("", "x" * 40_000, "\ud800"):
         driver = Driver(group_id=group_id)
         assert kind(driver, driver.join()) is InvalidGroupIdError
@@ -70,7 +70,7 @@ def test_ids_that_cannot_be_stored_are_refused_before_they_do_harm() -> None:
     assert kind(driver, driver.join(group_instance_id="\ud800")) is InvalidRequestError
 
 
-def test_what_is_too_long_is_told_the_limit() -> None:
+def test_error_for_an_overlong_id_states_the_limit() -> None:
     driver = Driver(group_id="x" * 32_768)
     assert "1 to 32767 bytes" in str(driver.replies[driver.join()])
     driver = Driver(group_id="x" * 32_767)
@@ -84,7 +84,7 @@ def test_a_member_needs_protocols() -> None:
     assert driver.machine.is_vacant
 
 
-def test_an_id_nobody_gave_is_unknown() -> None:
+def test_member_id_that_was_never_assigned_is_unknown() -> None:
     driver = Driver()
     assert kind(driver, driver.join("made-up")) is UnknownMemberIdError
     driver.join()
@@ -92,7 +92,7 @@ def test_an_id_nobody_gave_is_unknown() -> None:
     assert kind(driver, driver.sync("made-up", 1)) is UnknownMemberIdError
 
 
-def test_a_caller_may_draw_its_own_id() -> None:
+def test_caller_can_supply_the_new_member_id() -> None:
     driver = Driver()
     reply = driver.replies[driver.join(new_member_id="drawn")]
     assert isinstance(reply, events.JoinGroupReply)
@@ -114,7 +114,7 @@ def test_static_members_need_no_handshake() -> None:
     assert kind(driver, token) is events.JoinGroupReply
 
 
-def test_a_static_member_has_its_place_in_a_full_group() -> None:
+def test_static_member_can_rejoin_a_full_group() -> None:
     driver = Driver(GroupLimits(members_max=1))
     leader = driver.replies[driver.join(group_instance_id="i")]
     driver.sync(leader.member_id, 1)  # type: ignore[attr-defined]
@@ -123,7 +123,7 @@ def test_a_static_member_has_its_place_in_a_full_group() -> None:
     assert (back.generation, back.skip_assignment) == (1, True)
 
 
-def test_a_second_join_of_a_member_replaces_its_parked_first() -> None:
+def test_second_join_of_a_member_replaces_its_parked_join() -> None:
     driver = Driver()
     driver.join()
     second = driver.join()
@@ -138,7 +138,7 @@ def test_a_second_join_of_a_member_replaces_its_parked_first() -> None:
     assert kind(driver, third) is events.JoinGroupReply
 
 
-def test_a_second_sync_of_a_member_replaces_its_parked_first() -> None:
+def test_second_sync_of_a_member_replaces_its_parked_sync() -> None:
     driver = Driver()
     driver.join()
     driver.join()
@@ -149,7 +149,7 @@ def test_a_second_sync_of_a_member_replaces_its_parked_first() -> None:
     assert driver.replies[second] == events.SyncGroupReply("consumer", "range", b"yours")
 
 
-def test_a_static_member_that_returns_fences_whoever_waits_in_its_place() -> None:
+def test_returning_static_member_fences_the_parked_requests_of_its_predecessor() -> None:
     driver = Driver()
     driver.join()
     old_join = driver.join(group_instance_id="i")
@@ -158,14 +158,14 @@ def test_a_static_member_that_returns_fences_whoever_waits_in_its_place() -> Non
     driver.join("m1")
     assert kind(driver, new_join) is events.JoinGroupReply
     old_sync = driver.sync("m3", 2)
-    newest = driver.join(group_instance_id="i")  # between join and sync: only a new generation can help
+    newest = driver.join(group_instance_id="i")  # between join and sync, this forces a new generation
     assert kind(driver, old_sync) is FencedInstanceIdError
     assert driver.machine.state is State.PREPARING_REBALANCE
     driver.join("m1")
     assert driver.replies[newest].generation == 3  # type: ignore[attr-defined]
 
 
-def test_sync_names_what_does_not_fit() -> None:
+def test_sync_rejects_a_wrong_generation_or_protocol() -> None:
     driver = Driver()
     driver.join()
     assert kind(driver, driver.sync("m1", 2)) is IllegalGenerationError
@@ -177,7 +177,7 @@ def test_sync_names_what_does_not_fit() -> None:
     )
 
 
-def test_sync_while_preparing() -> None:
+def test_sync_is_rejected_while_preparing_a_rebalance() -> None:
     driver = Driver()
     driver.join()
     driver.sync("m1", 1)
@@ -185,7 +185,7 @@ def test_sync_while_preparing() -> None:
     assert kind(driver, driver.sync("m1", 1)) is RebalanceInProgressError
 
 
-def test_a_rebalance_answers_those_who_wait_for_their_assignment() -> None:
+def test_rebalance_fails_parked_syncs() -> None:
     driver = Driver()
     driver.join()
     driver.join()
@@ -196,7 +196,7 @@ def test_a_rebalance_answers_those_who_wait_for_their_assignment() -> None:
     assert driver.machine.state is State.PREPARING_REBALANCE
 
 
-def test_whoever_leaves_is_answered_for_what_it_waits_for() -> None:
+def test_leaving_fails_the_parked_request_of_the_member() -> None:
     driver = Driver()
     driver.join()
     driver.join()
@@ -210,7 +210,7 @@ def test_whoever_leaves_is_answered_for_what_it_waits_for() -> None:
     assert kind(driver, waiting) is UnknownMemberIdError
 
 
-def test_a_pending_id_may_be_given_back() -> None:
+def test_pending_member_can_leave() -> None:
     driver = Driver()
     driver.join(require_known_member_id=True)
     reply = driver.post(events.LeaveGroup(token=99, members=(events.LeavingMember("m1"),)))
@@ -219,7 +219,7 @@ def test_a_pending_id_may_be_given_back() -> None:
     assert driver.machine.is_vacant
 
 
-def test_leaving_by_instance_id_of_a_fenced_member() -> None:
+def test_leave_with_a_replaced_member_id_is_fenced() -> None:
     driver = Driver()
     driver.join(group_instance_id="i")
     reply = driver.post(events.LeaveGroup(token=99, members=(events.LeavingMember("old", "i"),)))

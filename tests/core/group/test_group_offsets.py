@@ -1,4 +1,4 @@
-"""Committed offsets: the corners the scripts leave out."""
+"""Committed offsets: edge cases that the scripted tests omit."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def with_member(
     return group
 
 
-def test_one_refused_partition_does_not_hold_up_the_others() -> None:
+def test_one_rejected_partition_does_not_affect_the_others() -> None:
     group = machine(offset_metadata_characters_max=3)
     offsets = {
         A0: OffsetAndMetadata(1, "long"),
@@ -72,33 +72,36 @@ def test_metadata_is_counted_in_characters() -> None:
 
 
 def test_a_transaction_commits_for_a_group_with_members() -> None:
-    """Clients before TxnOffsetCommit 3 name no member; those who do are held to their generation only (GroupMetadata)."""
+    """Before TxnOffsetCommit v3, clients name no member.
+
+    For those that do, the generation is checked but the group's state is not (Kafka's GroupMetadata).
+    """
     group = with_member(machine())
     offsets = {A0: OffsetAndMetadata(1)}
 
-    def asked(**who: object) -> object:
-        event = events.TxnOffsetCommit(token=4, offsets=offsets, producer_id=1, producer_epoch=0, **who)  # type: ignore[arg-type]
+    def commit_as(**identity: object) -> object:
+        event = events.TxnOffsetCommit(token=4, offsets=offsets, producer_id=1, producer_epoch=0, **identity)  # type: ignore[arg-type]
         return post(group, event)
 
     assert isinstance(post(group, events.OffsetCommit(token=4, offsets=offsets)), UnknownMemberIdError)
-    assert asked() == events.OffsetCommitReply({A0: None})
-    assert asked(member_id="m1", generation=1) == events.OffsetCommitReply({A0: None})
-    assert isinstance(asked(member_id="m1", generation=0), IllegalGenerationError)
+    assert commit_as() == events.OffsetCommitReply({A0: None})
+    assert commit_as(member_id="m1", generation=1) == events.OffsetCommitReply({A0: None})
+    assert isinstance(commit_as(member_id="m1", generation=0), IllegalGenerationError)
     rejoined = events.JoinGroup(token=5, member_id="m1", protocols=(("range", b"another"),))
     post(group, rejoined)
     assert group.state is State.COMPLETING_REBALANCE
-    assert asked(member_id="m1", generation=2) == events.OffsetCommitReply({A0: None})
+    assert commit_as(member_id="m1", generation=2) == events.OffsetCommitReply({A0: None})
 
 
-def test_deleting_offsets_of_a_live_group_that_is_no_consumer() -> None:
+def test_offsets_of_a_live_non_consumer_group_cannot_be_deleted() -> None:
     group = machine()
     commit(group, A0)
     with_member(group, "connect", b"whatever")
     assert isinstance(post(group, events.OffsetDelete(token=4, partitions=(A0,))), NonEmptyGroupError)
 
 
-def test_deleting_offsets_of_a_group_whose_topics_cannot_be_read() -> None:
-    """Unknown protocol bytes: every topic counts as read (ClassicGroup.isSubscribedToTopic)."""
+def test_offsets_cannot_be_deleted_if_the_subscriptions_are_unreadable() -> None:
+    """With unknown protocol bytes, every topic counts as subscribed (ClassicGroup.isSubscribedToTopic)."""
     group = machine()
     commit(group, B0)
     with_member(group, metadata=b"?")
@@ -115,7 +118,7 @@ def test_deleting_offsets_of_an_empty_group() -> None:
     assert list(group.all_committed()) == [B0]
 
 
-def test_a_group_with_a_join_on_its_way_is_not_deleted() -> None:
+def test_group_with_a_pending_member_cannot_be_deleted() -> None:
     group = machine()
     commit(group, A0)
     protocols = (("range", b""),)
@@ -123,7 +126,7 @@ def test_a_group_with_a_join_on_its_way_is_not_deleted() -> None:
     assert isinstance(post(group, events.DeleteGroup(token=3)), NonEmptyGroupError)
 
 
-def test_deleting_leaves_nothing_in_the_log() -> None:
+def test_deleting_a_group_writes_a_tombstone_for_every_key() -> None:
     group = machine()
     commit(group, A0, B0)
     with_member(group)
@@ -133,7 +136,7 @@ def test_deleting_leaves_nothing_in_the_log() -> None:
     assert {value for _, value in decision.records} == {None}
     group.apply(decision)
     assert group.state is State.DEAD
-    assert group.is_vacant is False  # Dead, not vacant: the host drops it for that
+    assert group.is_vacant is False  # the coordinator drops it because it is Dead
     assert isinstance(post(group, events.OffsetDelete(token=6, partitions=(A0,))), GroupIdNotFoundError)
     assert post(group, events.ExpireOffsets()) is None
 
@@ -144,7 +147,7 @@ def test_a_group_that_was_never_stored_leaves_no_tombstone() -> None:
     assert len(group.handle(events.DeleteGroup(token=5), 0).records) == 1
 
 
-def test_expiry_of_a_rebalancing_group_waits() -> None:
+def test_offsets_of_a_rebalancing_group_do_not_expire() -> None:
     group = machine(offsets_retention_ms=10)
     commit(group, B0)
     with_member(group)
@@ -153,15 +156,15 @@ def test_expiry_of_a_rebalancing_group_waits() -> None:
     assert group.handle(events.ExpireOffsets(), 5000).records == []
 
 
-def test_expiry_forgets_an_empty_group_without_offsets() -> None:
+def test_expiry_removes_an_empty_group_without_offsets() -> None:
     group = with_member(machine())
     post(group, events.LeaveGroup(token=4, members=(events.LeavingMember("m1"),)))
     post(group, events.ExpireOffsets(), 1)
     assert group.state is State.DEAD
 
 
-def test_a_commit_after_the_group_is_empty_does_not_outlive_it() -> None:
-    """KIP-211: of a group that had members, the time since it is empty counts, whenever the commit was."""
+def test_commit_to_an_empty_group_does_not_extend_its_retention() -> None:
+    """KIP-211: for a group that had members, retention counts from when it became empty, not from commits."""
     group = with_member(machine(offsets_retention_ms=100))
     post(group, events.LeaveGroup(token=4, members=(events.LeavingMember("m1"),)), 50)
     commit(group, A0, now_ms=149)

@@ -1,4 +1,4 @@
-"""The join phase and time, in literal milliseconds: the corners the scripts leave out."""
+"""Timing of the join phase, in exact milliseconds: edge cases that the scripted tests omit."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Driver:
 
 
 def test_the_initial_delay_grows_up_to_the_rebalance_timeout() -> None:
-    """Delay 200, rebalance timeout 500: 200, then 200 more, then 100 more - however many keep coming."""
+    """With a delay of 200 and a rebalance timeout of 500, new members extend it by 200, then by only 100."""
     driver = Driver(initial_rebalance_delay_ms=200)
     driver.join()
     assert driver.machine.next_deadline_ms() == 200
@@ -72,7 +72,7 @@ def test_the_initial_delay_grows_up_to_the_rebalance_timeout() -> None:
     assert len(driver.machine.view().members) == 4
 
 
-def test_the_initial_delay_ends_early_for_nobody() -> None:
+def test_initial_delay_does_not_end_early() -> None:
     driver = Driver(initial_rebalance_delay_ms=200)
     token = driver.join()
     driver.at(199)
@@ -81,7 +81,7 @@ def test_the_initial_delay_ends_early_for_nobody() -> None:
     assert token in driver.replies
 
 
-def test_all_leave_during_the_initial_delay() -> None:
+def test_group_becomes_empty_if_all_members_leave_during_the_initial_delay() -> None:
     driver = Driver(initial_rebalance_delay_ms=200)
     token = driver.join()
     driver.post(events.LeaveGroup(token=99, members=(events.LeavingMember("m1"),)))
@@ -90,11 +90,11 @@ def test_all_leave_during_the_initial_delay() -> None:
     assert driver.machine.view().state is State.EMPTY
 
 
-def test_a_new_members_parked_join_ends_after_five_minutes() -> None:
+def test_parked_join_of_a_new_member_times_out_after_five_minutes() -> None:
     driver = Driver()
     driver.join(session_ms=10**6)
     driver.sync("m1", 1)
-    # Its own session timeout does not count: it has no id.
+    # The new member's session timeout does not apply, because it has not received its ID yet.
     parked = driver.join(session_ms=10, rebalance_ms=10**7)
     driver.at(NEW_MEMBER_JOIN_TIMEOUT_MS - 1)
     assert parked not in driver.replies
@@ -102,22 +102,22 @@ def test_a_new_members_parked_join_ends_after_five_minutes() -> None:
     assert isinstance(driver.replies[parked], UnknownMemberIdError)
 
 
-def test_a_known_members_parked_join_does_not_end_with_its_session() -> None:
+def test_parked_join_of_a_known_member_outlasts_its_session_timeout() -> None:
     driver = Driver()
     driver.join()
     driver.sync("m1", 1)
     driver.join(session_ms=10, rebalance_ms=10**6)
-    driver.join("m1", session_ms=10)  # all joined: the next generation
+    driver.join("m1", session_ms=10)  # all have joined, so the next generation starts
     driver.sync("m1", 2)
     driver.sync("m2", 2)
-    driver.join("m2", session_ms=10, rebalance_ms=10**6)  # unchanged follower: answered
-    driver.join("m1", session_ms=10, rebalance_ms=10**6)  # the leader: a rebalance, parked
-    driver.at(10)  # m2's session ends, it has not rejoined; m1 is alone and goes on
+    driver.join("m2", session_ms=10, rebalance_ms=10**6)  # an unchanged follower gets a response
+    driver.join("m1", session_ms=10, rebalance_ms=10**6)  # the leader starts a rebalance and is parked
+    driver.at(10)  # m2 has not rejoined and its session expires; m1 continues alone
     assert driver.machine.view().generation == 3
     assert [m.member_id for m in driver.machine.view().members] == ["m1"]
 
 
-def test_the_session_begins_anew_when_a_parked_request_is_answered() -> None:
+def test_session_restarts_when_a_parked_request_is_answered() -> None:
     driver = Driver()
     driver.join()
     driver.sync("m1", 1)
@@ -131,8 +131,8 @@ def test_the_session_begins_anew_when_a_parked_request_is_answered() -> None:
     assert driver.machine.next_deadline_ms() == 1800
 
 
-def test_only_static_members_and_none_of_them_back() -> None:
-    """Nobody could assign: the join phase goes on until their sessions end; then the group is empty."""
+def test_join_phase_waits_for_absent_static_members_until_their_sessions_expire() -> None:
+    """No member is available to compute an assignment, so the join phase lasts until the group is empty."""
     driver = Driver()
     driver.join(group_instance_id="i", session_ms=1200)
     driver.sync("m1", 1)
@@ -147,7 +147,7 @@ def test_only_static_members_and_none_of_them_back() -> None:
     assert driver.machine.view().state is State.EMPTY
 
 
-def test_several_deadlines_at_once_make_one_rebalance() -> None:
+def test_several_expired_deadlines_cause_one_rebalance() -> None:
     driver = Driver()
     driver.join()
     driver.sync("m1", 1)
@@ -160,7 +160,7 @@ def test_several_deadlines_at_once_make_one_rebalance() -> None:
     assert driver.machine.view().generation == 3
 
 
-def test_extended_deadlines() -> None:
+def test_extend_deadlines_postpones_every_deadline() -> None:
     driver = Driver(initial_rebalance_delay_ms=200)
     driver.join()
     driver.join(require_known_member_id=True, session_ms=300)
@@ -174,8 +174,8 @@ def test_extended_deadlines() -> None:
     assert driver.machine.group.sync_deadline_ms == 1200 + 500 + 50
 
 
-def test_more_members_than_allowed_after_loading() -> None:
-    """The limit was lowered: the next generation will be smaller."""
+def test_group_above_the_member_limit_rebalances_after_loading() -> None:
+    """The limit was lowered, so the next generation must be smaller."""
     driver, log = Driver(), []
     driver.join()
     driver.join()

@@ -1,4 +1,4 @@
-"""The bytes of __consumer_offsets, as Kafka's OffsetCommit*.json and GroupMetadata*.json say."""
+"""The __consumer_offsets format, as specified in Kafka's OffsetCommit*.json and GroupMetadata*.json."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_offset_key_version_0_is_the_same() -> None:
 
 
 @pytest.mark.parametrize("version", [3, 5, 11, 15])
-def test_other_kinds_of_key_are_stepped_over(version: int) -> None:
+def test_other_key_types_are_skipped(version: int) -> None:
     assert decode_key(bytes([0, version, 1, 2, 3])) is None
 
 
@@ -66,7 +66,7 @@ def test_offset_value() -> None:
 
 
 def test_offset_value_with_a_topic_id() -> None:
-    """OffsetCommitValue v4: flexible, the topic id in tagged field 0; other tagged fields are stepped over."""
+    """OffsetCommitValue v4 is flexible and has the topic ID in tagged field 0. Other tags are skipped."""
     topic_id = "00112233445566778899aabbccddeeff"
     committed = CommittedOffset(42, 7, "md", 1000, topic_id)
     value = f"0004 000000000000002a 00000007 03 6d64 00000000000003e8 01 00 10 {topic_id}"
@@ -116,7 +116,7 @@ def test_older_group_values() -> None:
     assert version_2.state_timestamp_ms == 1000
 
 
-def test_torn_and_unknown_records_are_named_errors() -> None:
+def test_truncated_and_unknown_records_raise_corrupt_record_error() -> None:
     for decode, data in (
         (decode_key, OFFSET_KEY),
         (decode_key, GROUP_KEY),
@@ -133,7 +133,7 @@ def test_torn_and_unknown_records_are_named_errors() -> None:
         decode_group_value(b"\x00\x09" + hexed(GROUP_VALUE)[2:])
 
 
-def test_the_incarnation_stands_in_client_host() -> None:
+def test_incarnation_is_stored_in_client_host() -> None:
     assert client_host_of("abc") == "streamlog/abc"
     assert incarnation_of("streamlog/abc") == "abc"
     assert incarnation_of("/10.0.0.1") == ""

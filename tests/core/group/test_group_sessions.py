@@ -1,4 +1,4 @@
-"""Heartbeats, and what becomes of a member that is late with them, in literal milliseconds."""
+"""Heartbeats and session expiry, in exact milliseconds."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.core.group.test_group_rebalance import Driver
 
 
 def stable(session_ms: int = 1_000) -> Driver:
-    """A group of one member, m1, that has its assignment."""
+    """Return a stable group whose only member, m1, has its assignment."""
     driver = Driver()
     driver.join(session_ms=session_ms)
     driver.sync("m1", 1)
@@ -23,7 +23,7 @@ def beat(driver: Driver, member_id: str = "m1", generation: int = 1) -> object:
     return driver.replies[driver.token]
 
 
-def test_a_member_is_dropped_when_its_heartbeat_is_late_not_before() -> None:
+def test_member_is_removed_exactly_when_its_session_expires() -> None:
     driver = stable()
     assert driver.at(999).machine.state is State.STABLE
     assert beat(driver) == events.HeartbeatReply()
@@ -32,7 +32,7 @@ def test_a_member_is_dropped_when_its_heartbeat_is_late_not_before() -> None:
     assert type(beat(driver)) is UnknownMemberIdError
 
 
-def test_a_heartbeat_tells_that_the_generation_is_over() -> None:
+def test_heartbeat_reports_a_wrong_generation_or_a_rebalance() -> None:
     driver = stable()
     assert type(beat(driver, generation=7)) is IllegalGenerationError
     driver.join()
@@ -42,7 +42,7 @@ def test_a_heartbeat_tells_that_the_generation_is_over() -> None:
     assert "m1" in driver.machine.group.members, "it lives, and has time to join again"
 
 
-def test_who_waits_owes_no_heartbeat() -> None:
+def test_member_with_a_parked_join_needs_no_heartbeat() -> None:
     driver = stable()
     driver.join("m1", rebalance_ms=50_000)
     driver.join(rebalance_ms=50_000)  # m2 waits for m1

@@ -1,4 +1,4 @@
-"""The values of a group: the table of states, the vote, the stored form, and the check that guards them."""
+"""Group state: valid transitions, the protocol vote, the stored form and the invariant check."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def stable(*members: Member) -> GroupState:
     )
 
 
-def test_every_state_has_its_row_and_says_what_it_does() -> None:
+def test_every_state_is_in_the_transition_table_and_dead_is_final() -> None:
     assert set(VALID_PREVIOUS) == set(State)
     assert [state.value for state in State] == [
         "Empty",
@@ -58,9 +58,9 @@ def test_every_state_has_its_row_and_says_what_it_does() -> None:
     [
         (["a"], "a"),
         (["a b", "b a", "b a"], "b"),
-        (["a b", "b a"], "a"),  # a tie: voted for first, in the order of joining
+        (["a b", "b a"], "a"),  # a tie goes to the vote of the member that joined first
         (["b a", "a b"], "b"),
-        (["a b c", "c b", "b c"], "b"),  # a is out; b 2, c 1
+        (["a b c", "c b", "b c"], "b"),  # not all support a; b has 2 votes and c has 1
         (["a c", "b c"], "c"),
     ],
 )
@@ -101,7 +101,7 @@ def test_a_copy_is_independent() -> None:
     assert repr(group) == before
 
 
-def test_stored_form_and_back() -> None:
+def test_state_round_trips_through_its_stored_form() -> None:
     group = stable(member("m1", assignment=b"as"), member("m2", instance="i"))
     group.state_timestamp_ms = 77
     loaded = from_stored(group.to_stored())
@@ -117,10 +117,10 @@ def test_stored_form_and_back() -> None:
     empty.check()
 
 
-def test_impossible_records_are_refused_not_asserted() -> None:
+def test_inconsistent_stored_group_raises_corrupt_record_error_or_is_repaired() -> None:
     one = StoredMember("m", "i", "c", "/h", 60, 10, TOPIC_A, b"")
     for two in (one, msgspec.structs.replace(one, member_id="n")):
-        with pytest.raises(CorruptRecordError, match="one id"):
+        with pytest.raises(CorruptRecordError, match="the same id"):
             from_stored(StoredGroup("consumer", 1, "range", "m", 0, (one, two)))
     assert from_stored(StoredGroup("consumer", 1, "range", "nobody", 0, (one,))).leader == "m"
 
@@ -150,7 +150,7 @@ M1 = member("m1")
         (8, {"awaited_syncs": {"m2": None}, "sync_deadline_ms": 5}),
     ],
 )
-def test_check_sees_each_broken_invariant(number: int, change: dict[str, object]) -> None:
+def test_check_detects_each_broken_invariant(number: int, change: dict[str, object]) -> None:
     good = stable(M1)
     good.check()
     with pytest.raises(AssertionError, match=f"^{number}: "):

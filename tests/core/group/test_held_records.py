@@ -1,4 +1,4 @@
-"""What counts of a log with transactions: held records, and when they take effect."""
+"""Replaying a log with transactions: records are held until their commit marker."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def fold(*log: batches.Batch, held: HeldRecords | None = None) -> dict[bytes, by
     return latest
 
 
-def test_a_transaction_counts_from_its_marker_on() -> None:
+def test_transactional_records_take_effect_at_the_commit_marker() -> None:
     log = [data(b"a", b"1", 7), data(b"b", b"2", 7), data(b"a", b"3", 7)]
     assert fold(*log) == {}
     assert fold(*log, marker(7, False)) == {}
@@ -40,13 +40,13 @@ def test_a_transaction_counts_from_its_marker_on() -> None:
     assert fold(*log, marker(8, True)) == {}
 
 
-def test_what_is_written_since_wins_over_what_is_held() -> None:
+def test_later_record_wins_between_plain_and_held_records() -> None:
     assert fold(data(b"a", b"old", 7), data(b"a", b"new"), marker(7, True)) == {b"a": b"new"}
     assert fold(data(b"a", b"old"), data(b"a", b"new", 7), marker(7, True)) == {b"a": b"new"}
     assert fold(data(b"a", b"old", 7), data(b"a", None), marker(7, True)) == {}
 
 
-def test_of_two_transactions_the_later_record_wins_whichever_ends_first() -> None:
+def test_later_record_of_two_transactions_wins_whichever_ends_first() -> None:
     log = [data(b"a", b"first", 7), data(b"a", b"second", 8)]
     for ends in ([marker(7, True), marker(8, True)], [marker(8, True), marker(7, True)]):
         assert fold(*log, *ends) == {b"a": b"second"}
@@ -54,7 +54,7 @@ def test_of_two_transactions_the_later_record_wins_whichever_ends_first() -> Non
     assert fold(*log, marker(7, True), marker(8, False)) == {b"a": b"first"}
 
 
-def test_what_is_held_can_be_asked_for_and_copied() -> None:
+def test_held_records_can_be_queried_and_copied() -> None:
     held = HeldRecords()
     fold(data(b"a", b"1", 7), data(b"b", b"2", 8), held=held)
     assert b"a" in held and b"c" not in held and held.keys() == {b"a", b"b"} and held
@@ -71,27 +71,29 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_what_counts_is_the_newest_of_all_that_is_not_aborted(steps: list[tuple[str, bytes, int]]) -> None:
-    """Against the definition: of each key the last record that is outside of transactions or of one that committed."""
+def test_result_is_the_latest_plain_or_committed_record_of_each_key(
+    steps: list[tuple[str, bytes, int]],
+) -> None:
+    """Compare with the definition: each key has its last non-transactional or committed record."""
     log: list[Batch] = []
     rounds = [0, 0, 0]
-    told: list[tuple[int, bytes, int, int]] = []  # offset, key, producer or -1, its which transaction
-    fates: dict[tuple[int, int], bool] = {}
+    writes: list[tuple[int, bytes, int, int]] = []  # offset, key, producer or -1, transaction number
+    outcomes: dict[tuple[int, int], bool] = {}
     for kind, key, producer_id in steps:
         offset = len(log)
         if kind == "w":
             log.append(data(key, b"%d" % offset))
-            told.append((offset, key, -1, 0))
+            writes.append((offset, key, -1, 0))
         elif kind == "t":
             log.append(data(key, b"%d" % offset, producer_id))
-            told.append((offset, key, producer_id, rounds[producer_id]))
+            writes.append((offset, key, producer_id, rounds[producer_id]))
         else:
             log.append(marker(producer_id, kind == "c"))
-            fates[producer_id, rounds[producer_id]] = kind == "c"
+            outcomes[producer_id, rounds[producer_id]] = kind == "c"
             rounds[producer_id] += 1
     expected = {
         key: b"%d" % offset
-        for offset, key, producer, which in told
-        if producer < 0 or fates.get((producer, which))
+        for offset, key, producer, which in writes
+        if producer < 0 or outcomes.get((producer, which))
     }
     assert fold(*log) == expected

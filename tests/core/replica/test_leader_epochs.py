@@ -1,4 +1,4 @@
-"""The list of leader epochs: literal cases, and the property that two logs always find where they part."""
+"""Leader epoch history: fixed cases, and the property that two logs always find where they diverge."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ def history(*entries: tuple[int, int]) -> EpochHistory:
     return made
 
 
-LED = history((0, 0), (3, 12), (4, 30), (7, 41))
+HISTORY = history((0, 0), (3, 12), (4, 30), (7, 41))
 
 
 @pytest.mark.parametrize(
     ("epoch", "expected"),
     [
-        (-1, UNDEFINED_END),  # nobody asks
+        (-1, UNDEFINED_END),  # no epoch requested
         (0, EpochEnd(0, 12)),
-        (1, EpochEnd(0, 12)),  # never seen: the largest below it
+        (1, EpochEnd(0, 12)),  # unknown, so the largest epoch below it
         (3, EpochEnd(3, 30)),
         (5, EpochEnd(4, 41)),
-        (7, EpochEnd(7, 50)),  # the latest ends where the log does
-        (8, UNDEFINED_END),  # from the future
+        (7, EpochEnd(7, 50)),  # the latest epoch ends at the log end
+        (8, UNDEFINED_END),  # a future epoch
     ],
 )
 def test_end_of_an_epoch(epoch: int, expected: EpochEnd) -> None:
-    assert LED.end_of(epoch, 50) == expected
+    assert HISTORY.end_of(epoch, 50) == expected
 
 
 def test_an_epoch_below_the_first_entry_ends_where_that_begins() -> None:
@@ -46,37 +46,37 @@ def test_an_epoch_below_the_first_entry_ends_where_that_begins() -> None:
     assert history().end_of(0, 20) == UNDEFINED_END
 
 
-def test_entering() -> None:
+def test_entered_adds_only_newer_epochs() -> None:
     assert history().entered(0, 0) == history((0, 0))
     assert history((0, 0)).entered(0, 5) == history((0, 0))
     assert history((4, 7)).entered(3, 9) == history((4, 7))
-    # Epoch 1 wrote nothing: its entry goes.
+    # Epoch 1 wrote nothing, so its entry is removed.
     assert history((0, 0), (1, 5)).entered(2, 5) == history((0, 0), (2, 5))
 
 
 def test_truncating_and_deleting_the_head() -> None:
-    assert LED.truncated(41) == history((0, 0), (3, 12), (4, 30))
-    assert LED.truncated(42) is LED
-    assert LED.truncated(0) == history()
-    assert LED.head_deleted(30) == history((4, 30), (7, 41))
-    assert LED.head_deleted(35) == history((4, 35), (7, 41))
-    assert LED.head_deleted(11) is LED
+    assert HISTORY.truncated(41) == history((0, 0), (3, 12), (4, 30))
+    assert HISTORY.truncated(42) is HISTORY
+    assert HISTORY.truncated(0) == history()
+    assert HISTORY.head_deleted(30) == history((4, 30), (7, 41))
+    assert HISTORY.head_deleted(35) == history((4, 35), (7, 41))
+    assert HISTORY.head_deleted(11) is HISTORY
     assert history().head_deleted(5) == history()
 
 
 def test_epoch_of_an_offset() -> None:
-    assert [LED.epoch_of(offset) for offset in (0, 11, 12, 40, 41, 99)] == [0, 0, 3, 4, 7, 7]
+    assert [HISTORY.epoch_of(offset) for offset in (0, 11, 12, 40, 41, 99)] == [0, 0, 3, 4, 7, 7]
     assert history((3, 12)).epoch_of(5) == -1
 
 
 def test_histories_are_values() -> None:
     assert history((0, 0)) == history((0, 0)) and len({history((0, 0)), history((0, 0))}) == 1
-    assert repr(LED) == "EpochHistory(0@0 3@12 4@30 7@41)"
+    assert repr(HISTORY) == "EpochHistory(0@0 3@12 4@30 7@41)"
     with pytest.raises(AssertionError):
         EpochHistory((EpochEntry(1, 0), EpochEntry(1, 5))).check_invariants()
 
 
-# A log as the list of the epoch that wrote each offset.
+# A log is modeled as a list with the epoch that wrote each offset.
 def history_of(log: list[int]) -> EpochHistory:
     made = EpochHistory()
     for offset, epoch in enumerate(log):
@@ -86,8 +86,10 @@ def history_of(log: list[int]) -> EpochHistory:
 
 @st.composite
 def two_logs(draw: st.DrawFn) -> tuple[list[int], list[int]]:
-    """Logs as replication makes them: each epoch was written by one leader, whoever holds a record of it holds that
-    leader's log below."""
+    """Generate two logs that replication could produce.
+
+    Each epoch has one leader, and a replica with a record of that epoch has the leader's log below it.
+    """
     logs: list[list[int]] = [[], [], []]
     for epoch in range(draw(st.integers(1, 8))):
         leader = draw(st.integers(0, 2))
@@ -95,7 +97,7 @@ def two_logs(draw: st.DrawFn) -> tuple[list[int], list[int]]:
         for follower in range(3):
             if follower != leader and draw(st.booleans()):
                 copied = draw(st.integers(0, len(logs[leader])))
-                # It copies from where its log parts from the leader's.
+                # The follower copies from where its log diverges from the leader's.
                 same = 0
                 while (
                     same < min(len(logs[follower]), len(logs[leader]))
@@ -107,9 +109,9 @@ def two_logs(draw: st.DrawFn) -> tuple[list[int], list[int]]:
 
 
 @given(two_logs())
-def test_a_follower_ends_where_the_logs_part(logs: tuple[list[int], list[int]]) -> None:
+def test_follower_truncates_to_where_the_logs_diverge(logs: tuple[list[int], list[int]]) -> None:
     leader, follower = logs
-    # The new leader enters an epoch of its own, as it does before it answers anybody.
+    # The new leader starts its own epoch, as it does before it serves any request.
     top = max([-1, *leader, *follower]) + 1
     led = history_of(leader).entered(top, len(leader))
     own, log = history_of(follower), list(follower)

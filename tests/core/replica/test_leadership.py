@@ -1,4 +1,4 @@
-"""A leader's view of its followers: the commands keep the invariants whatever comes."""
+"""A leader's view of its followers: every sequence of commands preserves the invariants."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ def leader(isr: tuple[int, ...] = (1, 2, 3), start: int = 0, now_ms: int = 0) ->
     return made
 
 
-def test_a_term_begins_with_the_isr_caught_up() -> None:
+def test_new_leader_treats_only_isr_members_as_caught_up() -> None:
     made = leader(isr=(1, 2), now_ms=50)
     assert made.followers[2].last_caught_up_ms == 50
     assert made.followers[3].last_caught_up_ms == NEVER_MS
-    assert not rules.is_caught_up(made.followers[3], 0, 0, LIMITS)  # also while the clock is young
+    assert not rules.is_caught_up(made.followers[3], 0, 0, LIMITS)  # even when the clock is near zero
 
 
 def test_an_older_image_changes_nothing() -> None:
@@ -45,7 +45,7 @@ def test_the_same_partition_epoch_leaves_the_proposal_in_flight() -> None:
     assert made.proposed_isr == (1, 2) and made.unavailable == {3}
 
 
-def test_news_ends_the_proposal() -> None:
+def test_newer_partition_epoch_ends_the_proposal() -> None:
     made = rules.updated(rules.proposed(leader(), (1, 2)), (1, 2, 3), (1, 2), 8, frozenset(), 0)
     assert made.proposed_isr is None and made.isr == (1, 2)
 
@@ -57,37 +57,37 @@ def test_one_proposal_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("error", [IneligibleReplicaError, InvalidRequestError])
-def test_a_proposal_that_is_impossible_is_dropped(error: type[StreamlogError]) -> None:
+def test_invalid_proposal_is_dropped(error: type[StreamlogError]) -> None:
     assert rules.refused(rules.proposed(leader(), (1, 2)), error("")).proposed_isr is None
 
 
 @pytest.mark.parametrize(
     "error", [FencedLeaderEpochError, InvalidUpdateVersionError, NewLeaderElectedError, StaleBrokerEpochError]
 )
-def test_a_proposal_refused_for_what_the_controller_knows_better_stays(error: type[StreamlogError]) -> None:
-    """It may be this very proposal, sent before, that the controller knows."""
+def test_proposal_is_kept_if_the_controller_has_newer_state(error: type[StreamlogError]) -> None:
+    """The newer state may be the result of an earlier attempt of this same proposal."""
     made = rules.proposed(leader(), (1, 2))
     assert rules.refused(made, error("")) is made
 
 
-def test_a_replica_that_joins_by_reassignment_has_no_past() -> None:
+def test_replica_added_by_reassignment_starts_with_unknown_progress() -> None:
     made = rules.updated(leader(), (1, 2, 3, 5), (1, 2, 3), 8, frozenset(), 0)
     assert made.followers[5].log_end_offset == rules.UNKNOWN_OFFSET
     assert not rules.may_join(made, ReplicaState(0, 0, 0), 5)
 
 
-def test_readable_from_the_epochs_start_on() -> None:
+def test_partition_is_readable_once_the_high_watermark_reaches_the_epoch_start() -> None:
     made = leader(start=20)
     assert not rules.is_readable(made, ReplicaState(0, 15, 20))
     assert rules.is_readable(made, ReplicaState(0, 20, 20))
 
 
-def test_alone_with_one_replica_only() -> None:
+def test_has_one_replica_depends_on_the_replicas_and_not_on_the_isr() -> None:
     assert rules.become_leader(1, 0, (1,), (1,), 0, 0, 0).has_one_replica
     assert not leader(isr=(1,)).has_one_replica
 
 
-def test_who_lags_for_longer_than_allowed_is_lagging() -> None:
+def test_follower_is_lagging_once_it_exceeds_the_lag_time() -> None:
     made = rules.fetched(leader(), 2, 10, 0, 10, 3)
     state = ReplicaState(0, 0, 20)
     assert rules.lagging(made, state, 10, LIMITS) == ()
@@ -95,7 +95,7 @@ def test_who_lags_for_longer_than_allowed_is_lagging() -> None:
     assert rules.lagging(made, state, 14, LIMITS) == (2, 3)
 
 
-def test_a_late_fetch_does_not_take_back_what_is_known_of_the_past() -> None:
+def test_late_fetch_does_not_lower_the_recorded_leader_end_offset() -> None:
     made = rules.fetched(leader(), 2, 10, 0, 30, 5)
     made = rules.fetched(made, 2, 10, 0, 20, 6)
     assert made.followers[2].last_fetch_leader_end_offset == 30
@@ -115,7 +115,7 @@ EVENTS = st.lists(
 
 
 @given(EVENTS, st.integers(1, 4))
-def test_the_high_watermark_is_held_by_whoever_may_be_in_the_isr(events: list[tuple], min_isr: int) -> None:
+def test_high_watermark_waits_for_every_replica_in_the_maximal_isr(events: list[tuple], min_isr: int) -> None:
     made, state, now_ms = leader(), ReplicaState(), 0
     ends = {2: 0, 3: 0}
     for event in events:
@@ -151,20 +151,20 @@ def test_the_high_watermark_is_held_by_whoever_may_be_in_the_isr(events: list[tu
         state = ReplicaState(0, mark, state.log_end_offset)
 
 
-def test_what_a_former_life_of_a_follower_fetched_is_forgotten() -> None:
-    """It may have lost it since: it does not join the ISR before it has fetched in its new life (KIP-841, KIP-903)."""
+def test_follower_progress_is_discarded_when_its_broker_epoch_changes() -> None:
+    """A restarted follower may have lost records, so it must fetch before it rejoins (KIP-841, KIP-903)."""
     made = rules.updated(leader(), (1, 2, 3), (1, 2), 8, frozenset({3}), 0)
     made = rules.fetched(made, 3, 10, 0, 10, 5, broker_epoch=1)
-    same_life = rules.updated(made, (1, 2, 3), (1, 2), 9, frozenset(), 6, {3: 1})
-    assert rules.may_join(same_life, ReplicaState(0, 10, 10), 3)
-    next_life = rules.updated(made, (1, 2, 3), (1, 2), 9, frozenset(), 6, {3: 2})
-    assert not rules.may_join(next_life, ReplicaState(0, 10, 10), 3)
+    same_epoch = rules.updated(made, (1, 2, 3), (1, 2), 9, frozenset(), 6, {3: 1})
+    assert rules.may_join(same_epoch, ReplicaState(0, 10, 10), 3)
+    next_epoch = rules.updated(made, (1, 2, 3), (1, 2), 9, frozenset(), 6, {3: 2})
+    assert not rules.may_join(next_epoch, ReplicaState(0, 10, 10), 3)
     assert rules.may_join(
-        rules.fetched(next_life, 3, 10, 0, 10, 7, broker_epoch=2), ReplicaState(0, 10, 10), 3
+        rules.fetched(next_epoch, 3, 10, 0, 10, 7, broker_epoch=2), ReplicaState(0, 10, 10), 3
     )
 
 
-def test_of_whom_nothing_is_known_yet_no_messages_are_counted() -> None:
+def test_message_lag_limit_does_not_apply_to_a_follower_with_unknown_progress() -> None:
     progress = FollowerProgress(last_caught_up_ms=0)
     assert rules.is_caught_up(progress, 100, 5, LagLimits(10, messages_max=4))
     assert not rules.is_caught_up(progress, 100, 11, LagLimits(10, messages_max=4))

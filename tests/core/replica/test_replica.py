@@ -1,4 +1,4 @@
-"""Offsets of one replica: what each decision moves, and what it refuses."""
+"""The offsets of one replica: how each operation changes them, and what it rejects."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_an_empty_log_begins_at_zero() -> None:
     assert (state.log_start_offset, state.high_watermark, state.log_end_offset) == (0, 0, 0)
 
 
-def test_appending_moves_the_end_and_alone_in_the_isr_the_high_watermark_with_it() -> None:
+def test_append_advances_the_log_end_and_the_high_watermark_of_a_sole_replica() -> None:
     after = appended(STATE, 5, 100, 80)
     assert (after.high_watermark, after.log_end_offset) == (25, 25)
     assert (after.size_bytes, after.max_timestamp) == (600, 80)
@@ -44,7 +44,7 @@ def test_an_older_timestamp_does_not_lower_the_running_maximum() -> None:
     assert appended(STATE, 1, 1, 5).max_timestamp == 77
 
 
-def test_a_decision_leaves_the_state_it_was_made_from_alone() -> None:
+def test_operations_do_not_modify_the_original_state() -> None:
     appended(STATE, 5, 100, 80)
     truncated(STATE, 12, 10, 0)
     head_deleted(STATE, 15, 10)
@@ -68,7 +68,7 @@ def test_sizes_do_not_go_below_zero() -> None:
     [(15, 15), (25, 20), (3, 10)],
     ids=["inside", "beyond the end changes nothing", "not below the start"],
 )
-def test_truncation_takes_the_end_and_the_high_watermark_down(target: int, end: int) -> None:
+def test_truncation_lowers_the_log_end_and_the_high_watermark(target: int, end: int) -> None:
     after = truncated(STATE, target, 100, 50)
     assert (after.log_end_offset, after.high_watermark) == (end, end)
     assert after.max_timestamp == 50
@@ -93,7 +93,7 @@ def test_delete_records_moves_the_start_up_to_at_most_the_high_watermark(before:
 
 
 @pytest.mark.parametrize("before", [21, -2, 10**9])
-def test_delete_records_refuses_what_is_not_in_the_log(before: int) -> None:
+def test_delete_records_rejects_offsets_out_of_range(before: int) -> None:
     with pytest.raises(OffsetOutOfRangeError, match=r"t-0 before offset .* 0 to 20") as caught:
         delete_records_target(STATE, before, "t", 0)
     assert caught.value.facts["offset"] == before
@@ -108,6 +108,6 @@ def test_delete_records_refuses_what_is_not_in_the_log(before: int) -> None:
         ReplicaState(high_watermark=3, log_end_offset=2),
     ],
 )
-def test_the_check_finds_impossible_states(broken: ReplicaState) -> None:
+def test_check_invariants_detects_impossible_states(broken: ReplicaState) -> None:
     with pytest.raises(AssertionError):
         broken.check_invariants()

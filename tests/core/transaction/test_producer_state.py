@@ -1,4 +1,4 @@
-"""What a partition knows of its producers: a fold over headers, checked against a naive one."""
+"""A partition's producer state: a fold over batch headers, checked against a naive model."""
 
 from __future__ import annotations
 
@@ -45,17 +45,17 @@ def offset_of(state: ProducerState | None, one: Batch) -> int | None:
     return None if known is None else known.base_offset
 
 
-def test_who_is_not_known_may_begin_anywhere() -> None:
-    """Its state may be lost to retention."""
+def test_unknown_producer_may_start_at_any_sequence() -> None:
+    """Retention may have removed its state."""
     assert offset_of(None, batch(17)) is None
 
 
-def test_the_last_five_batches_are_known_again() -> None:
+def test_last_five_batches_are_recognized_as_duplicates() -> None:
     state = fold(*[batch(number) for number in range(6)])
     assert [offset_of(state, batch(number)) for number in range(1, 6)] == [1, 2, 3, 4, 5]
-    with pytest.raises(OutOfOrderSequenceError) as told:
+    with pytest.raises(OutOfOrderSequenceError) as caught:
         admit(state, batch(0), "t", 0)
-    assert told.value.facts["expected_sequence"] == 6
+    assert caught.value.facts["expected_sequence"] == 6
 
 
 def test_only_the_same_first_and_last_sequence_is_a_duplicate() -> None:
@@ -66,16 +66,16 @@ def test_only_the_same_first_and_last_sequence_is_a_duplicate() -> None:
             admit(state, other, "t", 0)
 
 
-def test_a_new_epoch_begins_at_zero_and_ends_the_one_before() -> None:
+def test_new_epoch_starts_at_sequence_zero_and_fences_the_previous_one() -> None:
     state = fold(batch(0), batch(1))
     with pytest.raises(OutOfOrderSequenceError):
         admit(state, batch(3, epoch=1), "t", 0)
     assert offset_of(state, batch(0, epoch=1)) is None
     state = fold(batch(0), batch(1), batch(0, epoch=1))
     assert offset_of(state, batch(0, epoch=1)) == 2, "not the one of epoch 0"
-    with pytest.raises(InvalidProducerEpochError) as told:
+    with pytest.raises(InvalidProducerEpochError) as caught:
         admit(state, batch(2), "t", 0)
-    assert told.value.facts["current_epoch"] == 1
+    assert caught.value.facts["current_epoch"] == 1
 
 
 def test_sequences_wrap() -> None:
@@ -87,8 +87,8 @@ def test_sequences_wrap() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.booleans()), max_size=30))
-def test_what_is_admitted_is_what_a_list_of_everything_would_admit(steps: list[tuple[int, bool]]) -> None:
-    """Epochs, gaps and retries at random, against the whole history."""
+def test_admission_matches_a_model_with_the_full_history(steps: list[tuple[int, bool]]) -> None:
+    """Check random epoch bumps, gaps and retries against the whole history."""
     state: ProducerState | None = None
     history: list[tuple[int, int, int, int]] = []  # epoch, first, last, offset
     epoch = end = 0

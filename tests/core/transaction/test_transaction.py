@@ -1,4 +1,4 @@
-"""One transactional id: every request in every state, and the bytes it is kept as."""
+"""The state of one transactional ID: every request in every state, and its stored format."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def end(state: State, epoch: int, is_commit: bool) -> str:
     return PREPARED
 
 
-# Abort retry, abort, commit retry, commit; a retry names the epoch before.
+# Columns: abort retry, abort, commit retry, commit. A retry uses the previous epoch.
 TABLE = {
     State.EMPTY: (PF, PREPARED, PF, ITS),
     State.ONGOING: (PF, PREPARED, PF, PREPARED),
@@ -80,7 +80,7 @@ def test_any_other_epoch_is_fenced(state: State, epoch: int, is_commit: bool) ->
     assert end(state, epoch, is_commit) == PF
 
 
-def test_another_producer_id_is_told_so() -> None:
+def test_wrong_producer_id_raises_invalid_producer_id_mapping() -> None:
     for state in (None, known(State.ONGOING)):
         with pytest.raises(InvalidProducerIdMappingError):
             ending(state, "x", 8, 5, True, 200)
@@ -96,7 +96,7 @@ def test_a_new_id_begins_at_epoch_0_and_each_producer_gets_the_next() -> None:
 
 
 @pytest.mark.parametrize("state", State)
-def test_a_producer_waits_until_what_is_open_has_ended(state: State) -> None:
+def test_init_is_rejected_until_the_open_transaction_has_ended(state: State) -> None:
     if state in (State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT):
         after = initialized(known(state), 9, 1_000, 200)
         assert (after.state, after.producer_id, after.producer_epoch) == (State.EMPTY, 7, 6)
@@ -106,13 +106,13 @@ def test_a_producer_waits_until_what_is_open_has_ended(state: State) -> None:
 
 
 @pytest.mark.parametrize("epoch", [PRODUCER_EPOCH_MAX, PRODUCER_EPOCH_MAX + 1])
-def test_epochs_that_are_used_up_take_another_producer_id(epoch: int) -> None:
+def test_exhausted_epoch_gets_a_new_producer_id(epoch: int) -> None:
     after = initialized(known(State.COMPLETE_COMMIT, epoch), 9, 1_000, 200)
     assert (after.producer_id, after.producer_epoch) == (9, 0)
 
 
-def test_nothing_begins_in_an_epoch_that_no_other_follows() -> None:
-    """Nobody could end it: its marker has the epoch after it."""
+def test_no_transaction_can_start_in_the_last_epoch() -> None:
+    """It could never end, because its marker needs the next epoch."""
     for state in (State.COMPLETE_COMMIT, State.COMPLETE_ABORT):
         used_up = known(state, PRODUCER_EPOCH_MAX + 1)
         with pytest.raises(InvalidProducerIdMappingError):
@@ -121,12 +121,12 @@ def test_nothing_begins_in_an_epoch_that_no_other_follows() -> None:
             ending(used_up, "x", 7, PRODUCER_EPOCH_MAX + 1, False, 200)
 
 
-def test_a_producer_that_goes_on_may_ask_again_and_a_former_one_may_not() -> None:
-    """KIP-360: whoever came last has the id."""
+def test_current_producer_can_retry_its_epoch_bump_but_a_fenced_one_cannot() -> None:
+    """KIP-360: the transactional ID belongs to the producer that initialized it last."""
     mine = initialized(None, 7, 1_000, 50)
-    went_on = initialized(mine, 9, 1_000, 60, (7, 0))
-    check_expected(went_on, "x", (7, 0))
-    assert initialized(went_on, 9, 1_000, 70, (7, 0)) == went_on, "its answer was lost"
+    resumed = initialized(mine, 9, 1_000, 60, (7, 0))
+    check_expected(resumed, "x", (7, 0))
+    assert initialized(resumed, 9, 1_000, 70, (7, 0)) == resumed, "its answer was lost"
     successor = initialized(mine, 9, 1_000, 60)
     old_client = with_partitions(successor, "x", 7, 1, [T0], 70)
     prepared = ending(old_client, "x", 7, 1, True, 80, keeps_epoch=True)
@@ -138,7 +138,7 @@ def test_a_producer_that_goes_on_may_ask_again_and_a_former_one_may_not() -> Non
 
 
 @pytest.mark.parametrize("keeps_epoch", [False, True])
-def test_a_producer_goes_on_after_its_transaction_was_aborted_for_it(keeps_epoch: bool) -> None:
+def test_producer_can_reinitialize_after_its_transaction_was_aborted(keeps_epoch: bool) -> None:
     check_expected(completed(aborting(known(State.ONGOING), 300), 400), "x", (7, 5))
     aborted = ending(known(State.ONGOING), "x", 7, 5, False, 300, keeps_epoch)
     assert aborted is not None
@@ -164,8 +164,8 @@ def test_the_first_record_opens_a_transaction_and_others_join_it() -> None:
 
 
 @pytest.mark.parametrize("state", State)
-def test_a_producer_whose_transaction_was_aborted_for_it_may_begin_another(state: State) -> None:
-    """A time-out is abortable. Who has met another producer is fenced."""
+def test_previous_epoch_gets_an_abortable_error_after_an_abort_and_is_otherwise_fenced(state: State) -> None:
+    """A timeout is an abortable error, whereas a producer that was replaced is fenced."""
     own = state in (State.PREPARE_ABORT, State.COMPLETE_ABORT)
     with pytest.raises(TransactionAbortableError if own else ProducerFencedError):
         with_partitions(known(state), "x", 7, 4, [T0], 200)
@@ -174,7 +174,7 @@ def test_a_producer_whose_transaction_was_aborted_for_it_may_begin_another(state
 
 
 @pytest.mark.parametrize(("ended_ms", "why"), [(60_100, "it took longer than"), (60_099, "another producer")])
-def test_who_goes_on_with_an_aborted_transaction_is_told_why_it_was(ended_ms: int, why: str) -> None:
+def test_error_for_an_aborted_transaction_gives_the_reason(ended_ms: int, why: str) -> None:
     aborted = aborting(known(State.ONGOING), ended_ms)
     with pytest.raises(TransactionAbortableError, match=f"'x' was aborted: {why}"):
         with_partitions(aborted, "x", 7, 5, [T0], ended_ms)
@@ -183,7 +183,7 @@ def test_who_goes_on_with_an_aborted_transaction_is_told_why_it_was(ended_ms: in
             ending(state, "x", 7, 5, True, ended_ms)
 
 
-def test_fenced_is_aborted_and_completed_is_empty() -> None:
+def test_abort_bumps_the_epoch_and_completion_clears_the_partitions() -> None:
     prepared = aborting(known(State.ONGOING), 300)
     assert (prepared.state, prepared.producer_epoch, prepared.is_decided) == (State.PREPARE_ABORT, 6, True)
     after = completed(prepared, 400)
@@ -191,7 +191,7 @@ def test_fenced_is_aborted_and_completed_is_empty() -> None:
     assert completed(known(State.PREPARE_COMMIT), 400).state is State.COMPLETE_COMMIT
 
 
-def test_every_state_is_reached_and_nothing_leads_past_a_decision() -> None:
+def test_every_state_is_in_the_table_and_a_prepared_state_leads_only_to_its_completion() -> None:
     assert set(VALID_PREVIOUS) == set(State)
     for state, previous in VALID_PREVIOUS.items():
         if state in (State.COMPLETE_COMMIT, State.COMPLETE_ABORT):
@@ -222,13 +222,15 @@ PARTITIONS = st.lists(
     ),
     PARTITIONS,
 )
-def test_bytes_give_it_back(state: TransactionState, partitions: list[TopicPartition]) -> None:
+def test_state_round_trips_through_its_encoding(
+    state: TransactionState, partitions: list[TopicPartition]
+) -> None:
     by_topic = sorted(partitions, key=lambda tp: [p.topic for p in partitions].index(tp.topic))
     state = msgspec.structs.replace(state, partitions=tuple(by_topic))
     assert decode_value(encode_value(state)) == state
 
 
-def test_the_bytes_are_kafkas() -> None:
+def test_encoding_matches_kafka() -> None:
     assert encode_key("t-1") == b"\0\0" + b"\0\x03t-1" and decode_key(encode_key("t-1")) == "t-1"
     assert decode_key(b"\0\x01\0\x03t-1") is None, "a kind this version does not know"
     value = encode_value(known(State.ONGOING))
@@ -240,7 +242,7 @@ def test_the_bytes_are_kafkas() -> None:
 
 
 @pytest.mark.parametrize("torn", range(40))
-def test_torn_bytes_are_named(torn: int) -> None:
+def test_truncated_or_invalid_bytes_raise_corrupt_record_error(torn: int) -> None:
     value = encode_value(known(State.ONGOING))
     if torn < len(value):
         with pytest.raises(CorruptRecordError):

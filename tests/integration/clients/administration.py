@@ -1,4 +1,4 @@
-"""What administrators ask for."""
+"""Scenarios for admin clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""aiokafka: the driver. Its event loop runs in a thread of its own."""
+"""The driver for aiokafka, which runs its event loop in a separate thread."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ResultT = TypeVar("ResultT")
 
 
 class Loop:
-    """An event loop that others may ask."""
+    """An event loop that runs coroutines for other threads."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -29,7 +29,7 @@ class Loop:
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         try:
             return asyncio.run_coroutine_threadsafe(work, self._loop).result(TIMEOUT_S)
-        except ProducerFenced as error:  # the one error of a broker that has no number here
+        except ProducerFenced as error:  # the only broker error without a code in aiokafka
             raise ClientError(90, str(error)) from error
         except KafkaError as error:
             raise ClientError(getattr(error, "errno", -1), str(error)) from error
@@ -41,7 +41,7 @@ class Loop:
 
 
 def _check(errors: Iterable[tuple[Any, ...]]) -> None:
-    """aiokafka hands the codes of some answers on to its caller: (name, code, ...)."""
+    """Raise for error codes, which aiokafka returns as (name, code, ...) for some responses."""
     for _, code, *_ in errors:
         if code:
             raise for_code(code)

@@ -1,4 +1,4 @@
-"""Programs of other languages are built once, outside of the checkout, and again when their sources change."""
+"""Build programs in other languages outside the checkout, and cache them until their sources change."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def built(name: str, sources: Iterable[Path], build: Callable[[Path], None]) -> Path:
-    """The folder with what `build` makes of some files."""
+    """Return the cached output folder of `build` for the given sources, building it if necessary."""
     digest = hashlib.sha256()
     for path in sorted(sources):
         digest.update(path.read_bytes())
@@ -24,7 +24,7 @@ def built(name: str, sources: Iterable[Path], build: Callable[[Path], None]) -> 
             build(folder)
             folder.rename(ready)
         except OSError:
-            if not ready.exists():  # else another session was faster
+            if not ready.exists():  # otherwise a concurrent test run built it first
                 raise
         finally:
             shutil.rmtree(folder, ignore_errors=True)

@@ -1,9 +1,9 @@
-"""What every scenario asks of a client: one vocabulary, spoken by one driver for each client library.
+"""The client interface that scenarios use. Each client library has a driver that implements it.
 
-    scenario --Client, Producer, Consumer, Admin--> driver --the library's own calls--> its protocol --> listener
+    scenario --Client, Producer, Consumer, Admin--> driver --library calls--> protocol --> listener
 
-A driver adds nothing: no retry, no waiting for more than the library itself waits for. Keys and values are bytes. What a
-library has no call for raises NotInClientError, and the table of the documentation says so.
+A driver adds no retries or waits to those of the library. Keys and values are bytes. An operation that the
+library lacks raises NotInClientError, and the table in the documentation marks it as unsupported.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Place = tuple[str, int]
 
 
 class Message(NamedTuple):
-    """What is sent."""
+    """A record to send."""
 
     value: bytes | None
     key: bytes | None = None
@@ -26,7 +26,7 @@ class Message(NamedTuple):
 
 
 class Received(NamedTuple):
-    """What is read."""
+    """A record that was consumed."""
 
     topic: str
     partition: int
@@ -38,7 +38,7 @@ class Received(NamedTuple):
 
 
 class ClientError(Exception):
-    """What a library said went wrong, as Kafka's number of it."""
+    """An error reported by a client library, with its Kafka error code."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(code, text)
@@ -46,14 +46,14 @@ class ClientError(Exception):
 
 
 class NotInClientError(Exception):
-    """The library has no call for it."""
+    """The client library does not support the operation."""
 
 
 class Producer(Protocol):
-    """Made by `Client.producer`."""
+    """A producer created by `Client.producer`."""
 
     def send(self, topic: str, messages: Iterable[Message]) -> list[tuple[int, int]]:
-        """Wait until all are acknowledged: their partitions and offsets. Raises ClientError."""
+        """Send messages and return their partitions and offsets once acknowledged, or raise ClientError."""
 
     def begin(self) -> None: ...
 
@@ -62,13 +62,13 @@ class Producer(Protocol):
     def abort(self) -> None: ...
 
     def send_offsets(self, consumer: Any) -> None:
-        """Where a consumer stands becomes part of the transaction."""
+        """Add the consumer's positions to the transaction."""
 
     def close(self) -> None: ...
 
 
 class Consumer(Protocol):
-    """Made by `Client.consumer`. Reads from the beginning where nothing is committed; commits only when told."""
+    """A consumer created by `Client.consumer`. It resets to the earliest offset and has no auto commit."""
 
     def assign(self, offsets: Mapping[Place, int]) -> None: ...
 
@@ -81,13 +81,13 @@ class Consumer(Protocol):
     def committed(self, place: Place) -> int | None: ...
 
     def offset_at(self, place: Place, timestamp: int) -> int | None:
-        """The first record that is not older; None: there is none."""
+        """Return the offset of the first record at or after the timestamp, or None."""
 
     def close(self) -> None: ...
 
 
 class Admin(Protocol):
-    """`Client.admin`"""
+    """The admin client, available as `Client.admin`."""
 
     def create_topic(self, name: str, partitions: int, config: Mapping[str, str] | None = None) -> None: ...
 
@@ -96,24 +96,24 @@ class Admin(Protocol):
     def topics(self) -> set[str]: ...
 
     def leaders(self, topic: str) -> dict[int, int]:
-        """The partitions and who leads each."""
+        """Map each partition to its leader."""
 
     def brokers(self) -> set[int]: ...
 
     def add_partitions(self, name: str, count: int) -> None:
-        """count: how many there are afterwards."""
+        """Increase the number of partitions to `count`."""
 
     def config(self, topic: str) -> dict[str, str]: ...
 
     def set_config(self, topic: str, name: str, value: str) -> None: ...
 
     def delete_records(self, place: Place, before: int) -> int:
-        """The offset the partition begins with now."""
+        """Delete the records before an offset and return the new log start offset."""
 
     def groups(self) -> set[str]: ...
 
     def group(self, name: str) -> tuple[str, int]:
-        """(state, number of members). States as Kafka spells them: "Stable", "Empty"."""
+        """Return the group's state in Kafka's spelling ("Stable", "Empty") and its member count."""
 
     def delete_group(self, name: str) -> None: ...
 
@@ -123,7 +123,7 @@ class Admin(Protocol):
 
 
 class Client(Protocol):
-    """One library, pointed to one cluster. `close` closes all that was made of it."""
+    """One client library connected to one cluster. `close` closes all clients created from it."""
 
     admin: Admin
 
@@ -138,6 +138,6 @@ class Client(Protocol):
         instance_id: str | None = None,
         read_committed: bool = False,
     ) -> Consumer:
-        """topics: subscribed to, as a member of `group`; none: `assign` says what is read."""
+        """Create a consumer that subscribes to `topics` in `group`. Without topics, use `assign`."""
 
     def close(self) -> None: ...

@@ -1,4 +1,4 @@
-"""confluent-kafka (librdkafka): the driver."""
+"""The driver for confluent-kafka (librdkafka)."""
 
 from __future__ import annotations
 
@@ -18,17 +18,18 @@ from confluent_kafka.admin import (
     OffsetSpec,
 )
 
+from streamlog.backends.kafka.compatibility import closable_producer
 from tests.integration.clients.client import ClientError, Message, Place, Received
 
 TIMEOUT_S = 30
 FENCED_HERE = {-144: 90}
-"""librdkafka has a number of its own for what Kafka calls PRODUCER_FENCED."""
+"""A mapping from librdkafka's own code for a fenced producer to Kafka's PRODUCER_FENCED."""
 
 CallT = TypeVar("CallT", bound=Callable[..., Any])
 
 
 def telling(call: CallT) -> CallT:
-    """Errors of the library as ClientError."""
+    """Wrap a call to convert the library's errors to ClientError."""
 
     @functools.wraps(call)
     def told(*arguments: Any, **options: Any) -> Any:
@@ -46,7 +47,7 @@ def _failure(error: Any) -> ClientError:
 
 class Producer:
     def __init__(self, config: dict[str, Any]) -> None:
-        self._producer = confluent_kafka.Producer(config)
+        self._producer = closable_producer(config)
         if "transactional.id" in config:
             self._start()
 
@@ -102,7 +103,7 @@ class Producer:
         try:
             self._producer.close()
         except KafkaException as error:
-            if not error.args[0].fatal():  # a producer that was fenced says so once more
+            if not error.args[0].fatal():  # a fenced producer raises its error again
                 raise
 
 
@@ -151,7 +152,7 @@ class Consumer:
     @telling
     def offset_at(self, place: Place, timestamp: int) -> int | None:
         offset = self.consumer.offsets_for_times([TopicPartition(*place, timestamp)], TIMEOUT_S)[0].offset
-        return None if offset < 0 else offset  # librdkafka says "the end" where there is none
+        return None if offset < 0 else offset  # librdkafka returns "end" if there is no match
 
     def close(self) -> None:
         self.consumer.close()
@@ -253,7 +254,7 @@ class Client:
     ) -> Consumer:
         config = {
             **self._base,
-            "group.id": group or "nobody",  # librdkafka wants one, also of who only assigns
+            "group.id": group or "nobody",  # librdkafka requires one even with manual assignment
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
             "heartbeat.interval.ms": 100,

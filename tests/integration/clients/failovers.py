@@ -1,4 +1,4 @@
-"""What clients have to live through: brokers that are killed, and one that is begun anew."""
+"""Scenarios in which clients must survive broker crashes and a cluster restart."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def group_failover(world: World, client: Client) -> None:
     producer.send("orders", numbered(10, 10))
     found: set[bytes | None] = set()
 
-    def is_read() -> bool:  # who begins anew where it has committed reads some twice
+    def is_read() -> bool:  # resuming from the committed offset can repeat records
         found.update(values(consumer.poll()))
         return found == set(values_of(10, 20))
 
     until(is_read, lambda: f"it does not read on: {found}", WAIT_S)
 
     def is_committed() -> bool:
-        """While coordinators move clients are told errors, and kafkajs commits nothing without a word."""
+        """Try to commit. During a coordinator move, clients raise errors and kafkajs silently skips it."""
         try:
             consumer.commit()
         except ClientError:

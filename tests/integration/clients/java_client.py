@@ -1,4 +1,4 @@
-"""The Java client: the driver is `java/src/Driver.java`."""
+"""The driver for the Java client, implemented in `java/src/Driver.java`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Java programs beside this file: `NAME/pom.xml` says which libraries, `NAME/src/` what is compiled with them."""
+"""Build the Java programs in this folder from `NAME/src/`, with the libraries in `NAME/pom.xml`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ HERE = Path(__file__).parent
 
 
 def class_path(name: str) -> str:
-    """Of the compiled program and its libraries; both are made at the first use."""
+    """Return the class path of a program and its libraries, building both on first use."""
     pom, files = HERE / name / "pom.xml", list((HERE / name / "src").glob("*.java"))
 
     def fetch(folder: Path) -> None:

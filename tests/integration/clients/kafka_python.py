@@ -1,4 +1,4 @@
-"""kafka-python: the driver."""
+"""The driver for kafka-python."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ CallT = TypeVar("CallT", bound=Callable[..., Any])
 
 
 def telling(call: CallT) -> CallT:
-    """Errors of the library as ClientError."""
+    """Wrap a call to convert the library's errors to ClientError."""
 
     @functools.wraps(call)
     def told(*arguments: Any, **options: Any) -> Any:
         try:
             return call(*arguments, **options)
         except KafkaError as error:
-            # Not "from error": these have no hash, and pytest cannot show such a cause.
+            # Do not chain the error: it is unhashable, and pytest cannot display such a cause.
             raise ClientError(getattr(error, "errno", -1), repr(error)) from None
 
     return told  # type: ignore[return-value]
@@ -87,7 +87,10 @@ class Producer:
 
 
 class Consumer:
-    """A member's polls are long: one that ends while a SyncGroup is under way loses the assignment for good (3.0.12)."""
+    """A consumer that uses long polls when it is a group member.
+
+    In kafka-python 3.0.12, a poll that ends during a SyncGroup request loses the assignment permanently.
+    """
 
     def __init__(self, config: dict[str, Any], topics: Iterable[str]) -> None:
         self._least_ms = JOINING_MS if topics else 0

@@ -1,4 +1,4 @@
-"""kafkajs: the driver is `javascript/driver.js`; its packages are installed once for each version of it."""
+"""The driver for kafkajs, implemented in `javascript/driver.js`. Packages are installed once per version."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ HERE = Path(__file__).parent / "javascript"
 
 
 def build(folder: Path) -> None:
-    """Install what package.json names beside a copy of the driver."""
+    """Copy the driver to a folder and install the packages from package.json there."""
     shutil.copytree(HERE, folder, dirs_exist_ok=True)
     subprocess.run(["npm", "install", "--no-audit", "--no-fund", "--silent"], cwd=folder, check=True)
 

@@ -1,6 +1,6 @@
-"""Which clients are tried with what: the table of docs/listener.md, each cell of it a test (`test_matrix.py`).
+"""The client compatibility table of docs/listener.md. `test_matrix.py` tests each cell.
 
-Imports no client: the documentation is written from it where none is installed.
+This module imports no client, so that the documentation can be generated without any installed.
 """
 
 from __future__ import annotations
@@ -9,24 +9,24 @@ from typing import Final, NamedTuple
 
 
 class ClientLibrary(NamedTuple):
-    """One column."""
+    """A column of the table."""
 
     title: str
     module: str
-    """Of its driver, beside this one."""
+    """The name of the driver module in this package."""
     needs: str
-    """A Python module or a program that has to be there."""
+    """The Python module or program that must be installed."""
     is_quick: bool = False
-    """Whether the default suite tries it."""
+    """Whether the default test suite includes this library."""
 
 
 class Feature(NamedTuple):
-    """One row. Its name is that of the scenario."""
+    """A row of the table. Its key is the name of the scenario."""
 
     title: str
     brokers: int = 1
     needs: str = ""
-    """A module that has to be there, whatever the client."""
+    """A module that must be installed for every client."""
     is_quick: bool = False
     is_on_disk: bool = False
 
@@ -42,49 +42,49 @@ CLIENTS: Final = {
 FEATURES: Final = {
     "records": Feature("keys, headers, timestamps, tombstones", is_quick=True),
     "null_header": Feature("headers without a value"),
-    "auto_create": Feature("a topic is made when it is first written to"),
+    "auto_create": Feature("automatic topic creation"),
     "large": Feature("large records"),
-    "codec_none": Feature("batches without compression"),
+    "codec_none": Feature("uncompressed batches"),
     "codec_gzip": Feature("gzip"),
     "codec_snappy": Feature("snappy", needs="cramjam"),
     "codec_lz4": Feature("lz4", needs="cramjam"),
     "codec_zstd": Feature("zstd"),
-    "records_of_this_process": Feature("records written in process"),
-    "idempotence": Feature("idempotence: answers get lost, nothing is written twice"),
+    "records_of_this_process": Feature("reading records produced in process"),
+    "idempotence": Feature("idempotence: no duplicates when responses are lost"),
     "assign": Feature("assign and seek"),
-    "offsets_for_times": Feature("offsets for times"),
+    "offsets_for_times": Feature("offset lookup by timestamp"),
     "group": Feature("groups: commit and resume", is_quick=True),
-    "rebalance": Feature("groups: members come and go"),
-    "rebalance_at_work": Feature("groups: nothing is lost while members come and go"),
-    "mixed_group": Feature("groups: with members in process"),
+    "rebalance": Feature("groups: members join and leave"),
+    "rebalance_at_work": Feature("groups: no records lost during rebalances"),
+    "mixed_group": Feature("groups: shared with in-process members"),
     "static_member": Feature("groups: static members restart without a rebalance"),
     "compaction": Feature("compacted topics"),
     "transactions": Feature("transactions, `read_committed`"),
-    "offsets_in_transaction": Feature("transactions: consumed offsets"),
+    "offsets_in_transaction": Feature("transactions: committing consumed offsets"),
     "fencing": Feature("transactions: fencing of older producers"),
-    "restart": Feature("the cluster is closed and opened again: clients go on", is_on_disk=True),
-    "failover": Feature("three brokers, a leader is killed: nothing lost, nothing doubled", brokers=3),
-    "group_failover": Feature("three brokers, a group's coordinator is killed: it reads on", brokers=3),
-    "transaction_failover": Feature("three brokers, a leader is killed in a transaction", brokers=3),
+    "restart": Feature("clients resume after a cluster restart", is_on_disk=True),
+    "failover": Feature("leader failover (3 brokers): no records lost or duplicated", brokers=3),
+    "group_failover": Feature("coordinator failover (3 brokers): the group keeps consuming", brokers=3),
+    "transaction_failover": Feature("leader failover (3 brokers) during a transaction", brokers=3),
     "admin_topics": Feature("admin: create, list, describe, delete topics", is_quick=True),
     "admin_partitions": Feature("admin: add partitions"),
     "admin_configs": Feature("admin: read and alter configs"),
     "admin_delete_records": Feature("admin: delete records"),
-    "admin_groups": Feature("admin: list and describe groups, their offsets"),
+    "admin_groups": Feature("admin: list and describe groups and their offsets"),
     "admin_delete_group": Feature("admin: delete groups"),
     "admin_offsets": Feature("admin: list offsets"),
 }
 
 CANNOT: Final = {
-    ("kafka-python", "null_header"): "it refuses them",
-    ("kafkajs", "null_header"): "it cannot encode them",
-    ("kafkajs", "assign"): "its consumers are always members of a group",
-    ("kafkajs", "static_member"): "no option for it",
-    ("kafkajs", "mixed_group"): "only it knows its assignor",
-    ("aiokafka", "admin_delete_group"): "no call for it",
-    ("aiokafka", "admin_offsets"): "no call for it; its consumer has one",
+    ("kafka-python", "null_header"): "the client rejects them",
+    ("kafkajs", "null_header"): "the client cannot encode them",
+    ("kafkajs", "assign"): "its consumers always belong to a group",
+    ("kafkajs", "static_member"): "the client has no such option",
+    ("kafkajs", "mixed_group"): "its assignor is specific to kafkajs",
+    ("aiokafka", "admin_delete_group"): "the client has no such method",
+    ("aiokafka", "admin_offsets"): "only its consumer has such a method",
 }
-"""What a library has no way to say. A test sees that this is still so."""
+"""The features that a library does not support. A test checks that this is still true."""
 
 NEEDS: Final = {("kafka-python", "codec_snappy"): "snappy", ("kafka-python", "codec_lz4"): "lz4"}
-"""Modules that a library wants for one feature only."""
+"""Modules that a library needs for a single feature."""

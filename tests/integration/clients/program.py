@@ -1,10 +1,10 @@
-"""Clients of other languages: the driver of a program that speaks JSON lines.
+"""Drive a client in another language through a subprocess that speaks JSON lines.
 
-    scenario --> Client --{"on": 2, "call": "poll", "with": [100]}--> program --> its library --> listener
-                       <--{"result": ...} | {"error": [code, text]} | {"absent": text}--
+    scenario --> Client --{"on": 2, "call": "poll", "with": [100]}--> program --> library --> listener
+                        <--{"result": ...} | {"error": [code, text]} | {"absent": text}--
 
-One program serves a whole session; each `Client` is an object in it, as its producers and consumers are. Bytes travel as
-text of as many characters (Latin-1).
+One subprocess serves the whole test session and holds all clients, producers and consumers as objects. Bytes
+are sent as Latin-1 strings.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.integration.clients.client import (
 
 
 class Program:
-    """The process. One call at a time."""
+    """The subprocess, which handles one call at a time."""
 
     def __init__(self, command: Sequence[str]) -> None:
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -34,7 +34,7 @@ class Program:
         atexit.register(self.close)
 
     def ask(self, on: int, call: str, *arguments: Any) -> Any:
-        """Raises ClientError, NotInClientError."""
+        """Call a method of a remote object. Failures raise ClientError or NotInClientError."""
         assert self._process.stdin is not None and self._process.stdout is not None
         with self._lock:
             self._process.stdin.write(json.dumps({"on": on, "call": call, "with": arguments}) + "\n")
@@ -50,17 +50,17 @@ class Program:
         return answer["result"]
 
     def close(self) -> None:
-        """It ends when nobody can ask any more."""
+        """Close the program's standard input, which makes it exit."""
         assert self._process.stdin is not None
         try:
             self._process.stdin.close()
         except BrokenPipeError:
-            pass  # it has ended before, and whoever asked it was told
+            pass  # it has already exited, which `ask` reported
         self._process.wait(60)
 
 
 class Remote:
-    """An object in the program: calls go there as they are."""
+    """A proxy that forwards calls unchanged to an object in the subprocess."""
 
     def __init__(self, program: Program, number: int) -> None:
         self.program = program
@@ -136,7 +136,7 @@ class Admin(Remote):
 
 
 class Client:
-    """The same as the drivers in Python; objects are made by calls on number 0."""
+    """A client with the interface of the Python drivers. Calls on object 0 create the other objects."""
 
     def __init__(self, program: Program, servers: str) -> None:
         self._program = program

@@ -1,7 +1,7 @@
-"""What every client has to be able to do, said once, in the words of `client.py`.
+"""Scenarios that every client must pass, written against the interface in `client.py`.
 
-Each function is one feature of `matrix.py` and gets the cluster with its listener, and one client. Those about killed
-brokers are in `failovers.py`, an administrator's in `administration.py`.
+Each function is one feature of `matrix.py`. It receives a cluster with a listener, and one client. Broker
+failures are in `failovers.py` and admin operations in `administration.py`.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import pytest
 
 import streamlog
-from streamlog.wire.connection import PRODUCE, Connection
-from streamlog.wire.listener import Listener
+from streamlog.wire.server.connection import PRODUCE, Connection
+from streamlog.wire.server.listener import Listener
 from tests.integration.clients.client import (
     Client,
     ClientError,
@@ -36,14 +36,14 @@ INVALID_PRODUCER_EPOCH = 47
 
 
 class World(NamedTuple):
-    """What clients are pointed to."""
+    """The cluster and the listener that clients connect to."""
 
     cluster: streamlog.Cluster
     listener: Listener
 
 
 def read(consumer: Consumer, count: int) -> list[Received]:
-    """So many records, and what came with them."""
+    """Poll until at least `count` records have arrived, and return all that did."""
     found: list[Received] = []
 
     def is_read() -> bool:
@@ -55,7 +55,7 @@ def read(consumer: Consumer, count: int) -> list[Received]:
 
 
 def reader(world: World, client: Client, topic: str, *, read_committed: bool = False) -> Consumer:
-    """Reads all of a topic: what it is assigned, or where a library cannot assign, as the only member of a group."""
+    """Return a consumer of the whole topic: by assignment if supported, or else as a single-member group."""
     consumer = client.consumer(read_committed=read_committed)
     try:
         consumer.assign({(topic, number): 0 for number in range(len(world.cluster.topic(topic)))})
@@ -94,7 +94,7 @@ def records(world: World, client: Client) -> None:
         Message(r.value, r.key, [tuple(header) for header in r.headers], r.partition, r.timestamp)
         for r in found
     ] == sent
-    # The same records in this process.
+    # Read the same records in process.
     here = [record for partition in world.cluster.topic("orders") for record in partition.read()]
     assert [(r.value, r.key, [tuple(header) for header in r.headers], r.timestamp) for r in here] == [
         (message.value, message.key, list(message.headers), message.timestamp) for message in sent
@@ -114,7 +114,7 @@ def auto_create(world: World, client: Client) -> None:
 
 
 def large(world: World, client: Client) -> None:
-    """Each of them fills a batch, and together they are more than one fetch takes."""
+    """Send records that each fill a batch and together exceed one fetch."""
     world.cluster.create_topic("orders")
     producer = client.producer()
     for number in range(5):
@@ -158,19 +158,19 @@ def records_of_this_process(world: World, client: Client) -> None:
 
 @contextmanager
 def lost_answers(count: int) -> Iterator[list[int]]:
-    """Break so many connections off whose Produce is written and not answered yet."""
+    """Close `count` connections after a Produce request is written but before its response is sent."""
     lost: list[int] = []
-    send_answers = Connection.send_answers
+    send_responses = Connection.send_responses
 
     def losing(self: Connection) -> None:
         first = next(iter(self._exchanges), None)
         if len(lost) < count and first is not None and first.is_answered and first.api_key == PRODUCE:
             lost.append(first.correlation_id)
             return self.close("a test loses the answer")
-        return send_answers(self)
+        return send_responses(self)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Connection, "send_answers", losing)
+        patch.setattr(Connection, "send_responses", losing)
         yield lost
 
 
@@ -205,7 +205,7 @@ def assign(world: World, client: Client) -> None:
 
 def offsets_for_times(world: World, client: Client) -> None:
     world.cluster.create_topic("orders")
-    # One batch: the time of a record in its middle has to be found.
+    # Use one batch, so that the lookup must find a record in the middle of it.
     sent = [message._replace(timestamp=BEGAN_MS + 10 * number) for number, message in enumerate(numbered(10))]
     client.producer(compression="gzip").send("orders", sent)
     consumer = client.consumer(group="readers")
@@ -235,7 +235,7 @@ def compaction(world: World, client: Client) -> None:
     ]
     with pytest.raises(ClientError) as refused:
         producer.send("profiles", [Message(b"without a key")])
-    assert refused.value.code in (INVALID_RECORD, UNKNOWN)  # aiokafka does not know the number
+    assert refused.value.code in (INVALID_RECORD, UNKNOWN)  # aiokafka does not know this code
 
 
 # -- groups ------------------------------------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ def group(world: World, client: Client) -> None:
 
 
 def shared(*consumers: Consumer) -> Callable[[], bool]:
-    """Whether each has its part of the four partitions, all of them together all. Members poll at the same time."""
+    """Return a condition that polls all members concurrently and checks that they share four partitions."""
 
     def is_shared() -> bool:
         with ThreadPoolExecutor(len(consumers)) as threads:
@@ -283,14 +283,14 @@ def rebalance(world: World, client: Client) -> None:
 
 
 def rebalance_at_work(world: World, client: Client) -> None:
-    """One member reads all the time, others come and go while records arrive; each commits what it has read."""
+    """Keep one member consuming while others join and leave. Each member commits what it has read."""
     world.cluster.create_topic("orders", partitions=4)
     seen: set[bytes | None] = set()
     is_over = threading.Event()
 
     def work(consumer: Consumer) -> None:
         seen.update(values(consumer.poll()))
-        with suppress(ClientError):  # the group has moved on: others read it again
+        with suppress(ClientError):  # the group has rebalanced, so the records are redelivered
             consumer.commit()
 
     def work_on(consumer: Consumer) -> None:
@@ -339,7 +339,7 @@ def mixed_group(world: World, client: Client) -> None:
 
 
 def generation(world: World, name: str) -> int:
-    """How often the group has agreed on who reads what."""
+    """Return the group's generation, which counts its rebalances."""
     hosted = world.cluster._backend.coordinator.group(name)
     assert hosted is not None
     return hosted.view.generation

@@ -1,4 +1,4 @@
-"""Kafka Streams, and Spark's and Flink's own Kafka sources, count a topic of the listener."""
+"""Kafka Streams and the Kafka sources of Spark and Flink count the records of a topic on the listener."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ pytestmark = [
 OPENED = ("java.lang", "java.lang.invoke", "java.lang.reflect", "java.io", "java.net", "java.nio", "java.util",
           "java.util.concurrent", "java.util.concurrent.atomic", "jdk.internal.ref", "sun.nio.ch", "sun.nio.cs",
           "sun.security.action", "sun.util.calendar")  # fmt: skip
-"""What Spark reaches into; `spark-submit` says the same to Java."""
+"""The JDK packages that Spark needs opened, as `spark-submit` does."""
 
 
 @pytest.mark.parametrize("engine", ["streams", "flink", "spark"])
-def test_a_topic_is_counted(engine: str, tmp_path: Path) -> None:
+def test_engine_counts_the_records_of_a_topic(engine: str, tmp_path: Path) -> None:
     with streamlog.open(":memory:", sync="off") as cluster, cluster.listen() as listener:
         cluster.create_topic("orders", partitions=3)
         with cluster.producer(compression="zstd") as producer:

@@ -1,4 +1,4 @@
-"""Every client with every feature: the cells of the table in docs/listener.md."""
+"""Test every client with every feature of the table in docs/listener.md."""
 
 from __future__ import annotations
 
@@ -54,7 +54,9 @@ def client(name: str, world: World) -> Iterator[Client]:
 
 
 @pytest.mark.parametrize(("name", "feature"), list(cells()))
-def test_cell(name: str, feature: str, world: World, client: Client) -> None:
+def test_client_feature_matches_the_compatibility_table(
+    name: str, feature: str, world: World, client: Client
+) -> None:
     scenario = SCENARIOS[feature]
     if (name, feature) in CANNOT:
         with pytest.raises((NotInClientError, InconsistentGroupProtocolError)):

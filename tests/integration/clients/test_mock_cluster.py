@@ -1,7 +1,7 @@
-"""What librdkafka's own mock cluster (`test.mock.num.brokers`) answers wrongly, and our listener does not.
+"""Cases in which librdkafka's mock cluster (`test.mock.num.brokers`) is wrong and the listener is right.
 
-Both are asked by the same calls of confluent-kafka. A mock that has learned something fails its half: then the page about
-the listener has a row too many.
+Both receive the same confluent-kafka calls. If the mock is fixed, its test fails, and the corresponding row
+must be removed from the listener's documentation.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def member(servers: str, **options: object) -> Consumer:
 
 
 def committed_records(servers: str) -> object:
-    """What a reader of committed records gets of a transaction that was committed and one that was aborted."""
+    """Return what a read_committed consumer receives from committed and aborted transactions."""
     producer = Producer({"bootstrap.servers": servers, "transactional.id": "t", **QUIET})
     producer.init_transactions(LONG_S)
     for end in (producer.commit_transaction, producer.abort_transaction, producer.commit_transaction):
@@ -72,7 +72,7 @@ def committed_records(servers: str) -> object:
 
 
 def offset_for_time(servers: str) -> object:
-    """Where the records from some time on begin."""
+    """Return the offset that a lookup by timestamp finds."""
     produce(servers, b"one", b"two")
     consumer = member(servers)
     (found,) = consumer.offsets_for_times([TopicPartition("orders", 0, 1_600_000_000_000)], LONG_S)
@@ -81,7 +81,7 @@ def offset_for_time(servers: str) -> object:
 
 
 def created_topic(servers: str) -> object:
-    """Whether a topic can be created, described and deleted."""
+    """Create, describe and delete a topic. Return "done" or the name of the error."""
     admin = AdminClient({"bootstrap.servers": servers, **QUIET})
     resource = ConfigResource("topic", "bills")
     try:
@@ -101,7 +101,7 @@ def created_topic(servers: str) -> object:
         (created_topic, "done"),
     ],
 )
-def test_the_mock_is_wrong_and_we_are_not(
+def test_listener_is_correct_where_the_mock_cluster_is_not(
     ours: str, mock: str, ask: Callable[[str], object], right: object
 ) -> None:
     assert ask(ours) == right
@@ -109,7 +109,7 @@ def test_the_mock_is_wrong_and_we_are_not(
 
 
 def seconds_to_share(servers: str) -> tuple[float, float]:
-    """How long the first member of a group waits for a record, and the second one for its partitions."""
+    """Return how long the first member waits for a record and the second for its partitions."""
     produce(servers, b"one")
     one, two = member(servers), member(servers)
     one.subscribe(["orders"])
@@ -127,7 +127,7 @@ def seconds_to_share(servers: str) -> tuple[float, float]:
     return first_s, second_s
 
 
-def test_groups_wait_in_the_mock_and_not_here(ours: str, mock: str) -> None:
+def test_groups_form_faster_than_in_the_mock_cluster(ours: str, mock: str) -> None:
     here, there = seconds_to_share(ours), seconds_to_share(mock)
     assert here[0] < there[0] / 3 and here[1] < there[1] / 3, (here, there)
     print(f"first record, second member: here {here}, mock {there}")

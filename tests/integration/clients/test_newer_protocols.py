@@ -1,4 +1,4 @@
-"""What clients make of a broker of today: versions that they do not ask for, and groups that are not here."""
+"""Clients that assume a recent broker: fixed API versions and unsupported group protocols."""
 
 from __future__ import annotations
 
@@ -23,10 +23,8 @@ def address() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("version", [(3, 9), (4, 0), (4, 1), (4, 2), (4, 3)])
-def test_a_client_that_is_told_its_brokers_version_reads_in_a_group(
-    address: str, version: tuple[int, int]
-) -> None:
-    """kafka-python asks for no versions then, and sends the newest of that release."""
+def test_client_with_a_fixed_api_version_consumes_in_a_group(address: str, version: tuple[int, int]) -> None:
+    """kafka-python then skips version negotiation and uses the newest versions of that release."""
     kafka = pytest.importorskip("kafka", minversion="3")
     consumer = kafka.KafkaConsumer(
         "orders",
@@ -43,7 +41,7 @@ def test_a_client_that_is_told_its_brokers_version_reads_in_a_group(
 
 
 def first_error(consumer: Any) -> Any:
-    """What it tells its program first."""
+    """Subscribe and return the first error that the consumer reports."""
     import confluent_kafka
 
     consumer.subscribe(["orders"])
@@ -58,7 +56,7 @@ def first_error(consumer: Any) -> Any:
     return None
 
 
-def test_librdkafka_says_that_brokers_do_not_assign_here(address: str) -> None:
+def test_librdkafka_reports_that_the_new_consumer_protocol_is_unsupported(address: str) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
     if confluent_kafka.libversion()[1] < 0x020C0000:
         pytest.skip("before 2.12 librdkafka has no such groups, but in a preview")
@@ -68,7 +66,7 @@ def test_librdkafka_says_that_brokers_do_not_assign_here(address: str) -> None:
     assert "version not supported" in error.str()
 
 
-def test_librdkafka_says_that_partitions_are_not_shared_here(address: str) -> None:
+def test_librdkafka_reports_that_share_groups_are_unsupported(address: str) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
     if not hasattr(confluent_kafka, "ShareConsumer"):
         pytest.skip("confluent-kafka has no consumers that share")

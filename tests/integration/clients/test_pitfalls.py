@@ -1,6 +1,6 @@
-"""What broke other brokers under real clients, a pitfall a test; no client has to be installed.
+"""Protocol pitfalls that broke other brokers with real clients. These tests need no client library.
 
-What a number has beyond these bytes (17: the five codecs, 9: members that come and go) is shown in `test_matrix.py`.
+`test_matrix.py` covers some of them with real clients: the five codecs (17) and membership changes (9).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from google_crc32c import value as crc32c
 
 import streamlog
 from streamlog.format.batch import CRC_START, parse_batch
-from streamlog.wire.codec import encode_request
+from streamlog.wire.protocol.codec import encode_request
 from tests.waiting import until
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce, produce_fields
 
@@ -45,9 +45,9 @@ def client(address: str) -> Iterator[WireClient]:
 
 
 def raw(client: WireClient, name: str, version: int, body: bytes = b"", **fields: Any) -> bytes:
-    """Ask with a body as it stands, if there is one; the answer's bytes behind the correlation id."""
+    """Send a request, with a raw body if given, and return the response bytes after the correlation ID."""
     request = encode_request(KEYS[name], version, 7, None, fields)
-    if body:  # behind a flexible header without a client id
+    if body:  # after a flexible header without a client ID
         request = (12 + len(body) - 1).to_bytes(4, "big") + request[4:14] + b"\0" + body
     client.socket.sendall(request)
     frame = client._read(int.from_bytes(client._read(4), "big"))
@@ -55,7 +55,7 @@ def raw(client: WireClient, name: str, version: int, body: bytes = b"", **fields
     return frame[4:]
 
 
-def test_01_a_version_of_the_future_is_answered_and_not_dropped(client: WireClient) -> None:
+def test_01_unknown_api_versions_version_gets_a_response(client: WireClient) -> None:
     header = KEYS["ApiVersions"].to_bytes(2, "big") + b"\0\x63" + b"\0\0\0\7" + b"\xff\xff" + b"\0"
     client.socket.sendall(len(header).to_bytes(4, "big") + header)
     answer = client._read(int.from_bytes(client._read(4), "big"))
@@ -63,27 +63,27 @@ def test_01_a_version_of_the_future_is_answered_and_not_dropped(client: WireClie
     assert (answer[4:6], len(answer)) == (
         b"\0\x23",
         10 + 6 * count,
-    )  # the oldest version's body: 35, and the list
+    )  # a version 0 body: error code 35 and the list of APIs
     assert count > 30
 
 
-def test_02_the_header_of_an_answer_to_api_versions_has_no_tags(client: WireClient) -> None:
-    assert raw(client, "ApiVersions", 3)[:2] == b"\0\0"  # the error code, at once
+def test_02_api_versions_response_header_has_no_tagged_fields(client: WireClient) -> None:
+    assert raw(client, "ApiVersions", 3)[:2] == b"\0\0"  # the error code comes first
     assert raw(client, "ListGroups", 3)[:5] == b"\0" + bytes(4)  # tags, then the throttle time
 
 
-def test_03_what_librdkafka_leaves_behind_a_request_is_ignored(client: WireClient) -> None:
-    # Four bytes stand where the null of one byte belongs, so that three are left over.
+def test_03_trailing_bytes_from_librdkafka_are_ignored(client: WireClient) -> None:
+    # librdkafka writes four bytes for a one-byte null, which leaves three extra bytes.
     answer = raw(client, "Metadata", 12, bytes.fromhex("00000000010000"), topics=None)
     assert b"\x07orders" in answer
 
 
-def test_04_a_null_struct_is_one_byte_and_no_varint(client: WireClient) -> None:
+def test_04_null_struct_is_one_byte_not_a_varint(client: WireClient) -> None:
     answer = raw(client, "DescribeTopicPartitions", 0, topics=[])
     assert answer.endswith(b"\xff\0")  # no cursor, no tags
 
 
-def test_05_answers_keep_the_order_and_acks_0_has_none(client: WireClient) -> None:
+def test_05_responses_keep_request_order_and_acks_0_gets_none(client: WireClient) -> None:
     client.send("Fetch", 12, **fetch_fields("orders", 0, max_wait_ms=100))
     client.send("Produce", 9, **produce_fields("orders", batch(b"one"), acks=0))
     client.send("Metadata", 9, topics=[])
@@ -110,7 +110,7 @@ def test_07_fetches_have_no_session_and_whole_batches(client: WireClient) -> Non
     assert answer["responses"][0]["partitions"][0]["error_code"] == 100
 
 
-def test_08_who_may_send_produce_12_is_told_of_the_new_transactions(client: WireClient) -> None:
+def test_08_produce_version_12_implies_transaction_version_2(client: WireClient) -> None:
     answer = client.call("ApiVersions", 3)
     produce_max = {api["api_key"]: api["max_version"] for api in answer["api_keys"]}[0]
     levels = {feature["name"]: feature["max_version_level"] for feature in answer["finalized_features"]}
@@ -132,8 +132,8 @@ def sync(client: WireClient, joined: Any, *members: str) -> bytes:
     )
 
 
-def test_09_answers_to_joins_are_made_when_the_rebalance_is_over(address: str) -> None:
-    """The next rebalance begins before anybody has read what the last one decided: nobody is left waiting."""
+def test_09_join_responses_are_built_when_the_rebalance_completes(address: str) -> None:
+    """No member is left waiting if the next rebalance starts before the responses have been read."""
     with ExitStack() as stack:
         one, two, late = [stack.enter_context(WireClient(address)) for _ in range(3)]
         for member in (one, two):
@@ -148,13 +148,13 @@ def test_09_answers_to_joins_are_made_when_the_rebalance_is_over(address: str) -
             until(lambda: late.call("DescribeGroups", 5, **asked)["groups"][0]["group_state"] == state)
 
         for _ in range(10):
-            join(one, ids[0])  # the leader: begins a rebalance
+            join(one, ids[0])  # the leader starts a rebalance
             wait_for("PreparingRebalance")
-            join(two, ids[1])  # ends it
+            join(two, ids[1])  # completes it
             wait_for("CompletingRebalance")
             join(late)
             late_id = late.receive()["member_id"]
-            join(late, late_id)  # begins the next one
+            join(late, late_id)  # starts the next one
             assert [member.receive()["generation_id"] for member in (one, two)] == [generation + 1] * 2
             for member, member_id in ((one, ids[0]), (two, ids[1])):
                 join(member, member_id)
@@ -168,7 +168,7 @@ def test_09_answers_to_joins_are_made_when_the_rebalance_is_over(address: str) -
             assert sync(one, {"generation_id": generation, "member_id": ids[0]}, *ids) == ids[0].encode()
 
 
-def test_10_ids_are_given_first_but_to_static_members(client: WireClient) -> None:
+def test_10_member_id_is_required_except_for_static_members(client: WireClient) -> None:
     join(client)
     answer = client.receive()
     assert (answer["error_code"], bool(answer["member_id"])) == (79, True)
@@ -176,7 +176,7 @@ def test_10_ids_are_given_first_but_to_static_members(client: WireClient) -> Non
     first = client.receive()
     assert first["error_code"] == 0
     assert sync(client, first, first["member_id"]) == first["member_id"].encode()
-    join(client, group_instance_id="one")  # it has come back
+    join(client, group_instance_id="one")  # the member restarts
     again = client.receive()
     assert again["member_id"] != first["member_id"]
     assert (again["generation_id"], again["skip_assignment"]) == (first["generation_id"], True)
@@ -203,7 +203,7 @@ def test_12_timeouts_and_topics_of_groups_are_checked(client: WireClient) -> Non
     assert committed["topics"][0]["partitions"][0]["error_code"] == 3
 
 
-def test_13_five_batches_may_come_again_and_none_may_be_missing(client: WireClient) -> None:
+def test_13_last_five_batches_are_deduplicated_and_gaps_are_rejected(client: WireClient) -> None:
     known = client.call("InitProducerId", 4, transactional_id=None)
     stamp = {"producer_id": known["producer_id"], "producer_epoch": 0}
     batches = [batch(b"%d" % number, base_sequence=number, **stamp) for number in range(7)]
@@ -236,7 +236,7 @@ def test_14_transactions_end_with_a_control_batch(client: WireClient) -> None:
     assert bytes(found["records"])[61:].count(b"\0\0\0\0") >= 1  # key: version 0, type 0 (abort)
 
 
-def test_15_times_are_looked_up_by_record(client: WireClient) -> None:
+def test_15_timestamp_lookup_finds_individual_records(client: WireClient) -> None:
     produce(client, "orders", batch(b"0", b"1", b"2", timestamps=[MS, MS + 50, MS + 20]))
 
     def found(timestamp: int) -> tuple[int, int]:
@@ -245,10 +245,10 @@ def test_15_times_are_looked_up_by_record(client: WireClient) -> None:
         return answer["offset"], answer["timestamp"]
 
     assert found(MS + 1) == (1, MS + 50)
-    assert found(-3) == (1, MS + 50)  # the youngest record
+    assert found(-3) == (1, MS + 50)  # the record with the maximum timestamp
 
 
-def test_16_errors_have_kafkas_numbers(cluster: streamlog.Cluster, client: WireClient) -> None:
+def test_16_errors_use_kafka_error_codes(cluster: streamlog.Cluster, client: WireClient) -> None:
     cluster.create_topic("profiles", config={"cleanup.policy": "compact"})
     assert produce(client, "orders", batch(b"x" * 2_000_000))["error_code"] == 10
     keyless = produce(client, "profiles", batch(b"x"))
@@ -264,7 +264,7 @@ def test_16_errors_have_kafkas_numbers(cluster: streamlog.Cluster, client: WireC
     assert known["error_code"] == 50
 
 
-def test_17_a_body_is_the_clients_whatever_its_codec_is(client: WireClient) -> None:
+def test_17_batch_body_is_stored_unchanged_regardless_of_codec(client: WireClient) -> None:
     sent = bytearray(batch(b"no lz4 at all"))
     sent[CRC_START + 1] |= 3
     sent[17:21] = crc32c(bytes(sent[CRC_START:])).to_bytes(4, "big")
@@ -273,7 +273,7 @@ def test_17_a_body_is_the_clients_whatever_its_codec_is(client: WireClient) -> N
 
 
 @pytest.mark.parametrize(("is_allowed", "code"), [(True, 0), (False, 3)])
-def test_18_a_topic_is_made_when_a_client_asks_for_it(
+def test_18_topic_is_auto_created_only_if_the_client_allows_it(
     client: WireClient, is_allowed: bool, code: int
 ) -> None:
     topics = [{"name": "bills"}]
@@ -281,7 +281,7 @@ def test_18_a_topic_is_made_when_a_client_asks_for_it(
     assert answer["topics"][0]["error_code"] == code
 
 
-def test_19_clients_are_told_an_address_and_no_name(address: str, client: WireClient) -> None:
+def test_19_metadata_advertises_an_ip_address_not_a_host_name(address: str, client: WireClient) -> None:
     (broker,) = client.call("Metadata", 9, topics=[])["brokers"]
     assert f"{broker['host']}:{broker['port']}" == address
     assert broker["host"] == "127.0.0.1"

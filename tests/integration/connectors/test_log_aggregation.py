@@ -1,4 +1,4 @@
-"""Log aggregation as README shows it: files that are written and rotated, into a topic and on into OpenSearch."""
+"""Log aggregation as the quickstart shows it: files that are written and rotated, into a topic and on into OpenSearch."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""One Kafka broker for all processes of a test run: the first that needs it starts it, and it ends with the last.
+"""One Kafka broker shared by all processes of a test run, started on demand and stopped after the last.
 
-    python -m tests.integration.kafka.broker DIR      DIR/address appears when it serves
+    python -m tests.integration.kafka.broker DIR      creates DIR/address when the broker is ready
 
-Each test process holds a shared lock on `DIR/users`; the broker's keeper stops it as soon as it gets that lock for
-itself. So a test run that is killed leaves no Java behind.
+Each test process holds a shared lock on `DIR/users`. A supervisor process stops the broker as soon as it gets
+an exclusive lock, so a killed test run leaves no JVM running.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FETCH_SECONDS = 600
 LOOK_SECONDS = 0.05
 LIGHT = {
     "group.initial.rebalance.delay.ms": 0,
-    "log.initial.task.delay.ms": 0,  # not after 30 s: a test whose old records are deleted fails always, not sometimes
+    "log.initial.task.delay.ms": 0,  # with the default 30 s, retention would make tests flaky
     "log.retention.check.interval.ms": 100,
     "offsets.topic.num.partitions": 1,
     "offsets.topic.replication.factor": 1,
@@ -36,7 +36,7 @@ PASSWORDS = {"alice": "alice-secret", "mallory": "mallory-secret"}
 
 
 def guarded(sasl_port: int) -> dict[str, object]:
-    """Options of a second listener, where `PASSWORDS` are asked for; ACLs hold there, and allow what none forbids."""
+    """Return options for a second listener that requires `PASSWORDS`. Access is allowed if no ACL exists."""
     users = " ".join(f'user_{name}="{password}"' for name, password in PASSWORDS.items())
     security = "org.apache.kafka.common.security"
     module = f"{security}.plain.PlainLoginModule"
@@ -49,7 +49,7 @@ def guarded(sasl_port: int) -> dict[str, object]:
         "listener.name.sasl_plaintext.plain.sasl.jaas.config": f"{module} required {users};",
         "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": (
             f'{security}.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";'
-        ),  # tokens that nobody has signed will do
+        ),  # accepts unsigned tokens
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "allow.everyone.if.no.acl.found": "true",
         "super.users": "User:ANONYMOUS",
@@ -58,16 +58,16 @@ def guarded(sasl_port: int) -> dict[str, object]:
 
 @contextmanager
 def shared_broker(directory: Path) -> Iterator[list[str]]:
-    """`host:port` of the broker of this test run, without and with passwords.
+    """Yield the `host:port` addresses of the shared broker, without and with authentication.
 
-    directory: the same for all processes of the run.
+    All processes of the test run must pass the same directory.
     """
     directory.mkdir(exist_ok=True)
     address = directory / "address"
     with (directory / "users").open("w") as users:
         with (directory / "starting").open("w") as starting:
             fcntl.flock(starting, fcntl.LOCK_EX)
-            fcntl.flock(users, fcntl.LOCK_SH)  # waits while a keeper is ending its broker
+            fcntl.flock(users, fcntl.LOCK_SH)  # blocks while a supervisor is stopping its broker
             if not address.exists():
                 _start(directory, address)
         yield address.read_text().split()
@@ -82,7 +82,7 @@ def _start(directory: Path, address: Path) -> None:
             env={**os.environ, "PYTHONPATH": str(ROOT)},
             stdout=output,
             stderr=output,
-            start_new_session=True,  # Ctrl-C is for the tests; the broker ends after them
+            start_new_session=True,  # Ctrl-C reaches only the tests; the broker stops after them
         )
     deadline = time.monotonic() + START_SECONDS + FETCH_SECONDS
     while not address.exists():
@@ -93,7 +93,7 @@ def _start(directory: Path, address: Path) -> None:
 
 
 def keep(directory: Path) -> None:
-    """Run a broker until nobody uses it."""
+    """Run a broker until no process uses it."""
     from benchmarks.kafka_brokers import free_ports, kafka_brokers
 
     data = directory / f"data-{os.getpid()}"

@@ -1,4 +1,4 @@
-"""A real Kafka broker, a connection to it, and a name for each test."""
+"""Fixtures for a real Kafka broker, a connection to it, and a unique name for each test."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session")
 def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """`host:port` of a broker, without and with passwords; skips where there can be none."""
+    """The broker's addresses without and with authentication. Skips the test if Kafka is unavailable."""
     with running(tmp_path_factory, "kafka") as addresses:
         yield addresses
 
 
 @pytest.fixture(scope="session")
 def another_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Another cluster, started by the first test that copies between two."""
+    """The URL of a second cluster, started by the first test that needs it."""
     with running(tmp_path_factory, "another-kafka") as addresses:
         yield f"kafka://{addresses[0]}"
 
@@ -62,7 +62,7 @@ def url(kafka: list[str]) -> str:
 
 @pytest.fixture(scope="session")
 def guarded_url(kafka: list[str]) -> str:
-    """Where `broker.PASSWORDS` are asked for."""
+    """The URL of the listener that requires `broker.PASSWORDS`."""
     return f"kafka://{kafka[1]}"
 
 
@@ -76,7 +76,7 @@ def connections() -> Iterator[list[streamlog.Cluster]]:
 
 @pytest.fixture
 def connected(url: str, connections: list[streamlog.Cluster]) -> streamlog.Cluster:
-    """One connection for all tests that leave it as it is. Tests of documents close whatever is open in between."""
+    """A connection shared between tests. It is reopened if a documentation test has closed it."""
     if not connections or connections[-1]._closed:
         connections.append(streamlog.connect(url))
     return connections[-1]
@@ -84,6 +84,6 @@ def connected(url: str, connections: list[streamlog.Cluster]) -> streamlog.Clust
 
 @pytest.fixture
 def name(request: pytest.FixtureRequest) -> str:
-    """A name nobody else has, for topics, groups and transactional ids."""
+    """A unique name for topics, groups and transactional IDs."""
     worker = os.environ.get("PYTEST_XDIST_WORKER", "")
     return re.sub(r"[^a-zA-Z0-9]+", "-", f"{request.node.name}-{worker}{os.getpid()}")[-200:].strip("-")

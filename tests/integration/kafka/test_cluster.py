@@ -1,4 +1,4 @@
-"""The connection, topics and brokers, on a real Kafka. What is the same in both worlds is in `test_same_answers`."""
+"""Connections, topics and brokers on a real Kafka. `test_same_answers` covers the shared behavior."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from streamlog.errors import (
 )
 
 
-def test_it_is_a_cluster_until_it_is_closed(url: str, name: str) -> None:
-    with streamlog.connect(url, sync="off", brokers=3) as cluster:  # of `open`: the same program
+def test_connection_is_a_cluster_and_raises_after_close(url: str, name: str) -> None:
+    with streamlog.connect(url, sync="off", brokers=3) as cluster:  # accepts `open` options
         assert isinstance(cluster, Cluster)
         topic = cluster.create_topic(name)
         producer, consumer = cluster.producer(), cluster.consumer()
@@ -47,7 +47,7 @@ def test_it_is_a_cluster_until_it_is_closed(url: str, name: str) -> None:
             call()
 
 
-def test_what_kafka_tells_of_a_topic(connected: Cluster, name: str) -> None:
+def test_topic_metadata_comes_from_kafka(connected: Cluster, name: str) -> None:
     topic = connected.create_topic(name, partitions=2, config={"segment.bytes": 1_048_576})
     assert topic.config_overrides == {"segment.bytes": "1048576"}
     assert topic.config["segment.bytes"] == "1048576" and len(topic.config) > 25
@@ -65,7 +65,7 @@ def test_what_kafka_tells_of_a_topic(connected: Cluster, name: str) -> None:
     assert connected.create_topic(name).topic_id != old, "its name is free as soon as delete returns"
 
 
-def test_partitions_can_be_used_as_soon_as_they_are_made(connected: Cluster, name: str) -> None:
+def test_partitions_are_usable_as_soon_as_they_are_created(connected: Cluster, name: str) -> None:
     for number in range(10):
         topic = connected.create_topic(f"{name}-{number}", partitions=8)
         assert [partition.high_watermark for partition in topic.partitions] == [0] * 8
@@ -80,7 +80,7 @@ def test_brokers(connected: Cluster, name: str) -> None:
     assert broker.id == leader and broker.is_controller and broker.state == "running"
     with pytest.raises(UnsupportedOperationError, match=r"streamlog\.open\(':memory:', brokers=3\)"):
         broker.crash()
-    with pytest.raises(BrokerIdNotRegisteredError, match="there are: 1"):
+    with pytest.raises(BrokerIdNotRegisteredError, match="valid broker IDs: 1"):
         connected.brokers[0]
     assert connected.config["log.cleaner.threads"] == "1"
     connected.alter_config({"log.cleaner.threads": 2}, broker=leader)
@@ -101,13 +101,13 @@ UNSUPPORTED: dict[str, Callable[[Cluster], Any]] = {
 
 
 @pytest.mark.parametrize("call", UNSUPPORTED)
-def test_what_kafka_cannot_do_from_outside_says_what_to_do(connected: Cluster, call: str) -> None:
+def test_unsupported_operation_error_suggests_an_alternative(connected: Cluster, call: str) -> None:
     with pytest.raises(UnsupportedOperationError, match=r"the Kafka cluster at .*; "):
         UNSUPPORTED[call](connected)
 
 
-def test_every_public_name_works_or_is_refused(connected: Cluster) -> None:
-    """Nothing of the client's classes reaches for what only a directory has."""
+def test_every_public_property_works_or_raises_unsupported_operation(connected: Cluster) -> None:
+    """No property depends on state that exists only for a local directory."""
     for public in dir(connected):
         if not public.startswith("_") and isinstance(getattr(type(connected), public, None), property):
             try:
@@ -116,51 +116,51 @@ def test_every_public_name_works_or_is_refused(connected: Cluster) -> None:
                 pass
 
 
-# -- out of reach ------------------------------------------------------------------------------------------
+# -- connection failures -------------------------------------------------------------------------------------
 
 
-def test_nobody_listens() -> None:
+def test_refused_connection_is_reported() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         url = f"kafka://127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(
-            BrokerNotAvailableError, match=r"Connection refused.*check host and port"
+            BrokerNotAvailableError, match=r"Connection refused.*check the host and port"
         ) as caught:
-            streamlog.connect(url, timeout=0.5)
-    assert caught.value.timeout_ms == 500
+            streamlog.connect(url, timeout=3)
+    assert caught.value.timeout_ms == 3_000
 
 
-def test_somebody_listens_and_says_nothing() -> None:
-    answer = pytest.raises(BrokerNotAvailableError, match="answered within 500 ms")
+def test_unresponsive_server_times_out() -> None:
+    answer = pytest.raises(BrokerNotAvailableError, match="responded within 500 ms")
     with socket.create_server(("127.0.0.1", 0)) as silent, answer:
         streamlog.connect(f"kafka://127.0.0.1:{silent.getsockname()[1]}", timeout=0.5)
 
 
-def test_authentication_is_refused_at_once(url: str) -> None:
+def test_authentication_failure_is_raised_immediately(url: str) -> None:
     options = {"sasl_mechanism": "PLAIN", "sasl_username": "alice", "sasl_password": "secret"}
     with pytest.raises(SaslAuthenticationError, match=r"check sasl\.mechanism, sasl\.username") as caught:
         streamlog.connect(url, timeout=60, security_protocol="SASL_PLAINTEXT", **options)
     assert "secret" not in str(caught.value) and isinstance(caught.value, PermissionError)
 
 
-def test_another_protocol_than_the_listeners(url: str) -> None:
+def test_security_protocol_mismatch_is_reported(url: str) -> None:
     with pytest.raises(BrokerNotAvailableError, match=r"SSL.*security\.protocol"):
-        streamlog.connect(url, timeout=0.5, security_protocol="SSL")
+        streamlog.connect(url, timeout=3, security_protocol="SSL")
 
 
 @pytest.mark.parametrize("wrong", ["kafka://", "kafka://host", "kafka://user:secret@host:1", "kafka://a:1,b"])
-def test_urls_that_name_no_broker(url: str, wrong: str) -> None:
+def test_url_without_a_valid_broker_address_is_rejected(url: str, wrong: str) -> None:
     with pytest.raises(ConfigError, match="kafka://host:port"):
         streamlog.connect(wrong)
 
 
-def test_librdkafkas_judgement_names_the_option(url: str) -> None:
-    with pytest.raises(ConfigError, match="refuses an option") as caught:
+def test_librdkafka_config_error_names_the_option(url: str) -> None:
+    with pytest.raises(ConfigError, match="rejected an option") as caught:
         streamlog.connect(url, socket_timeout_ms="soon")
     assert (caught.value.option, caught.value.value) == ("socket.timeout.ms", "soon")
 
 
-def test_a_child_process_must_connect_anew(url: str) -> None:
+def test_forked_child_must_reconnect(url: str) -> None:
     with streamlog.connect(url) as cluster:
         child = os.fork()
         if child == 0:
@@ -172,9 +172,7 @@ def test_a_child_process_must_connect_anew(url: str) -> None:
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
-def test_what_nobody_closed_is_sent_at_the_end_of_the_process(
-    url: str, connected: Cluster, name: str
-) -> None:
+def test_unclosed_producer_is_flushed_at_process_exit(url: str, connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     program = """if True:
         import sys, streamlog
@@ -184,5 +182,5 @@ def test_what_nobody_closed_is_sent_at_the_end_of_the_process(
     done = subprocess.run(
         [sys.executable, "-c", program, url, name], capture_output=True, text=True, timeout=60
     )
-    assert done.returncode == 0 and "was not closed and 1 record still on the way" in done.stderr, done.stderr
+    assert done.returncode == 0 and "was not closed and had 1 record pending" in done.stderr, done.stderr
     assert [record.value for record in connected.topic(name)[0].read()] == [b"forgotten"]

@@ -22,8 +22,8 @@ def values(cluster: Cluster, topic: str) -> list[Any]:
         return [record.value for record in reader]
 
 
-def test_from_files_to_files_and_tables(connected: Cluster, name: str, tmp_path: Path) -> None:
-    """Twice, with new lines in between: each is there once."""
+def test_files_are_copied_to_files_and_tables(connected: Cluster, name: str, tmp_path: Path) -> None:
+    """Run twice with new lines in between. Each line must be delivered exactly once."""
     pytest.importorskip("sqlalchemy")
     topic, log, copy, database = f"{name}-t", tmp_path / "a.log", tmp_path / "copy.txt", tmp_path / "x.db"
     for count in (500, 300):
@@ -41,7 +41,7 @@ def test_from_files_to_files_and_tables(connected: Cluster, name: str, tmp_path:
     assert [value for (value,) in rows] == lines.splitlines()
 
 
-def test_refused_records_are_kept_and_sent_again(connected: Cluster, name: str) -> None:
+def test_rejected_records_go_to_a_dead_letter_topic_and_can_be_resent(connected: Cluster, name: str) -> None:
     topic, letters = connected.create_topic(f"{name}-t"), f"{name}-letters"
     with connected.producer() as producer:
         producer.send_many(topic.name, [(b"k", b"%d" % number) for number in range(10)])
@@ -62,7 +62,7 @@ def test_refused_records_are_kept_and_sent_again(connected: Cluster, name: str) 
 
 
 class Tables:
-    """A source with three partitions, which go on for ever."""
+    """An unbounded source with three partitions."""
 
     def partitions(self) -> dict[str, Any]:
         return {name: self.reader(name) for name in "abc"}
@@ -78,7 +78,9 @@ class Tables:
         return read
 
 
-def test_a_source_is_shared_out_and_goes_on(url: str, connected: Cluster, name: str) -> None:
+def test_source_partitions_are_shared_between_workers_without_gaps(
+    url: str, connected: Cluster, name: str
+) -> None:
     topic = f"{name}-t"
 
     def counts() -> dict[bytes, list[int]]:
@@ -100,7 +102,7 @@ def test_a_source_is_shared_out_and_goes_on(url: str, connected: Cluster, name: 
     assert all(numbers == list(range(len(numbers))) for numbers in counts().values())
 
 
-def test_the_newer_of_two_workers_goes_on(url: str, connected: Cluster, name: str) -> None:
+def test_newer_worker_fences_the_older_one(url: str, connected: Cluster, name: str) -> None:
     topic = f"{name}-t"
     source = Tables().reader("a")
     with (

@@ -1,4 +1,4 @@
-"""Reading from a real Kafka: groups, listeners, topics that come later, waiting and closing."""
+"""Consuming from a real Kafka: groups, rebalance listeners, late topics, waiting and closing."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
 from streamlog import Cluster, Consumer, Record, TopicPartition
+from streamlog.backends.kafka.partitions import record_of
 from streamlog.errors import CommitFailedError, FencedInstanceIdError, IllegalStateError
-from streamlog.kafka.partitions import record_of
 
 FAST = {"heartbeat_interval_ms": 100, "fetch_max_wait_ms": 50}
 
@@ -37,7 +37,7 @@ def poll_until(is_so: Callable[[], bool], *consumers: Consumer) -> None:
 
 
 @pytest.mark.parametrize("strategy", ["range", pytest.param("cooperative-sticky", marks=pytest.mark.long)])
-def test_partitions_move_and_listeners_are_told(connected: Cluster, name: str, strategy: str) -> None:
+def test_rebalance_moves_partitions_and_calls_listeners(connected: Cluster, name: str, strategy: str) -> None:
     fill(connected, name, 40, partitions=4)
     group = connected.consumer_group(name, [name], partition_assignment_strategy=[strategy], **FAST)
     told: list[tuple[str, int]] = []
@@ -51,14 +51,14 @@ def test_partitions_move_and_listeners_are_told(connected: Cluster, name: str, s
         poll_until(lambda: len(one.assignment) == 4 and all(one.lag(tp) == 0 for tp in one.assignment), one)
     eager = [("revoked", 4), ("assigned", 2), ("revoked", 2), ("assigned", 4), ("revoked", 4)]
     cooperative = [("revoked", 2), ("assigned", 2), ("revoked", 4)]
-    told = [one for one in told if one[1]]  # Kafka's assigned is called with nothing new, too
+    told = [one for one in told if one[1]]  # on_assigned is also called without new partitions
     assert told == [("assigned", 4), *(eager if strategy == "range" else cooperative)]
     assert sum(group.lag().values()) == 0
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
-def test_members_share_what_there_is_and_end(connected: Cluster, name: str, strategy: str) -> None:
+def test_workers_share_the_records_and_stop_at_the_end(connected: Cluster, name: str, strategy: str) -> None:
     fill(connected, name, 400, partitions=4)
     group = connected.consumer_group(name, [name], partition_assignment_strategy=[strategy], **FAST)
     handled: list[bytes] = []
@@ -81,7 +81,7 @@ def test_a_listener_may_seek_and_commit(connected: Cluster, name: str) -> None:
     assert list(group.offsets().values()) == [9]
 
 
-def test_what_a_listener_raises_comes_out_of_poll(connected: Cluster, name: str) -> None:
+def test_listener_exception_is_raised_by_poll(connected: Cluster, name: str) -> None:
     fill(connected, name, 3)
 
     def fail(partitions: list[TopicPartition]) -> None:
@@ -93,7 +93,7 @@ def test_what_a_listener_raises_comes_out_of_poll(connected: Cluster, name: str)
         assert len(consumer.poll(10)) == 3
 
 
-def test_topics_that_come_later_are_followed(connected: Cluster, name: str) -> None:
+def test_topics_created_after_subscribing_are_assigned(connected: Cluster, name: str) -> None:
     by_name = connected.consumer_group(f"{name}-n", [f"{name}-a"], **FAST).consumer()
     by_pattern = connected.consumer_group(f"{name}-p", re.compile(rf"{name}-\w$"), **FAST).consumer()
     with by_name, by_pattern:
@@ -162,7 +162,7 @@ def test_an_interrupt_loses_no_record(
             raise strike
         return record_of(message)
 
-    monkeypatch.setattr("streamlog.kafka.consumer.record_of", struck)
+    monkeypatch.setattr("streamlog.backends.kafka.consumer.record_of", struck)
     places = [TopicPartition(name, 0), TopicPartition(name, 1)]
     read: dict[TopicPartition, list[int]] = {place: [] for place in places}
     while sum(map(len, read.values())) < 100:
@@ -170,7 +170,7 @@ def test_an_interrupt_loses_no_record(
             consumer.assign(places)
             for place in places:
                 consumer.seek(place, len(read[place]))
-            with suppress(IllegalStateError):  # struck at work: another one goes on
+            with suppress(IllegalStateError):  # interrupted mid-call: use a new consumer
                 while sum(map(len, read.values())) < 100:
                     with suppress(strike):
                         for record in consumer.poll(10, max_records=7):
@@ -178,7 +178,7 @@ def test_an_interrupt_loses_no_record(
     assert taken > 100 and all(offsets == list(range(50)) for offsets in read.values())
 
 
-def test_so_long_ago(connected: Cluster, name: str) -> None:
+def test_reset_by_duration_starts_at_recent_records(connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     now_ms = int(time.time() * 1000)
     with connected.producer() as producer:
@@ -195,7 +195,7 @@ def test_so_long_ago(connected: Cluster, name: str) -> None:
         assert [record.value for record in consumer.poll(10)] == [b"now"]
 
 
-def test_records_are_read_as_they_come(connected: Cluster, name: str) -> None:
+def test_records_are_read_as_they_arrive(connected: Cluster, name: str) -> None:
     fill(connected, name, 0)
     with connected.producer(linger_ms=0) as producer, connected.consumer() as consumer:
         consumer.assign((name, 0))
@@ -205,7 +205,7 @@ def test_records_are_read_as_they_come(connected: Cluster, name: str) -> None:
             assert [record.value for record in consumer.poll(10)] == [b"%d" % number]
 
 
-def test_options_of_a_connection_are_the_consumers(connected: Cluster, name: str) -> None:
+def test_client_id_option_applies_to_the_consumer(connected: Cluster, name: str) -> None:
     fill(connected, name, 1)
     group = connected.consumer_group(name, [name], client_id="me")
     with group.consumer() as consumer:
@@ -213,7 +213,7 @@ def test_options_of_a_connection_are_the_consumers(connected: Cluster, name: str
         assert [member.client_id for member in group.members()] == ["me"]
 
 
-def test_offsets_of_many_partitions_are_asked_for_together(
+def test_offsets_of_many_partitions_are_requested_together(
     connected: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connected.create_topic(name, partitions=20)

@@ -1,4 +1,4 @@
-"""`streamlog.aio` on a real Kafka: what `tests/kafka/test_loop.py` judges through a listener holds there, too."""
+"""`streamlog.aio` on a real Kafka. `tests/backends/kafka/test_loop.py` tests the same through a listener."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ async def values(cluster: streamlog.aio.Cluster, name: str) -> list[bytes | None
 
 
 @in_loop
-async def test_many_sends_that_nobody_awaits_arrive_in_order(url: str, name: str) -> None:
+async def test_unawaited_sends_arrive_in_order(url: str, name: str) -> None:
     async with streamlog.aio.connect(url) as cluster:
         await cluster.create_topic(name)
-        async with cluster.producer(buffer_memory=100_000) as producer:  # most of them wait for room
+        async with cluster.producer(buffer_memory=100_000) as producer:  # most sends wait for buffer space
             for number in range(10_000):
                 producer.send(name, b"%d" % number)
             with pytest.raises(UnknownTopicOrPartitionError):
@@ -96,7 +96,7 @@ async def test_a_rebalance_awaits_its_listeners(url: str, name: str) -> None:
 
 
 @in_loop
-async def test_what_is_read_is_written_once(url: str, name: str) -> None:
+async def test_read_process_write_is_exactly_once(url: str, name: str) -> None:
     output = f"{name}-output"
     async with streamlog.aio.connect(url) as cluster:
         await fill(cluster, name, 30)
@@ -119,8 +119,8 @@ async def test_what_is_read_is_written_once(url: str, name: str) -> None:
 
 @pytest.mark.long
 @in_loop
-async def test_a_handler_that_takes_long_stays_a_member_while_it_says_so(url: str, name: str) -> None:
-    """librdkafka gives a member up that has not polled for `max_poll_interval_ms`, 6 s at least."""
+async def test_slow_handler_stays_a_member_while_it_calls_note_alive(url: str, name: str) -> None:
+    """librdkafka drops a member that has not polled for `max_poll_interval_ms`, which is at least 6 s."""
     async with streamlog.aio.connect(url) as cluster:
         await fill(cluster, name, 1)
         group = cluster.consumer_group(

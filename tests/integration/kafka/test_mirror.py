@@ -1,4 +1,4 @@
-"""Mirrors into a real Kafka and out of it: killed on the way, with groups that go on."""
+"""Mirroring to and from a real Kafka, including crashes and group offsets."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streamlog.errors import LogTruncationError
 from tests.integration.mirrored import READING, contents, fill, killed_again_and_again
 
 
-def test_killed_on_the_way_into_kafka(url: str, connected: Cluster, name: str, tmp_path: Path) -> None:
+def test_mirror_into_kafka_survives_kills(url: str, connected: Cluster, name: str, tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "source", sync="off") as source:
         fill(source, name, 6_000)
         struck = killed_again_and_again(str(tmp_path / "source"), url, connected, name, 6_000, 10)
@@ -23,7 +23,7 @@ def test_killed_on_the_way_into_kafka(url: str, connected: Cluster, name: str, t
     assert struck >= 5, "too fast to be killed: copy more"
 
 
-def test_out_of_kafka_with_options_and_groups(
+def test_mirror_from_kafka_copies_options_and_group_offsets(
     url: str, connected: Cluster, name: str, tmp_path: Path
 ) -> None:
     connected.create_topic(
@@ -40,7 +40,7 @@ def test_out_of_kafka_with_options_and_groups(
         assert rest(copy, tp, report.groups[name][tp]) == rest(connected, tp, 30)
 
 
-def test_a_source_is_known_by_its_last_records(
+def test_changed_source_is_detected_by_its_last_records(
     url: str, connected: Cluster, name: str, tmp_path: Path
 ) -> None:
     connected.create_topic(name, partitions=2, config={"message.timestamp.type": "LogAppendTime"})
@@ -52,13 +52,13 @@ def test_a_source_is_known_by_its_last_records(
         [positions] = [topic for topic in target.topics if topic.startswith(PREFIX)]
         newest = target.topic(positions)[0].read()[-1]
         *point, marks = json.loads(newest.value)
-        marks[-1][1] ^= 1  # as if another record had been copied from there
+        marks[-1][1] ^= 1  # as if a different record had been copied
         producer.send(positions, json.dumps([*point, marks]).encode(), key=newest.key)
     with pytest.raises(LogTruncationError, match="another record"):
         streamlog.mirror(url, copy, name, groups=[])
 
 
-def test_groups_go_on_in_kafka(connected: Cluster, name: str) -> None:
+def test_mirrored_groups_resume_in_kafka(connected: Cluster, name: str) -> None:
     with streamlog.open(":memory:") as source:
         fill(source, name, 100, partitions=1)
         source.consumer_group(name, [name]).reset_offsets({TopicPartition(name, 0): 40})

@@ -1,4 +1,4 @@
-"""A broker that falls silent: every call ends in time and says why, and goes on when the broker does."""
+"""When a broker stops responding, calls time out with an error, and clients recover when it returns."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def broker(kafka: list[str], tmp_path: Path) -> Iterator[tuple[str, int]]:
-    """A broker of this test's own, and its process."""
+    """The URL and process ID of a broker dedicated to this test."""
     from benchmarks.kafka_brokers import kafka_brokers
     from tests.integration.kafka.broker import LIGHT
 
@@ -42,7 +42,9 @@ def seconds(call: Callable[[], Any]) -> float:
 
 
 @pytest.mark.skipif(not Path("/proc/self/cmdline").exists(), reason="finds the broker's process in /proc")
-def test_a_silent_broker(broker: tuple[str, int], name: str) -> None:
+def test_calls_time_out_and_recover_when_the_broker_is_unresponsive(
+    broker: tuple[str, int], name: str
+) -> None:
     url, process = broker
     with streamlog.connect(url, request_timeout_ms=1_000) as cluster:
         topic = cluster.create_topic(name)

@@ -1,5 +1,7 @@
-"""The README's first program, and those of docs/ that take their URL from LOGS, print the same through the listener
-and on a real Kafka as in process, where `tests/docs` runs them.
+"""Run documentation examples through the listener and on Apache Kafka, and check their output.
+
+This covers the README's first program and the examples in docs/ that read their URL from LOGS. `tests/docs`
+runs the same examples in process.
 """
 
 from __future__ import annotations
@@ -22,8 +24,8 @@ PROGRAMS = [
 
 @pytest.fixture(params=["through the listener", "on Apache Kafka"])
 def elsewhere(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """A URL at which there is no directory."""
-    monkeypatch.setattr("tests.docs.test_snippets.close_all", lambda: None)  # others have clusters open
+    """Yield the kafka:// URL of a listener or of a real Kafka broker."""
+    monkeypatch.setattr("tests.docs.test_snippets.close_all", lambda: None)  # keep other clusters open
     if request.param == "on Apache Kafka":
         yield request.getfixturevalue("url")
         return
@@ -33,7 +35,7 @@ def elsewhere(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.heading)
-def test_the_page_runs_there(
+def test_documentation_example_runs_over_the_kafka_protocol(
     elsewhere: str, program: Section, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("LOGS", elsewhere)
@@ -41,8 +43,8 @@ def test_the_page_runs_there(
     assert not (tmp_path / "place" / "streamlog-data").exists(), "it ran in process"
 
 
-def test_the_first_program_runs_there(elsewhere: str, name: str, tmp_path: Path) -> None:
-    """With another URL, and names that are new on a broker that others use."""
+def test_readme_example_runs_over_the_kafka_protocol(elsewhere: str, name: str, tmp_path: Path) -> None:
+    """Run it with a kafka:// URL and unique names, because other tests share the broker."""
     readme = sections("README.md", (ROOT / "README.md").read_text())
     [program] = [section for section in readme if section.heading == "First code"]
     first = program.blocks[0]

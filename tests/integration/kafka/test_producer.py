@@ -1,4 +1,4 @@
-"""Sending to a real Kafka: futures, callbacks, waiting, and what is told of failures."""
+"""Producing to a real Kafka: futures, callbacks, waiting and error reporting."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_callback_may_send_and_wait(connected: Cluster, name: str) -> None:
     assert offsets == [1]
 
 
-def test_many_threads_send_at_once(connected: Cluster, name: str) -> None:
+def test_many_threads_send_concurrently(connected: Cluster, name: str) -> None:
     connected.create_topic(name, partitions=4)
     with connected.producer() as producer:
 
@@ -106,7 +106,7 @@ def test_many_threads_send_at_once(connected: Cluster, name: str) -> None:
     assert all(found == list(range(500)) for found in values.values()) and len(values) == 4
 
 
-def test_records_without_key_stay_together_and_move_on(connected: Cluster, name: str) -> None:
+def test_records_without_a_key_stick_to_a_partition_per_batch(connected: Cluster, name: str) -> None:
     connected.create_topic(name, partitions=4)
     with connected.producer(batch_size=2_000, linger_ms=50) as producer:
         placed = [one.partition for one in producer.send_many(name, [(None, b"x" * 90)] * 2_000).result()]
@@ -114,11 +114,11 @@ def test_records_without_key_stay_together_and_move_on(connected: Cluster, name:
     assert set(placed) == {0, 1, 2, 3} and 50 < moves < 200
 
 
-def test_a_full_buffer_blocks_and_then_says_so(connected: Cluster, name: str) -> None:
+def test_full_buffer_blocks_and_then_raises(connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     with connected.producer(buffer_memory=100_000, linger_ms=0) as producer:
         for _ in range(50):
-            producer.send(name, b"x" * 20_000)  # waits for room
+            producer.send(name, b"x" * 20_000)  # waits for buffer space
     with connected.producer(buffer_memory=100_000, linger_ms=60_000, max_block_ms=50) as producer:
         with pytest.raises(BufferExhaustedError, match="max_block_ms=50"):
             for _ in range(50):
@@ -127,7 +127,7 @@ def test_a_full_buffer_blocks_and_then_says_so(connected: Cluster, name: str) ->
     assert connected.topic(name)[0].high_watermark == 50 + sent
 
 
-def test_failures_nobody_has_read_are_raised_once(connected: Cluster, name: str) -> None:
+def test_unread_failures_are_raised_once(connected: Cluster, name: str) -> None:
     connected.create_topic(name, config={"cleanup.policy": "compact"})
     with connected.producer() as producer:
         producer.send(name, b"without a key")
@@ -150,7 +150,7 @@ def test_compression(connected: Cluster, name: str) -> None:
     assert values == [b"none", b"gzip", b"snap", b"lz4l", b"zstd"]
 
 
-def test_the_epoch_is_not_taken_for_now(connected: Cluster, name: str) -> None:
+def test_timestamp_zero_is_rejected_instead_of_meaning_now(connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     with connected.producer() as producer, pytest.raises(InvalidTimestampError, match="librdkafka"):
         producer.send(name, b"", timestamp=0)
@@ -165,9 +165,7 @@ def test_metrics(url: str, name: str) -> None:
         assert cluster.metrics().value(mbean, "record-send-total", **tags) == 10
 
 
-def test_a_topic_that_somebody_else_deletes_does_not_come_back(
-    url: str, connected: Cluster, name: str
-) -> None:
+def test_topic_deleted_by_another_client_is_not_recreated(url: str, connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     with streamlog.connect(url) as other, other.producer(topic_metadata_propagation_max_ms=0) as producer:
         producer.send(name, b"1").result()
@@ -178,7 +176,7 @@ def test_a_topic_that_somebody_else_deletes_does_not_come_back(
     assert name not in connected.topics
 
 
-def test_closed(connected: Cluster, name: str) -> None:
+def test_closed_producer_rejects_sends(connected: Cluster, name: str) -> None:
     producer = connected.producer()
     producer.close()
     producer.close()

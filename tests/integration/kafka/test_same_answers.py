@@ -1,6 +1,6 @@
-"""The same calls on streamlog and on a real Kafka: the answers must be the same.
+"""The same calls must give the same results on streamlog and on a real Kafka.
 
-Each program gets a cluster and a name of its own and returns what it was told.
+Each program receives a cluster and a unique name, and returns the results of its calls.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from streamlog import Cluster, Record, StreamlogError, TopicPartition
 Program = Callable[[Cluster, str], Any]
 PROGRAMS: dict[str, Program] = {}
 QUICK: dict[str, Any] = {"fetch_max_wait_ms": 20, "heartbeat_interval_ms": 100}
-"""On Kafka a seek waits for the fetch under way, a rebalance for heartbeats; in process these change nothing."""
+"""Options that speed up seeks and rebalances on Kafka. They have no effect in process."""
 FOR_EVER = {"retention.ms": -1}
-"""For records of 1970: else both worlds delete them as soon as they look."""
+"""A topic config for records dated 1970, which retention would otherwise delete on both backends."""
 BIG_TIME = 4_102_444_800_000  # in the year 2100
 
 
@@ -29,7 +29,7 @@ def program(function: Program) -> Program:
 
 
 def told(call: Callable[[], Any]) -> Any:
-    """What a call returns, or the error by class and code."""
+    """Return the call's result, or the class, code and flags of its error."""
     try:
         return call()
     except StreamlogError as error:
@@ -41,7 +41,7 @@ def brief(records: list[Record]) -> list[tuple[Any, ...]]:
 
 
 def all_of(cluster: Cluster, name: str, **options: Any) -> list[Record]:
-    """What a consumer without a group reads of a topic, up to its end."""
+    """Read a topic to its end without a group."""
     with cluster.consumer(stop_at_end=True, **QUICK, **options) as consumer:
         consumer.assign([(name, number) for number in range(len(cluster.topic(name)))])
         return sorted(consumer, key=lambda record: (record.partition, record.offset))
@@ -207,7 +207,7 @@ def offsets_and_records(cluster: Cluster, name: str) -> Any:
 
 @program
 def times(cluster: Cluster, name: str) -> Any:
-    """Offsets by time."""
+    """Look up offsets by timestamp."""
     cluster.create_topic(name, config=FOR_EVER)
     with cluster.producer() as producer:
         for timestamp in (10, 30, 20, 40):
@@ -239,9 +239,7 @@ def log_append_time(cluster: Cluster, name: str) -> Any:
 @program
 def records_that_are_refused(cluster: Cluster, name: str) -> Any:
     cluster.create_topic(name, config={"cleanup.policy": "compact", "max.message.bytes": 5_000})
-    cluster.consumer_group(
-        name, [name]
-    ).reset_offsets()  # makes __consumer_offsets, if there was no group before
+    cluster.consumer_group(name, [name]).reset_offsets()  # creates __consumer_offsets if no group existed
     with cluster.producer() as producer:
         found = [
             told(lambda: producer.send(name, b"no key").result()),
@@ -359,7 +357,7 @@ def resets(cluster: Cluster, name: str) -> Any:
             found.append(look())
             consumer.seek((name, 0), 77)
             while (seen := look()) == (0, 77):
-                pass  # nothing was asked yet
+                pass  # no fetch has completed yet
             found.append(seen)
             consumer.seek((name, 0), 2)
             found.append((len(consumer.poll(10)), consumer.position((name, 0))))
@@ -434,7 +432,7 @@ def offsets_of_a_group(cluster: Cluster, name: str) -> Any:
     found: list[Any] = [group.lag(), group.offsets(), group.members(), group.state]
     with group.consumer(enable_auto_commit=False) as consumer:
         read = 0
-        while read < 10:  # one poll may bring one partition only
+        while read < 10:  # a poll may return only one partition
             read += len(consumer.poll(10))
         found += [group.offsets(), consumer.commit(), group.offsets(), group.lag(), group.state]
         found += [[member.assignment for member in group.members()]]
@@ -510,7 +508,7 @@ def two_members(cluster: Cluster, name: str) -> Any:
 
 @program
 def transactions(cluster: Cluster, name: str) -> Any:
-    """What readers of committed records see."""
+    """Return what consumers see of committed, aborted and open transactions."""
     cluster.create_topic(name)
     with cluster.producer(transactional_id=name) as producer:
         with producer.transaction():
@@ -570,7 +568,7 @@ def read_process_write(cluster: Cluster, name: str) -> Any:
     return found, group.lag(), done
 
 
-# -- the judge ---------------------------------------------------------------------------------------------
+# -- the comparison ------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -580,13 +578,15 @@ def ours() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("tested", PROGRAMS)
-def test_the_same_answers(tested: str, ours: Cluster, connected: Cluster, name: str) -> None:
+def test_streamlog_and_kafka_give_the_same_results(
+    tested: str, ours: Cluster, connected: Cluster, name: str
+) -> None:
     here = PROGRAMS[tested](ours, name)
     there = PROGRAMS[tested](connected, name)
     assert here == there
 
 
-def test_a_difference_is_found(ours: Cluster, name: str) -> None:
+def test_comparison_detects_a_difference(ours: Cluster, name: str) -> None:
     with pytest.raises(AssertionError):
         assert told(lambda: ours.topic(name)) == told(lambda: len(ours.create_topic(name)))
     assert re.fullmatch(r"[\w-]+", name)

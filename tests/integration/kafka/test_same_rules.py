@@ -1,6 +1,7 @@
-"""What streamlog refuses before it asks anybody, Kafka refuses, too; and it takes what streamlog takes.
+"""streamlog's client-side validation accepts and rejects the same values as Kafka.
 
-`test_same_answers` cannot tell: there a wrong value never reaches Kafka. Here the brokers are asked directly.
+`test_same_answers` cannot check this, because invalid values never reach Kafka there. These tests send them
+directly to the broker.
 """
 
 from __future__ import annotations
@@ -48,9 +49,9 @@ def takes(call: Any, *refusals: type[Exception]) -> bool:
     return True
 
 
-def test_values_of_options(connected: Cluster, name: str) -> None:
+def test_topic_option_validation_matches_kafka(connected: Cluster, name: str) -> None:
     connected.create_topic(name)
-    admin: Any = connected._connection.admin  # type: ignore[attr-defined]
+    admin: Any = connected._backend.admin.client
     known: Any = vars(administration)
 
     def ask(option: str, value: str) -> None:
@@ -65,10 +66,10 @@ def test_values_of_options(connected: Cluster, name: str) -> None:
     assert here == there
 
 
-def test_names_of_topics(connected: Cluster, name: str) -> None:
+def test_topic_name_validation_matches_kafka(connected: Cluster, name: str) -> None:
     from streamlog.core.cluster.topic_changes import validate_topic_name
 
-    admin: Any = connected._connection.admin  # type: ignore[attr-defined]
+    admin: Any = connected._backend.admin.client
     new_topic: Any = vars(administration)["NewTopic"]
     letters = [f"{name}{letter}" for letter in "._-~ ,:;/\\\"'#äß€0Z"]
     names = [*letters, ".", "..", "...", "x" * 249, "x" * 250]

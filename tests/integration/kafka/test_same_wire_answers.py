@@ -1,6 +1,7 @@
-"""The same requests to a listener and to a real Kafka, in bytes: what clients refuse by themselves, or never send.
+"""Raw requests must get the same responses from a listener and from a real Kafka.
 
-Each exchange gets a connection and a name of its own and returns what it was told.
+They cover cases that client libraries reject or never send. Each exchange receives a connection and a unique
+name, and returns the responses.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.wire.codec import Message
+from streamlog.wire.protocol.codec import Message
 from tests.wire.wire_client import WireClient, batch, fetch_fields, produce
 
 TOPIC, BROKER = 2, 4
@@ -24,7 +25,7 @@ def exchange(function: Callable[[WireClient, str], Any]) -> Callable[[WireClient
 
 
 def told(answers: list[Message]) -> list[tuple[str, int]]:
-    """What became of each topic; a broker answers in any order."""
+    """Return the error code of each topic, sorted, because brokers respond in any order."""
     return sorted((topic["name"], topic["error_code"]) for topic in answers)
 
 
@@ -33,7 +34,7 @@ def create(client: WireClient, *names: str) -> list[tuple[str, int]]:
     answer = told(client.call("CreateTopics", 7, topics=topics, timeout_ms=30_000)["topics"])
     for name, code in answer:
         while code == 0 and not is_served(client, name):
-            pass  # a broker tells of a topic a little before it opens its logs
+            pass  # a broker reports a topic shortly before it opens its logs
     return answer
 
 
@@ -146,7 +147,7 @@ def options_changed_in_vain(client: WireClient, name: str) -> Any:
             str(broker["node_id"]),
             "none",
             1,
-        ),  # for 2 and 3 Kafka has no more than "unknown server error"
+        ),  # for operations 2 and 3, Kafka only returns "unknown server error"
         *((BROKER, str(broker["node_id"]), "log.retention.ms", operation) for operation in (1, 2, 3)),
     ):
         entry = {
@@ -175,7 +176,7 @@ def fetch_sessions_never_given(client: WireClient, name: str) -> Any:
 def a_group_without_a_name(client: WireClient, name: str) -> Any:
     create(client, name)
     while client.call("FindCoordinator", 3, key="", key_type=0)["error_code"]:
-        pass  # a broker makes the topic of groups at the first ask
+        pass  # the first request creates the offsets topic
     part = {"partition_index": 0, "committed_offset": 7, "committed_metadata": ""}
     topics = [{"name": name, "partitions": [part]}]
     found = {"error_code": 14}
@@ -200,10 +201,10 @@ def transactions(client: WireClient, name: str) -> Any:
         answers = client.call("DescribeTransactions", 0, transactional_ids=[name, "", f"{name}-not", name])
         for state in answers["transaction_states"]:
             started_ms = state.pop("transaction_start_time_ms")
-            # Kafka also tells one of an id without a transaction, if InitProducerId was asked twice.
+            # Kafka also reports a start time without a transaction if InitProducerId was sent twice.
             assert started_ms > 0 or state["transaction_state"] != "Ongoing"
             state.pop("producer_id")
-            if not state["error_code"]:  # each asking raises the epoch
+            if not state["error_code"]:  # each InitProducerId request bumps the epoch
                 state["producer_epoch"] -= stamp["producer_epoch"]
         return sorted(answers["transaction_states"], key=lambda state: str(state["transactional_id"]))
 
@@ -218,7 +219,7 @@ def transactions(client: WireClient, name: str) -> Any:
 
     create(client, name)
     while client.call("FindCoordinator", 3, key=name, key_type=1)["error_code"]:
-        pass  # a broker makes the topic of transactions at the first ask
+        pass  # the first request creates the transaction state topic
     found = {"error_code": 14}
     while found["error_code"] in (14, 16):
         found = client.call("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=60_000)
@@ -252,7 +253,7 @@ def topics_by_id(client: WireClient, name: str) -> Any:
     [found] = client.call("Metadata", 12, topics=[{"name": name}])["topics"]
     answers = []
     for topic_id in (found["topic_id"], b"x" * 16):
-        for beside in (None, "", "other"):  # Java's name is ""
+        for beside in (None, "", "other"):  # the Java client sends ""
             asked = [{"name": beside, "topic_id": topic_id}]
             answers += [
                 (one["error_code"], one["name"])
@@ -276,7 +277,7 @@ def options_without_effect(client: WireClient, name: str) -> Any:
     ]
     resource = {"resource_type": TOPIC, "resource_name": name, "configuration_keys": asked}
     fields = ("name", "value", "config_source", "read_only", "is_sensitive")
-    while True:  # a broker hears of options a little later than of their topic
+    while True:  # a broker learns the options shortly after the topic
         [found] = client.call("DescribeConfigs", 4, resources=[resource])["results"]
         options = sorted(tuple(option[field] for field in fields) for option in found["configs"])
         if sum(option[2] == 1 for option in options) == len(given):
@@ -372,7 +373,7 @@ def the_end_of_a_transaction(client: WireClient, name: str) -> Any:
     of_record = last_written()
     ended = client.call("EndTxn", 3, transactional_id=name, committed=True, **stamp)["error_code"]
     while last_written() == of_record:
-        pass  # Kafka writes the marker after it has answered
+        pass  # Kafka writes the marker after it responds
     return written, ended, of_record, last_written() > of_record
 
 
@@ -383,7 +384,9 @@ def ours() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("tested", EXCHANGES)
-def test_the_same_answers_in_bytes(tested: str, ours: str, kafka: list[str], name: str) -> None:
+def test_listener_and_kafka_send_the_same_responses(
+    tested: str, ours: str, kafka: list[str], name: str
+) -> None:
     answers = []
     for address in (ours, kafka[0]):
         with WireClient(address, timeout=60) as client:

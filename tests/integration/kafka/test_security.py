@@ -1,4 +1,4 @@
-"""Passwords and ACLs of a real Kafka: who is let in, and what is told to who is not."""
+"""Authentication and authorization against a real Kafka, and the errors that they raise."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def connect(url: str, user: str, password: str) -> Cluster:
     )
 
 
-def test_the_right_password_opens_everything(guarded_url: str, name: str) -> None:
+def test_correct_password_allows_all_operations(guarded_url: str, name: str) -> None:
     with connect(guarded_url, "alice", PASSWORDS["alice"]) as cluster:
         cluster.create_topic(name)
         with cluster.producer(transactional_id=name) as producer, producer.transaction():
@@ -39,7 +39,7 @@ def test_the_right_password_opens_everything(guarded_url: str, name: str) -> Non
             assert [record.value for record in consumer] == [b"secret"]
 
 
-def test_a_wrong_password_is_told_at_once(guarded_url: str) -> None:
+def test_wrong_password_raises_immediately(guarded_url: str) -> None:
     begun = time.monotonic()
     with pytest.raises(SaslAuthenticationError, match="Invalid username or password") as caught:
         connect(guarded_url, "alice", "guessed")
@@ -62,7 +62,7 @@ def token_of_alice(config: str) -> tuple[str, float]:
     ],
     ids=["a callback", "librdkafka"],
 )
-def test_signing_in_by_oauth(guarded_url: str, name: str, options: dict[str, Any]) -> None:
+def test_oauth_authentication_succeeds(guarded_url: str, name: str, options: dict[str, Any]) -> None:
     options = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanisms": ["OAUTHBEARER"], **options}
     with streamlog.connect(guarded_url, **options) as cluster:
         cluster.create_topic(name)
@@ -73,7 +73,9 @@ def test_signing_in_by_oauth(guarded_url: str, name: str, options: dict[str, Any
 
 
 @pytest.mark.long
-def test_an_oauth_callback_that_raises_is_told(guarded_url: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_oauth_callback_exception_is_logged_and_fails_authentication(
+    guarded_url: str, caplog: pytest.LogCaptureFixture
+) -> None:
     def fail(config: str) -> tuple[str, float]:
         raise KeyError("no such account")
 
@@ -83,14 +85,14 @@ def test_an_oauth_callback_that_raises_is_told(guarded_url: str, caplog: pytest.
     assert "no such account" in caplog.text
 
 
-def test_acls(guarded_url: str, connected: Cluster, name: str) -> None:
+def test_deny_acl_raises_topic_authorization_error(guarded_url: str, connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     with connected.producer() as producer:
         producer.send(name, b"not for mallory")
     rule_mallory(connected, name, "ALL", "DENY")
     with connect(guarded_url, "mallory", PASSWORDS["mallory"]) as cluster:
         deadline = time.monotonic() + 30
-        while name in cluster.topics:  # brokers hear of ACLs a little later
+        while name in cluster.topics:  # ACLs take a moment to reach the broker
             assert time.monotonic() < deadline
         calls: dict[str, Callable[[], Any]] = {
             "look": lambda: cluster.topic(name),
@@ -102,16 +104,16 @@ def test_acls(guarded_url: str, connected: Cluster, name: str) -> None:
         )
 
 
-def test_who_may_not_read_options_writes_and_reads_records(
+def test_user_without_describe_configs_can_produce_and_consume(
     guarded_url: str, connected: Cluster, name: str
 ) -> None:
     connected.create_topic(name)
-    for operation in ("WRITE", "READ"):  # each implies DESCRIBE, and neither DESCRIBE_CONFIGS
+    for operation in ("WRITE", "READ"):  # each implies DESCRIBE but not DESCRIBE_CONFIGS
         rule_mallory(connected, name, operation, "ALLOW")
     with connect(guarded_url, "mallory", PASSWORDS["mallory"]) as cluster:
         deadline = time.monotonic() + 30
         while name not in cluster.topics or not refusal(lambda: cluster.topic(name).config):
-            assert time.monotonic() < deadline  # brokers hear of ACLs a little later
+            assert time.monotonic() < deadline  # ACLs take a moment to reach the broker
         with cluster.producer() as producer:
             producer.send(name, b"one")
         with cluster.consumer_group(name, [name]).consumer(stop_at_end=True) as consumer:
@@ -129,7 +131,7 @@ def rule_mallory(cluster: Cluster, topic: str, operation: str, permission: str) 
         known["AclOperation"][operation],
         known["AclPermissionType"][permission],
     )
-    admin: Any = cluster._connection.admin  # type: ignore[attr-defined]
+    admin: Any = cluster._backend.admin.client
     [answer] = admin.create_acls([rule]).values()
     answer.result(30)
 

@@ -1,13 +1,19 @@
-"""The same application on a directory and on a real Kafka: the same last values and the same pairs."""
+"""A Streams application gives the same results on a directory and on a real Kafka."""
 
 from __future__ import annotations
 
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 import streamlog
 from streamlog import Cluster, Streams, TopicPartition, col, count, sum_, tumbling
+from streamlog.client.cluster.derived_topics import EVENT_TIME, readable_config
 from streamlog.streams import Table
+from tests.integration.kafka.broker import PASSWORDS
+from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
+from tests.waiting import until
 
 MINUTE_MS = 60_000
 BEGIN_MS = 1_700_000_000_000 - 1_700_000_000_000 % MINUTE_MS
@@ -53,7 +59,7 @@ def records(cluster: Cluster, topic: str) -> list[streamlog.Record]:
 def results(
     cluster: Cluster, name: str
 ) -> tuple[dict[object, object], dict[object, object], Counter[object]]:
-    """The last value of each word and of each page and minute, and how often each pair is there."""
+    """Return the last value per word and per page and minute, and the count of each joined pair."""
     words, pages = (
         {record.key: record.value for record in records(cluster, f"{name}-{topic}")}
         for topic in ("words", "pages")
@@ -61,7 +67,7 @@ def results(
     return words, pages, Counter((record.key, record.value) for record in records(cluster, f"{name}-pairs"))
 
 
-def test_a_directory_and_kafka_give_the_same(connected: Cluster, name: str, tmp_path: Path) -> None:
+def test_directory_and_kafka_give_the_same_results(connected: Cluster, name: str, tmp_path: Path) -> None:
     found = []
     with streamlog.open(tmp_path / "data", sync="off") as directory:
         for cluster in (directory, connected):
@@ -73,4 +79,47 @@ def test_a_directory_and_kafka_give_the_same(connected: Cluster, name: str, tmp_
     assert words[b"a"] == b"200" and len(pages) == 4 * 5 and sum(pairs.values()) > 30
     assert set(pairs.values()) == {1}
     state = {record.key: record.value for record in records(connected, f"{name}-app-words-changelog")}
-    assert state[b"a"] == b"200"  # anybody can read it
+    assert state[b"a"] == b"200"  # the changelog is readable by any consumer
+
+
+def test_join_of_inputs_with_different_partitioners(connected: Cluster, name: str) -> None:
+    name = name[-30:]  # leaves space for the generated names of internal topics
+    shop = Shop(connected, "table-table", f"{name}-")
+    shop.write("crc32", "murmur2", range(900))  # enough to be sampled at both ends
+    shop.app().run(stop_at_end=True)
+    until(lambda: shop.matched() == list(range(900)), "some orders were not joined", 30)
+
+
+def test_join_with_murmur2_inputs_and_least_privileges(
+    guarded_url: str, connected: Cluster, name: str
+) -> None:
+    admin = pytest.importorskip("confluent_kafka.admin")
+    name = name[-30:]  # leaves space for the generated names of internal topics
+    shop = Shop(connected, "foreign key", f"{name}-")
+    shop.write("murmur2", "murmur2")
+    connected.create_topic(f"{name}-pairs", PARTITIONS, retention_ms=-1)
+    # This broker allows everything on a resource without ACLs, so the placeholder group needs one too.
+    rules = [
+        ("GROUP", "streamlog-without-group", "LITERAL", "ALL", "DENY"),
+        *(
+            (kind, f"{name}-app", "PREFIXED", "ALL", "ALLOW")
+            for kind in ("TOPIC", "GROUP", "TRANSACTIONAL_ID")
+        ),
+        ("TOPIC", f"{name}-pairs", "LITERAL", "WRITE", "ALLOW"),
+        *(("TOPIC", f"{name}-{topic}", "LITERAL", "READ", "ALLOW") for topic in ("orders", "customers")),
+    ]
+    acls = [
+        admin.AclBinding(kind, resource, pattern, "User:mallory", "*", operation, permission)
+        for kind, resource, pattern, operation, permission in rules
+    ]
+    for created in connected._backend.admin.client.create_acls(acls).values():
+        created.result(30)
+    login = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl_username": "mallory"}
+    with streamlog.connect(guarded_url, timeout=60, sasl_password=PASSWORDS["mallory"], **login) as cluster:
+        until(
+            lambda: not readable_config(cluster, f"{name}-customers"), "the ACLs never reached the broker", 30
+        )
+        shop.app(cluster).run(stop_at_end=True)
+    until(lambda: shop.matched() == list(NUMBERS), "some orders were not joined", 30)
+    changelog = next(one for one in connected.topics if one.startswith(f"{name}-app") and "changelog" in one)
+    assert connected.topic(changelog).config_overrides.items() >= EVENT_TIME.items()

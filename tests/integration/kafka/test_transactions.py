@@ -1,4 +1,4 @@
-"""Transactions on a real Kafka: fencing from elsewhere, lost partitions, records that fail, several processes."""
+"""Transactions on a real Kafka: fencing, lost partitions, failed records and multiple connections."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def fill(cluster: Cluster, name: str, count: int) -> None:
         producer.send_many(name, [(None, b"%d" % number) for number in range(count)])
 
 
-def test_a_commit_is_read_at_once(connected: Cluster, name: str) -> None:
+def test_committed_transaction_is_readable_immediately(connected: Cluster, name: str) -> None:
     fill(connected, name, 1)
     group = connected.consumer_group(name, [name], enable_auto_commit=False, **FAST)
     with connected.producer(transactional_id=name) as producer, group.consumer() as consumer:
@@ -47,36 +47,36 @@ def test_a_commit_is_read_at_once(connected: Cluster, name: str) -> None:
             assert group.offsets() == {tp: consumer.position(tp) for tp in consumer.assignment}
 
 
-def test_another_process_fences(url: str, connected: Cluster, name: str) -> None:
+def test_producer_on_another_connection_fences_the_old_one(url: str, connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     with connected.producer(transactional_id=name) as old, streamlog.connect(url) as elsewhere:
-        newer = "a newer producer has transactional_id"
+        newer = "fenced by a newer producer with transactional_id"
         with pytest.raises(ProducerFencedError, match=newer) as caught, old.transaction():
             old.send(name, b"old").result()
             with elsewhere.producer(transactional_id=name) as new, new.transaction():
                 new.send(name, b"new")
         assert caught.value.fatal and values(elsewhere, name) == [
             b"new"
-        ]  # who has committed it reads it at once
+        ]  # the committing connection can read it immediately
         assert repr(old) == f"<KafkaProducer transactional_id='{name}' fenced>"
 
 
 @pytest.mark.long
-def test_one_that_takes_too_long_is_aborted_and_the_next_goes_well(connected: Cluster, name: str) -> None:
+def test_timed_out_transaction_is_aborted_and_the_next_succeeds(connected: Cluster, name: str) -> None:
     connected.create_topic(name)
     options = {"transaction_timeout_ms": 5_000, "request_timeout_ms": 4_000, "delivery_timeout_ms": 4_500}
     with connected.producer(transactional_id=name, **options) as producer:
         too_long = pytest.raises(TransactionAbortableError, match="longer than transaction_timeout_ms=5000")
         with too_long, producer.transaction():
             producer.send(name, b"late").result()
-            until(lambda: connected.topic(name)[0].high_watermark == 2)  # the marker of the abort
+            until(lambda: connected.topic(name)[0].high_watermark == 2)  # the abort marker
         while not values(connected, name):
             with suppress(TransactionAbortableError), producer.transaction():  # slow on a loaded machine
                 producer.send(name, b"in time")
     assert values(connected, name) == [b"in time"]
 
 
-def test_a_record_that_fails_aborts_all(connected: Cluster, name: str) -> None:
+def test_failed_record_aborts_the_transaction(connected: Cluster, name: str) -> None:
     connected.create_topic(name, config={"cleanup.policy": "compact"})
     with connected.producer(transactional_id=name) as producer:
         with pytest.raises(TransactionAbortableError, match="could not be written"), producer.transaction():
@@ -87,13 +87,13 @@ def test_a_record_that_fails_aborts_all(connected: Cluster, name: str) -> None:
     assert values(connected, name) == [b"after"]
 
 
-def test_partitions_lost_meanwhile_abort_it(connected: Cluster, name: str) -> None:
+def test_losing_partitions_aborts_the_transaction(connected: Cluster, name: str) -> None:
     fill(connected, name, 4)
     group = connected.consumer_group(name, [name], enable_auto_commit=False, **FAST)
     with (
         connected.producer(transactional_id=name) as producer,
         group.consumer() as consumer,
-        pytest.raises(CommitFailedError, match="went to another member"),
+        pytest.raises(CommitFailedError, match="reassigned to another member"),
         producer.transaction(consumer),
     ):
         assert len(consumer.poll(10)) == 4
@@ -102,7 +102,7 @@ def test_partitions_lost_meanwhile_abort_it(connected: Cluster, name: str) -> No
     assert len(values(connected, name)) == 4 and group.offsets() == {}
 
 
-def test_what_is_refused(connected: Cluster, name: str) -> None:
+def test_invalid_transaction_usage_is_rejected(connected: Cluster, name: str) -> None:
     fill(connected, name, 1)
     automatic = connected.consumer_group(name, [name]).consumer()
     with (
@@ -112,16 +112,16 @@ def test_what_is_refused(connected: Cluster, name: str) -> None:
     ):
         with pytest.raises(ConfigError, match="enable_auto_commit=False"):
             producer.transaction(automatic)
-        with pytest.raises(IllegalStateError, match="inside of a transaction only"):
+        with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
             producer.send_many(name, [(None, b"")])
         in_process = other.consumer(group_id="g", enable_auto_commit=False)
-        with pytest.raises(ConfigError, match="another cluster"), producer.transaction(in_process):
+        with pytest.raises(ConfigError, match="different cluster"), producer.transaction(in_process):
             pass
 
 
 @pytest.mark.long
 def test_processes_share_the_work_exactly_once(url: str, connected: Cluster, name: str) -> None:
-    """Two connections run the same handlers, as two processes would; one of them ends in the middle."""
+    """Two connections run the same handler, as two processes would, and one stops midway."""
     connected.create_topic(name, partitions=4)
     connected.create_topic(f"{name}-out")
     with connected.producer() as producer:
@@ -137,7 +137,7 @@ def test_processes_share_the_work_exactly_once(url: str, connected: Cluster, nam
         threads = [threading.Thread(target=work, args=pair) for pair in zip((one, two), groups, strict=True)]
         for thread in threads:
             thread.start()
-        time.sleep(0.5)  # wherever they are then
+        time.sleep(0.5)  # stop at an arbitrary point
         groups[0].stop()
         deadline = time.monotonic() + 60
         lagging = connected.consumer_group(name, [name])

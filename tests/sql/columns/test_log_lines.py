@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog.sql.columns import log_lines
-from streamlog.sql.functions.moments import to_ms
+from streamlog.sql.functions.timestamps import to_ms
 
 LINES = {
     "apache_error": (

@@ -90,7 +90,7 @@ def test_rows_have_names(cluster):
     (row,) = rows
     assert row.city == row["CITY"] == row[0] == "Espoo"
     assert rows[0] == row == ("Espoo", row.count, row["count_2"])
-    with pytest.raises(AttributeError, match="no column 'town'; it has city, count, count_2"):
+    with pytest.raises(AttributeError, match="no column 'town'; available columns: city, count, count_2"):
         _ = row.town
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from streamlog.clock import ManualClock
 from streamlog.errors import InvalidRecordError, StreamProcessingError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from tests.waiting import until
 
 COUNT = "CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
@@ -159,7 +159,8 @@ with streamlog.open({path!r}, config={{"log.retention.ms": -1}}) as cluster:
 @pytest.mark.parametrize("program", [ENDS_AT_ONCE, FORKS])
 def test_programs_that_end_or_fork_leave_all_in_order(tmp_path, program):
     path = str(tmp_path / "data")
-    command = [sys.executable, "-c", program.format(path=path, count=COUNT)]
+    fork_warning = "ignore:This process:DeprecationWarning"  # Python 3.12 warns about fork() with threads.
+    command = [sys.executable, "-W", fork_warning, "-c", program.format(path=path, count=COUNT)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == ("" if program is ENDS_AT_ONCE else "Row(page='/', n=1)\n")
@@ -178,18 +179,20 @@ def test_the_command_keeps_queries_running(tmp_path: Path, sign) -> None:
         cluster.sql("PAUSE per_page")
     command = [sys.executable, "-m", "streamlog", "sql", "--dir", str(path), "RESUME per_page", "--run"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=dict(os.environ)) as owner:
+        # RESUME can write the result before the command starts to run the queries, so wait for its note.
+        assert any("running per_page; press Ctrl-C to stop" in line for line in owner.stderr)
         with streamlog.open(path, mode="r") as beside:
             until(lambda: "per_page" in beside.topics and written(beside) == [(b"/", b'{"n":1}')], seconds=60)
         owner.send_signal(sign)
         said = owner.communicate()[1]
-    assert "running per_page; Ctrl-C ends" in said and "Traceback" not in said
+    assert "Traceback" not in said
     with streamlog.open(path) as cluster:
         assert [row.n for row in cluster.sql("SELECT n FROM per_page")] == [1]
 
 
 MEANINGS = """
 import streamlog
-from streamlog.streams.tasks.meanings import meanings_of
+from streamlog.streams.tasks.store_signatures import meanings_of
 
 with streamlog.open(":memory:") as cluster:
     cluster.sql('''
@@ -218,3 +221,24 @@ def test_a_query_means_the_same_in_every_process():
         for seed in "123"
     }
     assert len(told) == 1
+
+
+def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(cluster):
+    cluster.sql(COUNT)
+    (worker,) = cluster.sql._context.workers._workers.values()
+    worker.stop()
+    worker.join()
+    waiter = ThreadedRuntime().waiter()
+
+    class Engine:
+        can_hold_results = False
+
+        def ends(self):
+            worker._asking[waiter] = None
+            return {}
+
+        def is_caught_up(self, ends):
+            return True
+
+    worker._rest(Engine())
+    assert waiter in worker._asking

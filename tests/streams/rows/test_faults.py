@@ -1,4 +1,4 @@
-"""Records that a program cannot deal with: each ends it by name, or is left out, counted and kept."""
+"""A record that fails either stops the application with its offset, or is skipped and dead-lettered."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ OF_ANOTHER_TYPE = b'{"page":"/","ms":"x"}', "ann"
 HALVES = [
     (b'{"page":"/","ms":1},{"page":"/"', "ann"),
     (b'"ms":2}', "ann"),
-]  # joined by a comma they would be good
+]  # joined by a comma, these would be valid JSON
 
 
 def slower(one, other):
@@ -31,7 +31,7 @@ def slower(one, other):
 
 
 def run(build, records, read=("out",), **options):
-    """What a program writes for records that come in one step."""
+    """Process the records in one batch and return the contents of the topics in `read`."""
     with streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app", **options)
         build(app)
@@ -75,7 +75,7 @@ PROGRAMS = {
 
 
 @pytest.mark.parametrize(("build", "right", "step"), PROGRAMS.values(), ids=PROGRAMS)
-def test_the_record_at_fault_is_named_or_left_out(build, right, step):
+def test_failed_record_is_named_or_skipped(build, right, step):
     records = [GOOD[0], GOOD[1], OF_ANOTHER_TYPE, GOOD[2]]
     with pytest.raises(StreamProcessingError, match=f"record 2 of clicks-0 failed in {step}") as caught:
         run(build, records)
@@ -85,16 +85,18 @@ def test_the_record_at_fault_is_named_or_left_out(build, right, step):
 
 
 @pytest.mark.parametrize("format", [Click, "json"])
-def test_two_broken_values_make_no_good_one(format):
+def test_two_malformed_values_are_not_decoded_as_one(format):
     def build(app):
         app.stream("clicks", value=format).map(col.ms).to("out")
 
-    told = []
-    [out] = run(build, [GOOD[0], *HALVES, GOOD[2]], on_error=lambda record, error: told.append(record.offset))
-    assert values(out) == [1, 3] and told == [1, 2]
+    offsets = []
+    [out] = run(
+        build, [GOOD[0], *HALVES, GOOD[2]], on_error=lambda record, error: offsets.append(record.offset)
+    )
+    assert values(out) == [1, 3] and offsets == [1, 2]
 
 
-def test_bytes_are_named_where_nobody_has_said_what_they_are():
+def test_error_on_undecoded_bytes_suggests_a_format():
     def build(app):
         app.stream("clicks").map(col.page).to("out")
 
@@ -102,7 +104,7 @@ def test_bytes_are_named_where_nobody_has_said_what_they_are():
         run(build, GOOD)
 
 
-def test_a_callable_may_end_the_program():
+def test_exception_from_on_error_stops_the_application():
     def judge(record, error):
         raise KeyError(record.value)
 
@@ -110,7 +112,7 @@ def test_a_callable_may_end_the_program():
         run(typed, [GOOD[0], OF_ANOTHER_TYPE], on_error=judge)
 
 
-def test_records_without_a_key_belong_to_no_group_and_to_no_row():
+def test_records_without_a_key_are_not_grouped_or_matched():
     def build(app):
         clicks = app.stream("clicks", value=Click)
         clicks.group_by_key().count("by-key").to("counts")
@@ -124,7 +126,7 @@ def test_records_without_a_key_belong_to_no_group_and_to_no_row():
 
 
 def test_dead_letters_can_be_sent_again():
-    """Once the program can deal with them, as if they had come only then; with their keys, headers and times."""
+    """Dead letters keep their keys, headers and timestamps, and are processed as new records when resent."""
 
     def run_again(format):
         app = Streams(cluster, "app", dead_letters="dead")
@@ -149,13 +151,13 @@ def test_dead_letters_can_be_sent_again():
                     "clicks", letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
                 )
             if times == 1:
-                run_again("json")  # it still cannot
+                run_again("json")  # the record fails again
         run_again(streamlog.serde.Serde(lambda value: value, lambda data: {"ms": int(data[3:])}))
         assert [record.value for record in cluster.topic("out")[0].read()] == [b"1", b"3", b"2"]
 
 
-def test_what_failed_is_not_passed_when_the_program_is_told_to_stop(cluster):
-    """Between a step that failed for some record and the next one, with fewer."""
+def test_stopping_does_not_commit_the_offsets_of_a_failed_batch(cluster):
+    """The application stops after a batch has failed and before it is retried with fewer records."""
     cluster.create_topic("clicks")
     with cluster.producer() as producer:
         producer.send_many("clicks", [(None, value) for value, _ in (*GOOD, OF_ANOTHER_TYPE)])
@@ -174,7 +176,7 @@ COUNTRIES = [(b'"Finland"', b"fi"), (b"{", b"se"), (b'"nobody"', None), (b'"Norw
 
 
 def with_countries(cluster, **options):
-    """Clicks joined with a global table of which one row does not decode, and one has no key."""
+    """Join clicks with a global table that has an undecodable row and a row without a key."""
     for topic in ("clicks", "countries"):
         cluster.create_topic(topic, exist_ok=True)
     with cluster.producer() as producer:
@@ -189,17 +191,17 @@ def with_countries(cluster, **options):
     return [record.value for record in cluster.topic("out")[0].read()]
 
 
-def test_a_row_of_a_global_table_that_does_not_decode_is_named(cluster):
+def test_undecodable_global_table_row_is_named(cluster):
     with pytest.raises(StreamProcessingError, match=r"record 1 of countries-0 failed in global_table"):
         with_countries(cluster)
 
 
-def test_a_global_table_goes_on_without_the_rows_that_fail(cluster):
+def test_global_table_skips_failed_rows(cluster):
     failed = []
     options = {
         "on_error": lambda record, error: failed.append((record.key, record.value)),
         "dead_letters": "bad",
     }
-    assert with_countries(cluster, **options) == [b"Finland", b"Norway"]  # none under an empty key
+    assert with_countries(cluster, **options) == [b"Finland", b"Norway"]  # the empty key matches nothing
     assert failed == [(b"se", b"{")]
-    assert len(cluster.topic("bad")[0].read()) == 0  # it would be there again after each start
+    assert len(cluster.topic("bad")[0].read()) == 0  # it would be written again at every start

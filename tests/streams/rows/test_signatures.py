@@ -1,4 +1,4 @@
-"""Functions that could not be called are refused when the program is said; all others pass."""
+"""Functions with the wrong parameters are rejected when the topology is built."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ class Model:
         *(str.upper, len, Model().predict, Model, partial(max, 3)),
     ],
 )
-def test_what_takes_a_value_passes(function):
+def test_callables_that_accept_one_argument_pass(function):
     check_signature(function, "map", ["value"])
 
 
 @pytest.mark.parametrize("function", [lambda: 1, lambda key, value: 1, lambda key, value, *more: 1])
-def test_others_are_refused(function):
+def test_functions_with_the_wrong_arity_are_rejected(function):
     with pytest.raises(ConfigError, match=r"map calls its function with \(value\)"):
         check_signature(function, "map", ["value"])

@@ -1,4 +1,4 @@
-"""Rows find their windows: compiled or not, all at once or in parts, as one by one."""
+"""Window assignment matches a record-at-a-time model, with and without the C extension."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ STEPS = st.lists(st.integers(-30, 30), min_size=1, max_size=40)
 
 
 def times_of(steps, start_ms, gap_ms):
-    """Timestamps that go to and fro, with perhaps years between the halves."""
+    """Return out-of-order timestamps, with a gap of `gap_ms` in the middle."""
     times, now = [], start_ms
     for index, step in enumerate(steps):
         now = max(0, now + step + (gap_ms if index == len(steps) // 2 else 0))
@@ -31,7 +31,7 @@ def times_of(steps, start_ms, gap_ms):
 
 
 def one_by_one(times, now_ms, windows):
-    """The rows of each window, and those that none takes, as Kafka Streams decides for each record."""
+    """Return each window's rows, the stream time and the late rows, by the rules of Kafka Streams."""
     shares, late = {}, []
     for row, time in enumerate(times):
         now_ms = max(now_ms, time)
@@ -46,7 +46,7 @@ def one_by_one(times, now_ms, windows):
 
 
 @given(STEPS, st.sampled_from([0, 5, 1_000_003]), st.sampled_from([0, 10**11]), st.integers(-1, 40), WINDOWS)
-def test_rows_are_in_the_windows_that_hold_them(steps, start_ms, gap_ms, ahead_ms, windows):
+def test_rows_are_assigned_to_the_windows_that_contain_them(steps, start_ms, gap_ms, ahead_ms, windows):
     times = times_of(steps, start_ms, gap_ms)
     now_ms = -1 if ahead_ms < 0 else times[0] + ahead_ms
     rows, names = list(range(len(times))), [f"row {row}" for row in range(len(times))]

@@ -1,4 +1,4 @@
-"""The picture of a program."""
+"""Tests for the diagram of a topology."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from streamlog.streams import Streams
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def test_nodes_stand_apart_and_below_those_before_them(cluster):
+def test_nodes_do_not_overlap_and_are_below_their_parents(cluster):
     app = Streams(cluster, "app")
     clicks, users = app.stream("clicks", key="str", value="json"), app.table("users", value="json")
     clicks.filter(lambda click: click["ms"] < 5).to("a <fast> & one")

@@ -1,4 +1,4 @@
-"""Whatever cuts a program off, the results are those of an undisturbed run."""
+"""The baseline for the crash tests: the results of an uninterrupted run."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import streamlog
 from tests.streams.three_programs import expected, fill, found, make_topics, program
 
 
-def test_undisturbed():
+def test_uninterrupted_run():
     with streamlog.open(":memory:") as cluster:
         make_topics(cluster)
         fill(cluster, range(100))

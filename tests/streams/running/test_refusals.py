@@ -1,4 +1,4 @@
-"""A record that its topic does not take ends a program: it would come to the same for ever."""
+"""A record that its topic rejects stops the application, because every retry would fail too."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from streamlog.errors import InvalidRecordError, RecordTooLargeError
     [({"cleanup.policy": "compact"}, InvalidRecordError), ({"max.message.bytes": 100}, RecordTooLargeError)],
 )
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_a_record_that_is_refused_ends_the_program(config, error, exactly_once):
+def test_rejected_output_record_stops_the_application(config, error, exactly_once):
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("in")
         cluster.create_topic("out", config=config)

@@ -1,4 +1,4 @@
-"""A changed program computes a store anew from what was read, and goes on as if it had always been so."""
+"""After a reset, a changed program has the state that it would have had if it had run from the start."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def pages(cluster, aggregate):
 
 
 def ended_early(app):
-    """Stop in the middle: records are between partitions then."""
+    """Stop early, so that records remain in the repartition topics."""
     app.program.commit_records = 7
     engine = app.program.open_engine()
     while engine.step(0.1) == 0:
@@ -49,7 +49,7 @@ def written(cluster, topic):
     return sum(partition.high_watermark for partition in cluster.topic(topic))
 
 
-def test_a_store_is_computed_anew_without_outputs(cluster):
+def test_store_is_recomputed_without_output(cluster):
     send(cluster, range(30))
     ended_early(pages(cluster, count()))
     app = pages(cluster, sum_(col.ms))
@@ -69,7 +69,7 @@ def test_a_store_is_computed_anew_without_outputs(cluster):
     assert cluster.groups == ["app"]
 
 
-def test_the_whole_application_begins_anew(cluster):
+def test_application_reset_starts_from_the_beginning(cluster):
     send(cluster, range(30))
     ended_early(pages(cluster, count()))
     app = pages(cluster, sum_(col.ms))
@@ -80,7 +80,7 @@ def test_the_whole_application_begins_anew(cluster):
     assert dict(app.store("keys").items()) == {str(key): 6 for key in range(5)}
 
 
-def test_a_reset_that_was_cut_off_is_not_taken_for_a_whole_one(cluster, monkeypatch):
+def test_interrupted_reset_is_detected(cluster, monkeypatch):
     send(cluster, range(30))
     pages(cluster, count()).run(stop_at_end=True)
     app = pages(cluster, sum_(col.ms))
@@ -92,25 +92,25 @@ def test_a_reset_that_was_cut_off_is_not_taken_for_a_whole_one(cluster, monkeypa
         patched.setattr(Engine, "_work", cut_off)
         app.reset("pages")
     for aggregate in (count(), sum_(col.ms)):
-        with pytest.raises(TopologyChangedError, match="did not come to its end"):
+        with pytest.raises(TopologyChangedError, match="its reset was interrupted"):
             pages(cluster, aggregate).run(stop_at_end=True)
     app.reset("pages")
     app.run(stop_at_end=True)
     assert sum(value for _, value in app.store("pages").items()) == sum(range(30))
 
 
-def test_what_cannot_be_reset_is_refused(cluster):
+def test_invalid_reset_is_rejected(cluster):
     app = pages(cluster, count())
-    with pytest.raises(ConfigError, match="it has keys, pages"):
+    with pytest.raises(ConfigError, match="its stores are: keys, pages"):
         app.reset("other")
     with app:
         until(lambda: cluster.consumer_group("app").members())
         for one in (app, pages(cluster, count())):
-            with pytest.raises(IllegalStateError, match="runs"):
+            with pytest.raises(IllegalStateError, match="is running"):
                 one.reset()
 
 
-def test_who_else_waits_for_the_same_records_is_not_deprived_of_them():
+def test_reset_does_not_skip_records_that_other_steps_need():
     def build(cluster, aggregate):
         app = Streams(cluster, "app")
         moved = app.stream("in", value="json").rekey(col.page).repartition(2)
@@ -122,12 +122,12 @@ def test_who_else_waits_for_the_same_records_is_not_deprived_of_them():
         cluster.create_topic("in", partitions=2)
         send(cluster, range(30))
         ended_early(build(cluster, count()))
-        with pytest.raises(IllegalStateError, match="concern to"):
+        with pytest.raises(IllegalStateError, match="also needs the unprocessed records"):
             build(cluster, sum_(col.ms)).reset("pages")
 
 
 @pytest.mark.parametrize("store", ["windows", "pairs", "words"])
-def test_a_store_made_again_is_as_good_as_the_first(store):
+def test_recomputed_store_equals_the_original(store):
     with streamlog.open(":memory:") as cluster:
         three_programs.make_topics(cluster)
         three_programs.fill(cluster, range(50))
@@ -138,7 +138,7 @@ def test_a_store_made_again_is_as_good_as_the_first(store):
         assert three_programs.found(cluster) == three_programs.expected(range(80))
 
 
-def test_a_store_behind_others_is_computed_with_them():
+def test_store_that_depends_on_others_is_recomputed_with_them():
     def build(cluster, aggregate):
         app = Streams(cluster, "app")
         totals = app.stream("in", value="json").group_by(col.page).aggregate("totals", sum_(col.ms))
@@ -158,7 +158,7 @@ def test_a_store_behind_others_is_computed_with_them():
         assert sum(value for _, value in app.store("by-parity").items()) == sum(totals.values())
 
 
-def test_a_new_store_is_computed_from_all_that_was_read(cluster):
+def test_new_store_is_computed_from_all_processed_input(cluster):
     def build(*names):
         app = Streams(cluster, "app")
         clicks = app.stream("in", value="json").group_by(col.page)

@@ -1,7 +1,8 @@
-"""How an application ends: when it is told to, when another one takes its name, when something fails for good."""
+"""Tests for how a run ends: at the end of its input, when it is fenced, and on a fatal error."""
 
 from __future__ import annotations
 
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -24,7 +25,7 @@ def written(cluster):
         return [int(record.value) for record in reader]
 
 
-def test_who_has_lost_its_name_to_another_one_is_told():
+def test_fenced_application_raises():
     with streamlog.open(":memory:") as cluster, cluster.producer() as producer:
         cluster.create_topic("in")
         cluster.create_topic("out")
@@ -33,12 +34,12 @@ def test_who_has_lost_its_name_to_another_one_is_told():
             until(lambda: written(cluster) == [2])
             cluster.producer(transactional_id="app-0").close()
             producer.send("in", b"2").result()
-            until(lambda: app._failure is not None)
+            until(lambda: app.program.failure is not None)
         doubling(cluster).run(stop_at_end=True)
         assert written(cluster) == [2, 4]
 
 
-def test_what_fails_for_good_ends_it_and_writes_nothing_of_its_step():
+def test_fatal_error_ends_the_run_without_committing_its_batch():
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("in")
         cluster.producer().send("in", b"1").result()
@@ -50,8 +51,8 @@ def test_what_fails_for_good_ends_it_and_writes_nothing_of_its_step():
         assert written(cluster) == [2]
 
 
-def test_the_end_is_where_all_processes_are_done():
-    """What another one has not read yet comes here when that one leaves."""
+def test_stop_at_end_waits_for_all_processes():
+    """If another member leaves, this one takes over the records that it had not read."""
     with streamlog.open(":memory:") as cluster, ThreadPoolExecutor() as pool:
         cluster.create_topic("in", partitions=2)
         cluster.create_topic("out")
@@ -63,10 +64,10 @@ def test_the_end_is_where_all_processes_are_done():
             until(lambda: other.poll(0.01) is not None and len(other.assignment) == 2)
             running = pool.submit(doubling(cluster).run, stop_at_end=True)
             until(lambda: other.poll(0.01) is not None and len(written(cluster)) == 1)
-            (theirs,) = other.assignment
+            (other_partition,) = other.assignment
             until(lambda: other.poll(0.01) is not None and len(group.offsets()) == 1)
-            with pytest.raises(TimeoutError):
+            with pytest.raises(futures.TimeoutError):
                 running.result(0.3)
         running.result(60)
         assert sorted(written(cluster)) == [2, 4]
-        assert theirs in group.offsets()
+        assert other_partition in group.offsets()

@@ -1,4 +1,4 @@
-"""Groups, aggregates and windows, with the results that Kafka Streams gives, in steps of every size."""
+"""Groups, aggregates and windows give the results of Kafka Streams, for every batch size."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def at(*seconds, topic="in", value=1, key="k"):
     return [(topic, value, key, second * 1000) for second in seconds]
 
 
-def test_a_group_may_have_several_parts():
+def test_grouping_key_can_be_a_list_or_dict():
     def build(app):
         orders = app.stream("orders", value="json")
         orders.group_by(lambda order: [order["country"], order["city"]]).count("cities").to("out")
@@ -62,7 +62,7 @@ def test_words_are_counted():
         assert last_values(found["counts"]) == {"a": 2, "b": 2, "c": 1}
 
 
-def test_a_window_takes_late_records_until_its_end_and_grace_are_over():
+def test_window_accepts_records_until_its_grace_period_ends():
     def build(app):
         group = app.stream("in", value="json").group_by_key()
         group.window(tumbling("60s", grace="10s"), late="late").count("n").to("out")
@@ -73,7 +73,7 @@ def test_a_window_takes_late_records_until_its_end_and_grace_are_over():
     assert found["late"] == [("k", 1)]
 
 
-def test_final_results_come_once_and_need_a_later_record():
+def test_final_result_is_emitted_once_after_a_later_record():
     def build(app):
         group = app.stream("in", value="json").group_by(col)
         group.window(tumbling("60s", grace="10s")).count("n").emit("final").to("out")
@@ -96,7 +96,7 @@ def test_final_results_come_once_and_need_a_later_record():
         (hopping("10s", advance="5s"), [("k@95000", 1), ("k@100000", 2), ("k@105000", 1)]),
     ],
 )  # fmt: skip
-def test_final_results_come_however_late_the_next_record_is(way, windows, expected):
+def test_final_results_are_emitted_after_a_gap_longer_than_the_retention(way, windows, expected):
     def build(app):
         app.stream("in", value="json").group_by_key().window(windows).count("n").emit("final").to("out")
         return ("out",)
@@ -109,7 +109,7 @@ def test_final_results_come_however_late_the_next_record_is(way, windows, expect
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_sliding_window_takes_records_until_its_end_is_over_and_no_later_ones(way):
+def test_sliding_window_accepts_records_only_until_it_closes(way):
     def build(app):
         app.stream("in", value="json").group_by_key().window(sliding("10s")).count("n").emit("final").to(
             "out"
@@ -123,17 +123,17 @@ def test_a_sliding_window_takes_records_until_its_end_is_over_and_no_later_ones(
     ]  # fmt: skip
 
 
-def test_a_session_that_was_told_is_forgotten_in_time():
+def test_emitted_session_is_evicted_after_its_retention():
     with streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app")
         app.stream("in").group_by_key().window(session("10s", keep="1m")).count("n").emit("final").to("out")
         with TopologyDriver(app) as driver:
             for minute in range(5):
                 driver.send("in", b"", key=f"k{minute}", timestamp=minute * 60_000)
-            assert [key for key, _ in driver.store("n").items()] == [b"k2", b"k3", b"k4"]
+            assert [key for key, _ in driver.store("n").items()] == [b"k3", b"k4"]
 
 
-def test_sessions_merge_and_take_back_what_they_were():
+def test_merged_sessions_get_tombstones():
     def build(app):
         app.stream("in", value="json").group_by_key().window(session("10s", grace="30s")).count("n").to("out")
         return ("out",)
@@ -161,7 +161,7 @@ def test_sliding_windows_hold_each_set_of_records_that_are_close():
         (session("10s"), [("a@b", [1_000, 2_000, 2]), ("a@b", [20_000, 20_000, 1])]),
     ],
 )  # fmt: skip
-def test_steps_may_see_the_times_of_a_window(windows, expected):
+def test_to_stream_exposes_window_bounds(windows, expected):
     def build(app):
         table = app.stream("in", value="json").group_by_key().window(windows).count("n").emit("final")
         seen = table.to_stream(windows=True)
@@ -175,7 +175,7 @@ def test_steps_may_see_the_times_of_a_window(windows, expected):
         assert found["long"] == [("a@b", expected[0][1][1] - expected[0][1][0])]
 
 
-def test_sessions_that_merge_are_seen_to_go():
+def test_to_stream_shows_merged_sessions_as_deleted():
     def build(app):
         counts = app.stream("in", value="json").group_by_key().window(session("10s", grace="30s")).count("n")
         counts.to_stream(windows=True).to("out")
@@ -226,8 +226,8 @@ def test_a_reducer_need_not_be_associative():
     assert same_in_every_way(build, script)["out"][-1] == ("all", 5)
 
 
-def test_a_function_may_change_the_state_it_is_given():
-    """What was there before is needed again: to take it back from groups of the table."""
+def test_function_may_change_its_state_in_place():
+    """The previous state must stay intact, because a grouping of the table retracts it."""
 
     def visited(visit, page):
         visit["pages"].append(page)
@@ -243,7 +243,7 @@ def test_a_function_may_change_the_state_it_is_given():
     assert last_values(same_in_every_way(build, script)["out"]) == {"1": 1, "2": 1}
 
 
-def test_a_group_of_a_table_takes_back_the_old_row():
+def test_table_aggregation_retracts_the_old_row():
     def build(app):
         app.table("users", value="json").group_by(col.country).count("by-country").to("out")
         return ("out",)
@@ -254,11 +254,11 @@ def test_a_group_of_a_table_takes_back_the_old_row():
     same_in_every_way(build, script, partitions={"users": 2})
 
 
-def test_what_makes_no_sense_is_refused_with_what_to_write():
+def test_invalid_declarations_are_rejected_with_a_hint():
     with streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app")
         users = app.table("users", value="json")
-        with pytest.raises(ConfigError, match=r"cannot take back a row.*reduce"):
+        with pytest.raises(ConfigError, match=r"cannot retract updated rows.*reduce"):
             users.group_by(col.country).aggregate("oldest", max_(col.age))
         with pytest.raises(ConfigError, match="has no windows"):
             users.to_stream(windows=True)
@@ -270,7 +270,7 @@ def test_what_makes_no_sense_is_refused_with_what_to_write():
 
 
 def naive(rows, size, advance, grace):
-    """Counts and sums by window, record by record."""
+    """Compute counts and sums by window, one record at a time."""
     now, found = -1, {}
     for key, value, time in rows:
         now = max(now, time)
@@ -296,7 +296,7 @@ def naive(rows, size, advance, grace):
     partitions=st.sampled_from([1, 2]),
     cuts=st.sets(st.integers(0, 40)),
 )
-def test_random_programs_give_what_a_naive_model_gives(rows, advance, wider, grace, partitions, cuts):
+def test_random_windows_match_a_naive_model(rows, advance, wider, grace, partitions, cuts):
     time, script = 0, []
     for key, value, forward, back in rows:
         time += forward

@@ -1,4 +1,4 @@
-"""Joins by Kafka's truth tables (docs of the Streams DSL, "Semantics of ... joins"), in steps of every size."""
+"""Joins follow the semantics in Kafka's Streams DSL documentation, in batches of every size."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import pytest
 
 import streamlog
 from streamlog.errors import ConfigError
-from streamlog.streams import Streams, col
+from streamlog.streams import Streams, col, session, sliding, tumbling
+from streamlog.streams.tasks import checkpoint
 from streamlog.testing import TopologyDriver
 from tests.streams.driving import WAYS, drive, same_in_every_way
 
@@ -40,7 +41,7 @@ def test_a_stream_is_joined_with_the_table_as_it_was():
         assert values(found["left"]) == [["A", None], ["B", "a"], ["C", None], ["D", "d"]], way
 
 
-def test_a_first_run_does_not_meet_rows_that_came_later(cluster):
+def test_a_backlog_is_not_joined_with_later_table_rows(cluster):
     for topic in ("clicks", "users"):
         cluster.create_topic(topic, retention_ms=-1)
     with cluster.producer() as producer:
@@ -52,7 +53,7 @@ def test_a_first_run_does_not_meet_rows_that_came_later(cluster):
     assert [record.value for record in cluster.topic("out")[0].read()] == [b'["1",null]', b'["2","Oulu"]']
 
 
-def test_a_late_record_keeps_its_place_behind_a_restart():
+def test_a_late_record_keeps_its_position_after_a_restart():
     def build(app):
         app.stream("L", value="str").join(app.table("R", value="str")).to("out")
         return ("out",)
@@ -62,7 +63,7 @@ def test_a_late_record_keeps_its_place_behind_a_restart():
     assert values(found["out"]) == [["A", "old"], ["late", "new"]]
 
 
-def test_records_that_move_first_meet_the_table_as_it_was():
+def test_repartitioned_records_are_joined_with_the_table_as_it_was():
     def build(app):
         clicks, users = app.stream("clicks", value="json"), app.table("users", value="str")
         clicks.rekey(col.who).join(users, lambda click, city: [click["n"], city]).to("out")
@@ -77,7 +78,7 @@ def test_records_that_move_first_meet_the_table_as_it_was():
 
 
 @pytest.mark.parametrize("clicks_partitions", [1, 4])
-def test_records_that_move_first_are_waited_for_however_many_are_read_at_a_time(clicks_partitions):
+def test_a_table_waits_for_repartitioned_records_in_small_batches(clicks_partitions):
     def build(app):
         clicks, users = app.stream("clicks", value="json"), app.table("users", value="json")
         clicks.rekey(col.who).left_join(users, lambda click, row: [click["n"], row]).to("out")
@@ -85,10 +86,10 @@ def test_records_that_move_first_are_waited_for_however_many_are_read_at_a_time(
 
     partitions = {"clicks": clicks_partitions, "users": 4}
     for seed in range(6):
-        chance, script, rows, expected = Random(seed), [], {}, []
+        rng, script, rows, expected = Random(seed), [], {}, []
         for n in range(40):
-            who = chance.choice("abcdef")
-            if chance.random() < 0.5:
+            who = rng.choice("abcdef")
+            if rng.random() < 0.5:
                 rows[who] = n
                 script.append(("users", n, who, n * 1_000))
             else:
@@ -99,7 +100,7 @@ def test_records_that_move_first_are_waited_for_however_many_are_read_at_a_time(
             assert sorted(values(found["out"])) == expected, (way, seed)
 
 
-def test_records_that_move_are_joined_while_others_keep_coming():
+def test_repartitioned_records_are_joined_while_input_keeps_arriving():
     with streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app")
         app.stream("clicks", value="json").rekey(col.who).left_join(app.table("users")).to("out")
@@ -161,12 +162,12 @@ PAIRS = [
         ("outer_join", [["E", None], ["F", "x"], [None, "f"], [None, "y"]]),
     ],
 )
-def test_streams_give_each_pair_once_and_what_stays_alone_when_its_time_is_over(way, word, rest):
+def test_streams_emit_each_pair_once_and_unmatched_records_after_the_window(way, word, rest):
     assert values(drive(pairs_of(word), script_of(STREAMS), way)["pairs"]) == PAIRS + rest
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_who_stays_alone_is_told_however_late_the_next_record_is(way):
+def test_unmatched_records_are_emitted_after_a_long_gap(way):
     months = 90 * 86_400
     script = script_of([(100, "L", "A"), (103, "R", "a")], "k") + script_of([(100, "L", "B")], "b")
     script += script_of([(101, "R", "c")], "c") + script_of([(months, "L", "Z"), (2 * months, "L", "Y")], "z")
@@ -180,7 +181,7 @@ def test_who_stays_alone_is_told_however_late_the_next_record_is(way):
     ("word", "expected"),
     [("join", []), ("left_join", [["A", None]]), ("outer_join", [["A", None], [None, "a"]])],
 )
-def test_who_has_no_key_stays_alone(way, word, expected):
+def test_records_without_a_key_are_unmatched(way, word, expected):
     """Source: KIP-962."""
     script = script_of([(1, "L", "A"), (2, "R", "a")], None)
     assert values(drive(pairs_of(word), script, way)["pairs"]) == expected
@@ -196,7 +197,7 @@ def test_spans_may_differ_before_and_after():
     assert values(drive(build, script)["pairs"]) == [["order", "in time"]]
 
 
-def test_a_left_record_without_a_key_stands_alone_at_once():
+def test_a_left_record_without_a_key_is_emitted_immediately():
     script = script_of([(1, "L", "A"), (1, "R", "a")], key=None)
     assert values(drive(pairs_of("left_join"), script)["pairs"]) == [["A", None]]
     assert values(drive(pairs_of("join"), script)["pairs"]) == []
@@ -229,18 +230,18 @@ def test_tables_are_joined_by_a_foreign_key(partitions):
     assert [value for key, value in found["inner"] if key == "o2"] == [[2, "FI"], [2, "NO"], None]
 
 
-def test_a_row_that_names_another_one_leaves_no_answer_of_the_old_one(cluster):
-    """All at once: the partitions of the old and the new one answer in any order."""
+def test_a_changed_foreign_key_leaves_no_result_of_the_old_one(cluster):
+    """In a backlog, the partitions of the old and the new foreign key respond in any order."""
     for topic in ("orders", "users"):
         cluster.create_topic(topic, partitions=4, retention_ms=-1)
-    owners = ["ann", "bob", "eve", "kim", "nobody", "none", "no one", None]
-    chance = Random(1)
+    owners = ["ann", "bob", "eve", "kim", "x", "y", "z", None]
+    rng = Random(1)
     latest = {}
     with cluster.producer(value_serializer="json") as producer:
         for user in owners[:4]:
             producer.send("users", user.upper(), key=user.encode())
         for order in [b"%d" % number for number in range(30)] * 3:
-            latest[order] = chance.choice(owners)
+            latest[order] = rng.choice(owners)
             producer.send("orders", {"owner": latest[order]}, key=order)
     app = Streams(cluster, "app")
     orders, users = app.table("orders", value="json"), app.table("users", value="json")
@@ -259,7 +260,7 @@ def test_a_row_that_names_another_one_leaves_no_answer_of_the_old_one(cluster):
     assert found["left"] == {order: [name] for order, name in names.items()}
 
 
-def test_joins_that_cannot_be_are_refused_before_anything_runs():
+def test_invalid_joins_are_rejected_before_anything_runs():
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("L", partitions=2)
         cluster.create_topic("R", partitions=3)
@@ -273,7 +274,7 @@ def test_joins_that_cannot_be_are_refused_before_anything_runs():
         assert cluster.topics == ["L", "R"]
 
 
-def test_a_table_with_fewer_partitions_is_moved_as_the_error_says():
+def test_a_table_with_fewer_partitions_can_be_repartitioned_as_the_error_suggests():
     def build(app, move):
         names = app.stream("names", key="str", value="str")
         table = names.repartition(3).to_table("names") if move else app.table("names", key="str", value="str")
@@ -292,3 +293,121 @@ def test_a_table_with_fewer_partitions_is_moved_as_the_error_says():
         drive(lambda app: build(app, False), script, partitions={"clicks": 3})
     found = drive(lambda app: build(app, True), script, partitions={"clicks": 3})
     assert sorted(found["out"]) == [("ann", "Ann /"), ("bob", "Bob /")]
+
+
+def run_after_each(cluster, build, batches, **options):
+    """Produce each batch of (topic, key, value, timestamp, headers) and run a new application on it."""
+    for topic in "LR":
+        cluster.create_topic(topic, retention_ms=-1)
+    for batch in batches:
+        with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+            for topic, key, value, timestamp, headers in batch:
+                producer.send(topic, value, key=key, timestamp=timestamp, headers=headers)
+        app = Streams(cluster, "app", **options)
+        build(app).to("out")
+        app.run(stop_at_end=True)
+    return cluster.topic("out")[0].read()
+
+
+TABLE_JOINS = {
+    "tables": lambda app: app.table("L", value="json").join(app.table("R", value="json")),
+    "derived tables": lambda app: (
+        app.stream("L", value="json").to_table().join(app.table("R", value="json").map(str))
+    ),
+    "foreign key": lambda app: app.table("L", value="json").join(app.table("R", value="json"), on=col),
+}
+
+
+@pytest.mark.parametrize("restore", ["changelog", "checkpoint", "disk"])
+@pytest.mark.parametrize("build", TABLE_JOINS.values(), ids=TABLE_JOINS)
+def test_a_joined_row_has_the_later_timestamp_of_both_rows(tmp_path, monkeypatch, build, restore):
+    if restore != "changelog":
+        monkeypatch.setattr(checkpoint, "LEAST_RECORDS", 1)
+    first = [
+        ("L", "a", "a", 90, ()),
+        ("R", "b", "b", 70, ()),
+        ("L", "x", "y", 500, ()),
+        ("R", "z", "z", 600, ()),
+    ]
+    second = [("R", "a", "a", 10, ()), ("L", "b", "b", 20, ())]
+    third = [("R", "a", "a", 95, ()), ("R", "b", None, 15, ())]
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        store = "disk" if restore == "disk" else "memory"
+        records = run_after_each(cluster, build, [first, second, third], store=store)
+    assert [record.timestamp for record in records if record.key == b"a"] == [90, 95]
+    assert [record.timestamp for record in records if record.key == b"b"] == [70, 20]
+
+
+def test_a_joined_row_does_not_take_the_timestamp_of_a_later_change_in_its_batch(cluster):
+    batch = [("R", "a", "a", 10, ()), ("L", "a", "a", 20, ()), ("R", "a", "b", 30, ())]
+    assert [record.timestamp for record in run_after_each(cluster, TABLE_JOINS["tables"], [batch])] == [
+        20,
+        30,
+    ]
+
+
+def test_a_pair_has_the_headers_of_its_second_record_and_an_unmatched_record_its_own(cluster):
+    def build(app):
+        return app.stream("L", value="json").left_join(app.stream("R", value="json"), within="10ms")
+
+    first = [("L", "a", 1, 1, [("id", b"1")]), ("L", "b", 2, 2, [("id", b"2"), ("empty", None)])]
+    second = [("R", "a", 3, 3, [("id", b"3")]), ("L", "a", 4, 4, ())]
+    third = [("L", "c", 5, 100, [("id", b"5")]), ("R", "d", 6, 100, [("id", b"6")])]
+    assert [
+        (record.value, record.headers) for record in run_after_each(cluster, build, [first, second, third])
+    ] == [
+        (b"[1,3]", (("id", b"3"),)),
+        (b"[4,3]", ()),
+        (b"[2,null]", (("id", b"2"), ("empty", None))),
+    ]
+
+
+def test_a_table_update_has_the_headers_of_the_record_that_caused_it(cluster):
+    def build(app):
+        return app.stream("L", value="json").to_table().left_join(app.table("R", value="json"))
+
+    batch = [("L", "a", 1, 1, [("id", b"1")]), ("R", "a", 2, 2, [("id", b"2")])]
+    assert [record.headers for record in run_after_each(cluster, build, [batch])] == [
+        (("id", b"1"),),
+        (("id", b"2"),),
+    ]
+
+
+def test_a_skipped_foreign_key_does_not_affect_the_other_rows_of_its_batch(cluster):
+    def build(app):
+        return app.table("L", value="json").join(
+            app.table("R", value="json"), lambda _, user: user, on=col.owner
+        )
+
+    batch = [("R", "ann", "Ann", 1, ()), ("L", "bad", {}, 2, ()), ("L", "good", {"owner": "ann"}, 3, ())]
+    records = run_after_each(cluster, build, [batch], on_error="skip")
+    assert [record.key for record in records] == [b"good"]
+
+
+@pytest.mark.parametrize("way", ["one by one", "all at once", "restarts"])
+@pytest.mark.parametrize(
+    ("windows", "key"),
+    [(tumbling("1m"), "k@0"), (session("1m"), "k@1000-1000"), (sliding("1m"), "k@0-60000")],
+)
+def test_windowed_tables_are_joined_window_by_window(windows, key, way):
+    def build(app):
+        left, right = (app.stream(topic).group_by_key().window(windows).count(topic) for topic in "LR")
+        left.join(right).to("out")
+        return ("out",)
+
+    script = script_of([(1, topic, "x") for topic in "LRLRL"])
+    assert drive(build, script, way)["out"][-1] == (key, [3, 2])
+
+
+def test_an_async_joiner_is_awaited():
+    async def concatenate(left, right):
+        return left + right
+
+    def build(app):
+        stream = app.stream("L", value="str")
+        stream.join(app.table("R", value="str"), concatenate).to("table")
+        stream.join(stream, concatenate, within="1s").to("stream")
+        return "table", "stream"
+
+    found = drive(build, script_of([(1, "R", "a"), (2, "L", "A")]))
+    assert found == {"table": [("k", "Aa")], "stream": [("k", "AA")]}

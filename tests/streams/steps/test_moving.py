@@ -1,4 +1,4 @@
-"""Records that move between partitions: what is behind the move sees them as what was before it."""
+"""Steps see the same values before and after repartitioning."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STEPS = {
 @pytest.mark.parametrize("moves", [1, 2])
 @pytest.mark.parametrize("value", ["json", Click])
 @pytest.mark.parametrize("step", STEPS)
-def test_expressions_work_behind_a_move(step, value, moves):
+def test_expressions_work_after_repartitioning(step, value, moves):
     then, expected = STEPS[step]
 
     def build(app):
@@ -45,7 +45,7 @@ def test_expressions_work_behind_a_move(step, value, moves):
     assert last_values(found["out"]) == expected
 
 
-def test_expressions_work_on_values_that_a_function_has_made():
+def test_expressions_work_on_values_returned_by_a_function():
     def build(app):
         doubled = app.stream("clicks", value="json").map(lambda click: {"ms": 2 * click["ms"]})
         doubled.repartition(1).map(col.ms + 1).to("out")

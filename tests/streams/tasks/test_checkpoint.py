@@ -1,4 +1,4 @@
-"""Checkpoints: a start reads what is newer, believes them for their own log only, and can do without."""
+"""Checkpoints shorten a restart, apply only to their own log, and are optional."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def often(monkeypatch):
 
 @pytest.fixture
 def restored(monkeypatch):
-    """How many records stores have taken back."""
+    """The number of records in each call of `Store.restore`."""
     counts = []
     restore = Store.restore
 
@@ -39,7 +39,7 @@ def send(cluster, numbers):
 
 
 def counted(cluster, **options):
-    """Run to the end; what is counted then."""
+    """Run a counting application to the end, and return its counts."""
     app = Streams(cluster, "app", **options)
     app.stream("in", key="str").group_by_key().count("n")
     app.run(stop_at_end=True)
@@ -50,7 +50,7 @@ def each(count):
     return {str(key): count for key in range(30)}
 
 
-def test_a_start_reads_only_what_is_newer(tmp_path, restored):
+def test_restart_reads_only_the_records_after_the_checkpoint(tmp_path, restored):
     with streamlog.open(tmp_path) as cluster:
         cluster.create_topic("in")
         for rounds in range(1, 6):
@@ -58,11 +58,11 @@ def test_a_start_reads_only_what_is_newer(tmp_path, restored):
             assert counted(cluster) == each(rounds)
         restored.clear()
         assert counted(cluster) == each(5)
-        assert restored == [7, 7, 7, 7, 2]  # blocks of the checkpoint, nothing of 150 changes
+        assert restored == [7, 7, 7, 7, 2]  # the blocks of the checkpoint, and none of the 150 changes
 
 
 @pytest.mark.parametrize("loss", ["clear", "corrupt", "locked", "other log"])
-def test_without_its_checkpoint_a_program_goes_on_as_well(tmp_path, loss):
+def test_application_resumes_without_its_checkpoint(tmp_path, loss):
     with streamlog.open(tmp_path) as cluster:
         cluster.create_topic("in")
         send(cluster, range(300))
@@ -74,14 +74,14 @@ def test_without_its_checkpoint_a_program_goes_on_as_well(tmp_path, loss):
             held.close()
         if loss == "corrupt":
             (tmp_path / "streams" / "app" / "data.mdb").write_bytes(b"\xff" * 8192)
-        if loss == "other log":  # made again: what is kept of the first one is of no use
+        if loss == "other log":  # the checkpoint does not apply to a recreated changelog
             cluster.delete_topic("app-n-changelog")
             cluster.consumer_group("app").reset_offsets("earliest", topics=["in"])
         send(cluster, range(30))
         assert counted(cluster) == each(11)
 
 
-def test_a_checkpoint_that_finds_no_room_ends_nothing(tmp_path, monkeypatch, caplog):
+def test_full_disk_disables_checkpoints_without_stopping_the_application(tmp_path, monkeypatch, caplog):
     def full(*_):
         raise DiskFullError("no space left on device")
 
@@ -90,11 +90,11 @@ def test_a_checkpoint_that_finds_no_room_ends_nothing(tmp_path, monkeypatch, cap
         send(cluster, range(300))
         monkeypatch.setattr(streamlog.client.state_store.StateStore, "write", full)
         assert counted(cluster) == each(10)
-        assert "goes on without checkpoints" in caplog.text
+        assert "continues without checkpoints" in caplog.text
         assert counted(cluster) == each(10)
 
 
-def test_state_dir_says_where(tmp_path):
+def test_checkpoints_are_written_to_state_dir(tmp_path):
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("in")
         send(cluster, range(300))
@@ -102,7 +102,7 @@ def test_state_dir_says_where(tmp_path):
     assert (tmp_path / "app" / "data.mdb").exists()
 
 
-def test_windows_come_back_with_stream_time(tmp_path, restored):
+def test_checkpoint_restores_windows_and_stream_time(tmp_path, restored):
     with streamlog.open(tmp_path) as cluster:
         cluster.create_topic("in", retention_ms=-1)
 
@@ -118,17 +118,17 @@ def test_windows_come_back_with_stream_time(tmp_path, restored):
         assert run(1_000) == [1]
         assert run(2_000) == [2]
         assert run(15_000) == [2, 1]
-        assert run(3_000) == [2, 1]  # too late, also for who was not there when time passed
-    assert restored == []  # all came from checkpoints
+        assert run(3_000) == [2, 1]  # late, although an earlier run advanced the stream time
+    assert restored == []  # everything came from checkpoints
 
 
-def test_blocks_in_the_first_layout_are_still_read():
-    """Keys of windows told their window then."""
+def test_blocks_without_a_window_field_are_still_read():
+    """In this older layout, each key has a window suffix."""
     written = msgspec.msgpack.encode([[b"cart@0", b"cart@10000"], [b"2", b"1"], 12_000])
     assert checkpoint._block(written) == Change([b"cart@0", b"cart@10000"], [b"2", b"1"], 12_000, None)
 
 
-def test_a_deleted_key_does_not_come_back_with_an_old_checkpoint():
+def test_old_checkpoint_does_not_resurrect_a_deleted_key():
     simulation = Simulation(1)
     with streamlog.open(":memory:", runtime=simulation) as cluster:
         cluster.create_topic("in")
@@ -141,10 +141,10 @@ def test_a_deleted_key_does_not_come_back_with_an_old_checkpoint():
             app.run(stop_at_end=True)
             return dict(app.store("latest").items())
 
-        assert len(rows(*[(b"%d" % number, b"x") for number in range(12)])) == 12  # which makes a checkpoint
-        assert len(rows((b"3", None))) == 11  # and one record more none
+        assert len(rows(*[(b"%d" % number, b"x") for number in range(12)])) == 12  # writes a checkpoint
+        assert len(rows((b"3", None))) == 11  # too few records for another one
         cluster.topic("app-latest-changelog").alter_config(min_cleanable_dirty_ratio=0)
-        for _ in range(2):  # another process goes on, and the tombstone is compacted away
+        for _ in range(2):  # another process continues, and compaction removes the tombstone
             with cluster.producer() as producer:
                 producer.send("app-latest-changelog", b"y", key=b"4")
             cluster.clean()

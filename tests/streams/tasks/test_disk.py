@@ -1,13 +1,18 @@
-"""State on disk gives what state in memory gives, with a cache that holds next to nothing."""
+"""Disk stores give the same results as memory stores, even with a tiny cache."""
 
 from __future__ import annotations
+
+import random
 
 import pytest
 
 import streamlog
+from streamlog.client.state_store import StateStore
 from streamlog.errors import ConfigError
 from streamlog.streams import Streams, col, session, tumbling
+from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks import disk
+from streamlog.streams.tasks.store import Store
 from streamlog.testing import TopologyDriver
 from tests.streams.driving import drive, last_values
 
@@ -41,13 +46,13 @@ SCRIPT = [(topic, value, key, place * 1000) for topic, value, key, place in SCRI
 def test_disk_and_memory_agree(way, monkeypatch):
     monkeypatch.setattr(disk, "CACHED_MAX", 3)
     kept = drive(build, SCRIPT, way, store="disk")
-    expected = drive(build, SCRIPT, way)
+    expected = drive(build, SCRIPT, way, store="memory")
     assert {topic: last_values(written) for topic, written in kept.items()} == {
         topic: last_values(written) for topic, written in expected.items()
     }
 
 
-def test_stores_on_disk_are_read_like_others(monkeypatch):
+def test_disk_stores_can_be_queried(monkeypatch):
     monkeypatch.setattr(disk, "CACHED_MAX", 3)
     with streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app", store="disk")
@@ -63,6 +68,52 @@ def test_stores_on_disk_are_read_like_others(monkeypatch):
             assert {window.start_ms for window in driver.store("windows").windows("/1")} <= {40_000, 50_000}
 
 
-def test_another_kind_of_store_is_refused():
-    with streamlog.open(":memory:") as cluster, pytest.raises(ConfigError, match="'memory', 'disk'"):
+def test_unknown_store_type_is_rejected():
+    with streamlog.open(":memory:") as cluster, pytest.raises(ConfigError, match="'memory' or 'disk'"):
         Streams(cluster, "app", store="rocksdb")
+
+
+JSON = format_of("json", "value", "nonce")
+
+
+def test_entries_on_disk_behave_like_a_dict(cluster, monkeypatch):
+    monkeypatch.setattr(disk, "CACHED_MAX", 3)
+    rng, model = random.Random(1), {}
+    keys = [b"", b"\xff", b"x" * 600, b"x" * 601, *(b"%d" % number for number in range(8))]
+    store = Store("s", JSON, disk=cluster.state_store("s"))
+    for number in range(100):
+        changes = {key: rng.choice([None, 0, number]) for key in rng.sample(keys, 3)}
+        store.put(None, list(changes), list(changes.values()), number)
+        model = {key: value for key, value in (model | changes).items() if value is not None}
+        assert store.entries.items() == list(model.items())
+        store.commit()
+        assert list(store.entries.committed) == list(model) and len(store) == len(model)
+        assert store.entries.values_of([*keys, None]) == [*map(model.get, keys), None]
+
+
+def test_restoring_and_deleting_write_once_per_window(cluster, monkeypatch):
+    writes, write = [], StateStore.write
+    monkeypatch.setattr(StateStore, "write", lambda *arguments: writes.append(write(*arguments)))
+    store = Store("s", JSON, keep_ms=1000, disk=cluster.state_store("s"))
+    keys = [b"%d@%d" % (number, number % 2) for number in range(500)]
+    store.restore(keys, [b"1"] * 500, [1] * 500)
+    store.put(0, [b"%d" % number for number in range(500)], [None] * 500, 1)
+    store.commit()
+    assert len(store) == 250 and len(writes) == 3
+
+
+def test_reader_cannot_put_an_outdated_value_into_the_cache(cluster, monkeypatch):
+    monkeypatch.setattr(disk, "CACHED_MAX", 2)
+    store = Store("s", JSON, disk=cluster.state_store("s"))
+    store.restore([b"k", b"a", b"b"], [b"1"] * 3, [0] * 3)
+    decode = JSON.exact.decode_one
+
+    def decode_during_a_commit(data):
+        store.put(None, [b"k"], [2], 0)
+        store.commit()
+        return decode(data)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(JSON.exact, "decode_one", decode_during_a_commit)
+        assert store.entries.committed.get(b"k") == 1
+    assert store.entries.get(b"k") == 2

@@ -1,4 +1,4 @@
-"""The topics of an application keep what it may need, whatever its age, and do not grow for ever."""
+"""Internal topics keep the records that an application needs, however old, and do not grow without bound."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HOUR_MS = 3_600_000
 
 
 def run(cluster, build, hours, keys=20):
-    """Run after each hour's records, to their end."""
+    """Produce each hour's records, and run a new application to the end after each hour."""
     for hour in hours:
         with cluster.producer() as producer:
             for key in range(keys):
@@ -23,7 +23,7 @@ def run(cluster, build, hours, keys=20):
 
 
 def held(cluster, topic):
-    """How many offsets each partition still has, and the highest end."""
+    """Return the number of offsets that a topic retains, and the number ever written."""
     partitions = cluster.topic(topic).partitions
     return sum(one.log_end_offset - one.log_start_offset for one in partitions), sum(
         one.log_end_offset for one in partitions
@@ -33,7 +33,7 @@ def held(cluster, topic):
 @pytest.mark.parametrize(
     "windows", [tumbling("1h", keep="3h"), session("10m", keep="3h"), sliding("10m", keep="3h")]
 )
-def test_changelogs_of_windows_forget_by_stream_time(windows):
+def test_window_changelogs_are_trimmed_by_stream_time(windows):
     def build(app):
         app.stream("in", key="str").group_by_key().window(windows).count("n")
 
@@ -48,7 +48,7 @@ def test_changelogs_of_windows_forget_by_stream_time(windows):
         assert {key: again.store("n").windows(str(key)) for key in range(20)} == before
 
 
-def test_join_buffers_forget_by_stream_time():
+def test_join_changelogs_are_trimmed_by_stream_time():
     def build(app):
         stream = app.stream("in", key="str", value="str")
         stream.join(stream.map(str.upper), within="1h", store="pairs")
@@ -60,7 +60,7 @@ def test_join_buffers_forget_by_stream_time():
         assert kept < 4 * 41 < 30 * 40 < written
 
 
-def test_what_has_moved_is_deleted():
+def test_processed_repartition_records_are_deleted():
     def build(app):
         app.stream("in", key="str", value="str").group_by(str).count("n")
 
@@ -71,26 +71,44 @@ def test_what_has_moved_is_deleted():
         assert kept == 0 < written
 
 
-def test_who_reads_records_that_their_topic_may_delete_is_warned(caplog):
+def test_reading_records_older_than_the_retention_time_logs_a_warning(caplog):
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("in")
         run(cluster, lambda app: app.stream("in").to("out"), [1])
         assert "retention_ms=-1" in caplog.text
-        assert caplog.text.count("older than the topic keeps them") == 1
+        assert caplog.text.count("older than its retention time") == 1
         caplog.clear()
         cluster.topic("in").alter_config(retention_ms=-1)
         run(cluster, lambda app: app.stream("in").to("out"), [1])
         assert not caplog.text
 
 
-def test_who_reads_a_table_from_a_topic_that_forgets_is_warned(caplog):
+def test_reading_a_table_from_an_uncompacted_topic_logs_a_warning(caplog):
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("in")
         cluster.producer().send("in", b"x", key=b"k").result()
-        for policy, is_told in (("delete", True), ("compact", False)):
+        for policy, warns in (("delete", True), ("compact", False)):
             cluster.topic("in").alter_config(cleanup_policy=policy)
             app = Streams(cluster, policy)
             app.table("in").to("out")
             caplog.clear()
             app.run(stop_at_end=True)
-            assert ("cleanup_policy='compact'" in caplog.text) == is_told
+            assert ("cleanup_policy='compact'" in caplog.text) == warns
+
+
+def test_compacted_topics_do_not_grow_with_the_number_of_commits(cluster):
+    def compacted_bytes(records):
+        with cluster.producer() as producer:
+            producer.send_columns("in", [b"x"] * records, [b"k"] * records)
+        app = Streams(cluster, "app", commit_records=1)
+        app.stream("in").group_by_key().count("n")
+        app.run(stop_at_end=True)
+        cluster.clean()
+        return sum(
+            one.size_bytes
+            for topic in ("app-n-changelog", "__consumer_offsets")
+            for one in cluster.topic(topic)
+        )
+
+    cluster.create_topic("in")
+    assert compacted_bytes(20) + 1_000 > compacted_bytes(200)

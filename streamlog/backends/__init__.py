@@ -1,0 +1,1 @@
+"""Implementations of the protocols in `streamlog.client`: for local brokers and for Apache Kafka."""

@@ -1,0 +1,65 @@
+"""`streamlog.connect`, which opens a local cluster or connects to Apache Kafka, depending on a URL."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from streamlog.backends.local.opening import open_cluster
+from streamlog.backends.remote import KAFKA, connect_kafka
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.errors import ConfigError
+
+DIRECTORY = "streamlog://"
+
+
+def connect(url: str, **options: Any) -> Cluster:
+    """Open a local cluster or connect to an Apache Kafka cluster, depending on the URL.
+
+    Args:
+        url: A directory path, `"streamlog:///path"`, `":memory:"` or `"kafka://host:port"`. Kafka URLs
+            require the `kafka` extra.
+        **options: For a local cluster, the arguments of `streamlog.open`. For Kafka, `timeout` (the seconds
+            to wait for a broker to respond, 10 by default) and librdkafka's connection options, such as
+            `security_protocol="SASL_SSL"`. With a Kafka URL, the arguments of `open` are ignored.
+
+    Returns:
+        The cluster.
+
+    Raises:
+        ConfigError: The URL is malformed or has an unknown scheme, or an option is invalid.
+        BrokerNotAvailableError: No Kafka broker responded in time.
+        AuthenticationError: Authentication with the Kafka cluster failed.
+        UnsupportedOperationError: The URL is a Kafka URL, and the `kafka` extra is not installed.
+
+    Example:
+        ```python
+        with streamlog.connect(os.environ.get("LOG_URL", "data/")) as cluster:
+            print(cluster.topics)
+        ```
+    """
+    if not isinstance(url, str):
+        raise ConfigError(
+            f"invalid url={url!r} for connect(): expected a string", option="url", value=url, allowed="a str"
+        )
+    if url.startswith(KAFKA):
+        return connect_kafka(url, options)
+    host, _, port = url.rpartition(":")
+    if port.isdecimal() and host and not host.startswith(":") and "/" not in host:
+        raise ConfigError(
+            f"connect({url!r}) looks like a host and port; did you mean {KAFKA + url!r}? "
+            f"For a directory of that name, use {'./' + url!r}",
+            option="url",
+            value=url,
+            allowed="a path, streamlog:///path, ':memory:', kafka://host:port",
+            suggestion=KAFKA + url,
+        )
+    if url.startswith(DIRECTORY):
+        url = url[len(DIRECTORY) :]
+    elif "://" in url or url.startswith("kafka:"):
+        raise ConfigError(
+            f"invalid url={url!r} for connect(): expected a path, streamlog:///path, ':memory:' or kafka://host:port",
+            option="url",
+            value=url,
+            allowed="a path, streamlog:///path, ':memory:', kafka://host:port",
+        )
+    return open_cluster(url, **options)

@@ -1,0 +1,1 @@
+"""The client backend for brokers that run in this process."""

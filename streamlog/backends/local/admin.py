@@ -1,0 +1,153 @@
+"""The `Admin` of a cluster whose brokers run in this process.
+
+Most modules are imported on first use, to keep `import streamlog` fast.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.options import checked_assignment, different_options
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.dynamic_config import alter_config
+from streamlog.errors import UnsupportedOperationError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from streamlog.broker.replication.network import Network
+    from streamlog.client.admin import BrokerControl, Quotas
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.listening import Listener
+    from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.storage.cleaner_report import CleanerReport
+
+LISTENER: Final = "streamlog.wire.server.listener"
+"""The listener is independent of the backends, so it is imported by name on first use, like a plug-in."""
+
+
+def brokers_of(cluster: Cluster) -> BrokerCluster:
+    """Return a cluster's brokers. Raises UnsupportedOperationError if this process does not run them."""
+    backend = backend_of(cluster)
+    if not isinstance(backend, BrokerCluster):
+        raise UnsupportedOperationError(
+            f"this operation requires brokers that run in this process, but those of "
+            f'{backend.directory.location} do not; use streamlog.open(path) with mode="rw"'
+        )
+    return backend
+
+
+class DirectoryAdmin:
+    """The operations that need only read access to a cluster's directory."""
+
+    def __init__(self, backend: BrokerCluster | ClusterReader) -> None:
+        self._backend = backend
+
+    def path(self) -> Path:
+        return self._backend.directory.path
+
+    def groups(self) -> list[str]:
+        groups = self._backend.coordinator.groups()
+        return [hosted.group_id for hosted in groups if not hosted.machine.is_vacant]
+
+    def backup(self, path: Path) -> None:
+        self._backend.backup(path)
+
+    def images(self, names: Iterable[str]) -> dict[str, TopicImage]:
+        topics = self._backend.topics
+        return {name: topics[name] for name in names if name in topics}
+
+    def wait_for_topic(self, name: str) -> None:
+        """Return immediately, because a local topic is usable as soon as it is listed."""
+
+    def different_options(self, topic: str, overrides: Mapping[str, str]) -> list[tuple[str, object, object]]:
+        return different_options(self._backend, topic, overrides)
+
+    def config(self) -> dict[str, str]:
+        return self._backend.config.dotted()
+
+
+class LocalAdmin(DirectoryAdmin):
+    """Administers a `BrokerCluster`."""
+
+    _backend: BrokerCluster
+
+    def summary(self) -> str:
+        backend = self._backend
+        topics = sum(not topic.internal for topic in list(backend.topics.values()))
+        return f"brokers={len(backend.brokers)} topics={topics} sync={backend.sync!r}"
+
+    def streams_path(self) -> str:
+        return self._backend.directory.streams_path
+
+    def cluster_id(self) -> str:
+        from streamlog.cluster.remote_clients.serving_clients import cluster_id
+
+        return cluster_id(self._backend.metadata.environment)
+
+    def clean(self) -> CleanerReport:
+        return self._backend.housekeeping.run_now()
+
+    # -- brokers ---------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _control(self) -> BrokerControl:
+        from streamlog.backends.local.broker_control import LocalBrokerControl
+
+        return LocalBrokerControl(self._backend)
+
+    def brokers(self) -> list[BrokerHandle]:
+        return Brokers(
+            BrokerHandle(id_, self._control) for id_ in sorted(self._backend.metadata.image.brokers)
+        )
+
+    def add_broker(self) -> BrokerHandle:
+        from streamlog.cluster import lifecycle
+
+        return BrokerHandle(lifecycle.add(self._backend), self._control)
+
+    def network(self) -> Network:
+        self._backend.peers.open()  # a single broker would otherwise count as down
+        return self._backend.peers.network
+
+    def reassign(self, topic: str, assignment: Mapping[int, Iterable[int] | None]) -> None:
+        from streamlog.broker.controller.controller import Reassign
+
+        self._backend.control(Reassign(topic, checked_assignment(assignment)))
+
+    def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None:
+        from streamlog.broker.controller.controller import ElectLeaders
+
+        wanted = None
+        if topic is not None:
+            count = len(self._backend.topic(topic).partitions)
+            wanted = [(topic, number) for number in (range(count) if partitions is None else partitions)]
+        self._backend.control(ElectLeaders(wanted, election))
+
+    def alter_config(self, config: Mapping[str, Any], broker: int | None) -> None:
+        alter_config(self._backend, config, broker)
+
+    # -- Kafka clients ---------------------------------------------------------------------------------------
+
+    def listen(self, host: str, port: int, options: dict[str, Any]) -> Listener:
+        from importlib import import_module
+
+        listener: Listener = import_module(LISTENER).listen(self._backend, host, port, options)
+        return listener
+
+    def client_quotas(self) -> Quotas:
+        return {entity: dict(limits) for entity, limits in self._backend.metadata.image.client_quotas.items()}
+
+    def alter_client_quotas(
+        self, quotas: Mapping[str, float | None], user: str | None, client_id: str | None
+    ) -> None:
+        from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
+
+        (error,) = alter_client_quotas(self._backend, [Alteration(user, client_id, dict(quotas))])
+        if error is not None:
+            raise error

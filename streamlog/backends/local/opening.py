@@ -1,0 +1,233 @@
+"""`streamlog.open`, and the exit hook that closes clusters which the application left open."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.backends.local.admin import LocalAdmin
+from streamlog.backends.local.clients import LocalClients
+from streamlog.backends.remote import SERVED, connect_served, served_at
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.config import ClusterConfig
+from streamlog.errors import ConfigError
+from streamlog.errors.wording import plural
+from streamlog.runtime import WARNING, Logger, Runtime
+from streamlog.storage.directory import ClusterDirectory, memory_directory
+
+if TYPE_CHECKING:
+    from streamlog.backends.local.reader_cluster import ReaderCluster
+
+SYNC_MODES: Final = ("full", "normal", "off")
+
+
+def open(
+    path: str | os.PathLike[str],
+    *,
+    brokers: int | None = None,
+    sync: str = "full",
+    mode: str = "rw",
+    config: Mapping[str, Any] | None = None,
+    runtime: Runtime | None = None,
+    **options: Any,
+) -> Cluster | ReaderCluster:
+    """Open the cluster in a directory, creating it if it does not exist.
+
+    Only one process at a time can open a directory for writing. Within that process, opening it again with
+    the same options shares the running cluster.
+
+    Args:
+        path: The directory. `":memory:"` creates a private cluster that is deleted on close, and
+            `":memory:name"` one that is shared by name within this process.
+        brokers: The number of brokers. Defaults to the existing number, or 1 for a new cluster.
+        sync: The durability level. With `"full"`, acknowledged records survive a power failure. With
+            `"normal"`, a power failure leaves the store intact but may lose the last commits; with several
+            brokers, it behaves like `"full"`. With `"off"`, records survive a process crash (`kill -9`) and
+            are synced to disk every `flush_ms` and on close.
+        mode: `"rw"`, or `"r"` for read-only access, which also works while another process is writing.
+        config: Cluster options under Kafka's names, such as `{"num.partitions": 4}`.
+        runtime: A `streamlog.testing.Simulation`, to run in virtual time. Defaults to real time and threads.
+        **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`.
+
+    Returns:
+        A `Cluster`, or a `ReaderCluster` if `mode` is `"r"`. Close it, or use it as a context manager.
+
+    Raises:
+        ClusterLockedError: Another process has the directory open for writing.
+        ConfigError: An argument is invalid, or this process already has the cluster open with other options.
+        StorageError: The directory cannot be used. The subclass and the message give the reason.
+    """
+    if sync not in SYNC_MODES:
+        raise ConfigError(
+            f"invalid sync={sync!r}: expected one of {', '.join(map(repr, SYNC_MODES))}",
+            option="sync",
+            value=sync,
+            allowed=SYNC_MODES,
+        )
+    if mode not in ("rw", "r"):
+        raise ConfigError(
+            f"invalid mode={mode!r}: expected 'rw' or 'r'", option="mode", value=mode, allowed="'rw' or 'r'"
+        )
+    _check_runtime(runtime)
+    parsed = ClusterConfig.from_options(options, config)
+    text = _checked_path(path)
+    if mode == "r":
+        from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
+
+        return open_reader(text, parsed, runtime)
+    if SERVED in os.environ and (url := served_at(text)) is not None:
+        return connect_served(url, text)
+    requested = {"brokers": brokers, "sync": sync, "config": parsed, "runtime": runtime}
+    with registry.lock:
+        key = identity(text)
+        opened = None if key is None else registry.clusters.get(key)
+        if opened is not None and not opened.backend.closed:
+            _check_same_options(text, opened, requested)
+            return Cluster(opened)
+        if opened is not None:
+            opened.close()  # finish a close that was interrupted
+        reader = registry.readers.get(key)
+        if reader is not None:
+            # LMDB allows one environment per file in a process, so the reader must share the writer's.
+            reader.backend.release()
+        if parsed.replica_lag_max_messages is not None:
+            _warn_of_lag_in_messages(parsed.replica_lag_max_messages)
+        directory = _directory(text, parsed)
+        close_all_at_exit()
+        try:
+            if key is None or isinstance(key, tuple):
+                key = identity(text) or object()
+        except BaseException:
+            directory.close()
+            raise
+        backend = BrokerCluster(directory, brokers, sync, parsed, runtime)
+        return Cluster(registry.add(backend, LocalAdmin(backend), LocalClients(backend), key, requested))
+
+
+open_cluster = open
+"""An alias for internal modules, in which the name `open` would hide the built-in function."""
+
+
+def _checked_path(path: object) -> str:
+    text = os.fspath(path) if isinstance(path, (str, os.PathLike)) else None
+    if not isinstance(text, str) or not text:
+        raise ConfigError(
+            f"invalid path {path!r}: expected a directory or ':memory:'",
+            option="path",
+            value=path,
+            allowed="a directory",
+        )
+    if "://" in text and not text.startswith(MEMORY):
+        raise ConfigError(
+            f"path {path!r} is a URL, but open() expects a directory; did you mean streamlog.connect({text!r})?",
+            option="path",
+            value=path,
+            allowed="a directory, or ':memory:'",
+            suggestion=f"streamlog.connect({text!r})",
+        )
+    return text
+
+
+def _check_runtime(runtime: object) -> None:
+    if runtime is not None and not hasattr(runtime, "clock"):  # also rejects the Simulation class itself
+        allowed = "streamlog.testing.Simulation(seed=7), or None for real time"
+        raise ConfigError(
+            f"invalid runtime={runtime!r}: expected {allowed}",
+            option="runtime",
+            value=runtime,
+            allowed=allowed,
+        )
+
+
+def _warn_of_lag_in_messages(messages: int) -> None:
+    """Warn about `replica_lag_max_messages`, which KIP-16 removed because bursts shrank a healthy ISR."""
+    import warnings
+
+    warnings.warn(
+        f"replica_lag_max_messages={messages} is a Kafka 0.8 option that was removed in 0.9, because a larger burst of "
+        "records removes healthy followers from the in-sync replicas; omit it and rely on replica_lag_time_max_ms",
+        stacklevel=3,
+    )
+
+
+def _warn_of_tilde(text: str) -> None:
+    """Warn that "~" is not expanded. Unlike the built-in `open`, streamlog would create that directory."""
+    import warnings
+
+    warnings.warn(
+        f"{text!r} creates a directory named {text.split('/')[0]!r} in the current directory, because Python does not "
+        f"expand '~' to your home directory; did you mean os.path.expanduser({text!r})?",
+        stacklevel=4,
+    )
+
+
+def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
+    if text.startswith(MEMORY):
+        return memory_directory(text[len(MEMORY) :])
+    if text.startswith("~") and not os.path.exists(text):
+        _warn_of_tilde(text)
+    from streamlog.version import VERSION
+
+    return ClusterDirectory.open(
+        text, allow_network_fs=config.allow_network_fs, written_by=f"streamlog {VERSION}"
+    )
+
+
+def _check_same_options(text: str, opened: OpenCluster, requested: Mapping[str, Any]) -> None:
+    assert isinstance(opened.backend, BrokerCluster)
+    effective = {**opened.options, "brokers": len(opened.backend.brokers)}
+    for option, value in requested.items():
+        if value is not None and value != effective[option]:
+            raise ConfigError(
+                f"{text!r} is already open in this process with a different value for {option}: "
+                f"{effective[option]!r:.100}, not {value!r:.100}; open it with the same options, or close it first",
+                option=option,
+                value=value,
+                allowed=repr(effective[option]),
+            )
+
+
+def close_all_at_exit() -> None:
+    """Register the exit hook again after each open.
+
+    Exit hooks run in reverse order, and this one must flush records before the directory's own hook closes
+    it.
+    """
+    atexit.unregister(close_all)
+    atexit.register(close_all)
+
+
+def close_all() -> None:
+    """At interpreter exit, flush and close the clusters left open, and warn if records were still pending.
+
+    Offsets are not committed: the program may be exiting because of an exception, so the current record may
+    not have been processed.
+    """
+    for opened in list(registry.clusters.values()):
+        pending = 0
+        for cluster in list(opened.handles):
+            unsent = sum(producer.pending_records for producer in list(cluster._producers))
+            try:
+                cluster._close(commit=False)
+                pending += unsent
+            except Exception as error:
+                _warn(
+                    f"a streamlog cluster was left open, and closing it at exit failed: {type(error).__name__}: {error}"
+                )
+        if pending:
+            _warn(
+                f"the streamlog cluster at {opened.backend.directory.location} was not closed and had "
+                f"{plural(pending, 'record')} pending, now sent at exit; use a with block or call close()"
+            )
+    registry.clusters.clear()
+
+
+def _warn(text: str) -> None:
+    import warnings
+
+    warnings.warn(text, ResourceWarning, stacklevel=2)
+    Logger().log(WARNING, text)

@@ -1,0 +1,91 @@
+"""The `Admin` and the `ClientFactory` of a read-only cluster."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, NoReturn, cast
+
+import msgspec
+
+from streamlog.backends.local.admin import DirectoryAdmin
+from streamlog.backends.local.consumer import LocalBackend
+from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.cluster.readonly.reader import ClusterReader
+from streamlog.config import ConsumerConfig, ProducerConfig
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streamlog.client.admin import Quotas
+
+
+class ReaderAdmin(DirectoryAdmin):
+    """Inspects a directory through a `ClusterReader`. Every operation that writes raises ReadOnlyError."""
+
+    _backend: ClusterReader
+
+    def summary(self) -> str:
+        topics = sum(not topic.internal for topic in list(self._backend.topics.values()))
+        return f"topics={topics} owner={self._backend.owner()!r}"
+
+    def cluster_id(self) -> str:
+        from streamlog.cluster.remote_clients.serving_clients import cluster_id
+
+        return self._backend.with_stores(lambda stores: cluster_id(stores.metadata))
+
+    def brokers(self) -> list[BrokerHandle]:
+        return Brokers(BrokerHandle(number) for number in self._backend.brokers)
+
+    def client_quotas(self) -> Quotas:
+        return {entity: dict(limits) for entity, limits in self._backend.image().client_quotas.items()}
+
+    def streams_path(self) -> NoReturn:
+        self._backend.refuse_write("storing state in it (pass directory= to state_store)")
+
+    def network(self) -> NoReturn:
+        self._backend.refuse_write("injecting faults")
+
+    def _reject(self, *_: object) -> NoReturn:
+        self._backend.refuse_write("administering the cluster")
+
+    # `ReaderCluster` rejects these first, with a message that names the operation.
+    clean = add_broker = reassign = elect_leaders = alter_config = listen = alter_client_quotas = _reject
+
+
+class ReaderClients:
+    """Creates consumers that never commit, and no producers."""
+
+    producer_config = ProducerConfig
+    consumer_config = ConsumerConfig
+
+    def __init__(self, reader: ClusterReader) -> None:
+        self._reader = reader
+
+    def producer(self, *_: object) -> NoReturn:
+        self._reader.refuse_write("producing")
+
+    def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
+        config = msgspec.structs.replace(config, enable_auto_commit=False)
+        return ReaderConsumer(self._reader, config, on_close, partial(LocalBackend, self._reader))
+
+
+class ReaderConsumer(Consumer):
+    """A consumer of a read-only cluster.
+
+    It reads the partitions given to `assign`. A `group_id` only selects the committed offsets to start from.
+    """
+
+    def subscribe(self, topics: object, **_: object) -> NoReturn:
+        """Raise `ReadOnlyError`, because a read-only cluster cannot join groups. Use `assign` instead."""
+        engine_of(self).check_usable()
+        _backend_of(self).refuse_write("joining a group (use assign() to read without one)")
+
+    def commit(self, *_: object, **__: object) -> NoReturn:
+        """Raise `ReadOnlyError`, because a read-only cluster cannot commit offsets."""
+        engine_of(self).check_usable()
+        _backend_of(self).refuse_write("committing offsets")
+
+
+def _backend_of(consumer: Consumer) -> ClusterReader:
+    return cast(ClusterReader, engine_of(consumer).cluster)

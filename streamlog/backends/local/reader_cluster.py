@@ -1,0 +1,247 @@
+"""Read-only access to a cluster (`mode="r"`), regardless of which process owns the directory.
+
+    owner process --commits--> directory <--snapshots-- this process
+
+Reads extend to the high watermark that the owner has committed. The owner may be another process, which can
+write, delete topics, compact or be killed at any time. It may also be this process, in which case the LMDB
+environments are shared, or there may be no owner. Consumers use `assign`. Groups can be inspected but not
+joined, because their coordinator runs in the owner.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
+from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
+from streamlog.client.consuming.consumer import Consumer
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.readonly.reader import ClusterReader
+from streamlog.config import ClusterConfig
+from streamlog.errors import ConfigError, NotAStreamlogDirectoryError
+from streamlog.runtime import Runtime, call_all
+from streamlog.storage.ownership import Owner
+
+if TYPE_CHECKING:
+    from streamlog.cluster.readonly.verification import DirectoryReport, Progress
+    from streamlog.core.transaction.transaction import TransactionState
+    from streamlog.storage.verification import Dumped
+
+
+def _refusing(operation: str) -> Callable[..., NoReturn]:
+    """Build a method that raises ReadOnlyError for the operation described by `operation`."""
+
+    def refuse(self: ReaderCluster, *_: object, **__: object) -> NoReturn:
+        """Raise `ReadOnlyError`, because this operation requires write access."""
+        self._check_open()
+        self._reader.refuse_write(operation)
+
+    return refuse
+
+
+class ReaderCluster(Cluster):
+    """A read-only cluster, returned by `streamlog.open(path, mode="r")`.
+
+    It can be used while another process writes to the directory. Methods that write raise `ReadOnlyError`.
+    """
+
+    def __init__(self, reader: ClusterReader) -> None:
+        """Wrap an open reader. Use `streamlog.open(path, mode="r")` instead of calling this directly."""
+        self._reader = reader
+        self._backend = reader
+        self._admin = ReaderAdmin(reader)
+        self._clients = ReaderClients(reader)
+        self._producers = OpenProducers(reader)
+        self._consumers = OpenConsumers(reader)
+        self._stores = {}
+        self._closed = False
+
+    def __repr__(self) -> str:
+        if self._closed:
+            return f"<ReaderCluster {str(self.path)!r} closed>"
+        return f"<ReaderCluster {str(self.path)!r} {self._admin.summary()}>"
+
+    @property
+    def owner(self) -> Owner | None:
+        """The process that currently has the cluster open for writing, or `None` if there is none."""
+        self._check_open()
+        return self._reader.owner()
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
+        """Create a consumer that reads the partitions given to `assign`.
+
+        With a `group_id`, it starts from that group's committed offsets. It never commits.
+
+        Args:
+            config: Consumer options under Kafka's names.
+            **options: Consumer options as keywords. See `ConsumerConfig`.
+
+        Returns:
+            The consumer.
+
+        Raises:
+            ReadOnlyError: The options enable auto-commit.
+            ConfigError: An option is unknown or has an invalid value.
+        """
+        self._check_open()
+        if options.get("enable_auto_commit") or (
+            isinstance(config, Mapping) and config.get("enable.auto.commit") in (True, "true")
+        ):
+            self._reader.refuse_write("committing offsets")
+        return super().consumer(config=config, **options)
+
+    def verify(self, progress: Progress | None = None, *, check_files: bool = True) -> DirectoryReport:
+        """Check every batch, index and checkpoint for corruption.
+
+        Args:
+            progress: A function that is called periodically with the current progress.
+            check_files: Also check LMDB's pages, if no process has the cluster open for writing.
+
+        Returns:
+            A report of the findings.
+        """
+        from streamlog.cluster.readonly.verification import verify_cluster
+
+        self._check_open()
+        return verify_cluster(self._reader, progress, check_files=check_files)
+
+    def dump(
+        self, topic: str, partition: int, start_offset: int = 0, end_offset: int | None = None
+    ) -> Iterator[Dumped]:
+        """Iterate over the stored batches of a partition, including corrupt ones.
+
+        Args:
+            topic: The topic name. Internal topics are allowed.
+            partition: The partition number.
+            start_offset: Include only batches that end at or after this offset.
+            end_offset: Include only batches that end before this offset. Defaults to no limit.
+
+        Returns:
+            An iterator over the batches.
+
+        Raises:
+            UnknownTopicOrPartitionError: The topic or partition does not exist.
+        """
+        self._check_open()
+        return self._reader.dump(topic, partition, start_offset, end_offset)
+
+    def transactions(self) -> dict[str, TransactionState]:
+        """Return the state of every known transactional id.
+
+        Returns:
+            A mapping from transactional id to an object with the attributes `state`, `producer_id`,
+            `producer_epoch`, `partitions`, `timeout_ms`, and the wall-clock times `started_ms` and
+            `updated_ms`.
+
+        Raises:
+            CorruptRecordError: The transaction log is corrupt.
+        """
+        from streamlog.cluster.readonly.transactions import stored_transactions
+
+        self._check_open()
+        return stored_transactions(self._reader)
+
+    # -- writing ---------------------------------------------------------------------------------------------
+
+    producer = _refusing("producing")
+    clean = _refusing("enforcing retention")
+    listen = _refusing("accepting Kafka clients")
+    alter_client_quotas = _refusing("changing client quotas")
+    alter_config = _refusing("changing options")
+    add_broker = _refusing("adding a broker")
+    reassign = _refusing("reassigning replicas")
+    elect_leaders = _refusing("electing leaders")
+
+    # -- closing ---------------------------------------------------------------------------------------------
+
+    def _close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
+        """Close consumers and state stores. The last reader also closes the environments. Idempotent."""
+        if self._closed or closes_in_thread(self):
+            return
+        self._closed = True
+        self._consumers.stop()
+        for consumer in list(self._consumers):
+            consumer.close()
+        try:
+            call_all([store.close for store in list(self._stores)])
+        finally:
+            with registry.lock:
+                self._release()
+
+    def _release(self) -> None:
+        for key, opened in list(registry.readers.items()):
+            if opened.backend is self._reader:
+                opened.count -= 1
+                if opened.count <= 0:
+                    self._reader.close()
+                    del registry.readers[key]  # last, so the next open finishes an interrupted close
+
+    def _check_open(self) -> None:
+        if self._closed or self._reader.closed:
+            self._reader.raise_closed()
+        self._reader.check_usable()
+
+
+def open_reader(
+    path: str | os.PathLike[str], config: ClusterConfig, runtime: Runtime | None = None
+) -> ReaderCluster:
+    """Open a directory, or a ":memory:name" cluster of this process, for reading.
+
+    May raise NotAStreamlogDirectoryError, UnsupportedFormatError, CorruptStoreError, NetworkFileSystemError
+    or ConfigError.
+    """
+    text = os.fspath(path)
+    with registry.lock:
+        directory = _memory_path(text) if text.startswith(MEMORY) else Path(text)
+        key = identity(str(directory)) or object()
+        opened = registry.readers.get(key)
+        if opened is not None and not opened.backend.closed:
+            assert isinstance(opened.backend, ClusterReader)
+            opened.count += 1
+            return ReaderCluster(opened.backend)
+        if opened is not None:
+            opened.backend.close()
+
+        def find_owner() -> BrokerCluster | None:
+            for opened in registry.clusters.values():
+                owner = opened.backend
+                if isinstance(owner, BrokerCluster) and identity(owner.directory.location) == key:
+                    return owner
+            return None
+
+        owner = find_owner()
+        if runtime is None and owner is not None:
+            runtime = owner.runtime
+        reader = ClusterReader(directory, config, find_owner, registry.lock, runtime)
+        try:
+            reader.open()
+        except BaseException:
+            reader.close()
+            raise
+        registry.readers[key] = OpenReader(reader)
+        return ReaderCluster(reader)
+
+
+def _memory_path(text: str) -> Path:
+    name = text[len(MEMORY) :]
+    if not name:
+        raise ConfigError(
+            'cannot open ":memory:" with mode="r", because an unnamed in-memory cluster is private; '
+            'use ":memory:name" or a directory',
+            option="path",
+            value=text,
+            allowed="a directory, or ':memory:name'",
+        )
+    opened = registry.clusters.get(identity(text))
+    if opened is None or opened.backend.closed:
+        raise NotAStreamlogDirectoryError(
+            f"{text} is not open in this process, so there is nothing to read", path=text
+        )
+    return Path(opened.backend.directory.location)

@@ -1,1 +1,0 @@
-"""What clients of a broker need beside requests: access, quotas, the nearest replica, the listener's answers."""

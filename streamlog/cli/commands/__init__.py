@@ -1,0 +1,1 @@
+"""The subcommands. Each registers its parser with `add_parser(commands)`."""

@@ -1,0 +1,289 @@
+"""`streamlog connect`: copy data between topics, files, databases and servers."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import pairwise
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.cli.arguments import CONNECT, Commands, add_command, add_sync
+from streamlog.cli.commands.connect_control import KAFKA_CONFIG, add_parsers
+from streamlog.cli.failures import CommandError, Terminated, UsageError
+from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
+from streamlog.cli.opening import connected
+from streamlog.cli.terminal import Terminal
+from streamlog.errors import ConfigError
+from streamlog.errors.wording import closest, plural
+
+if TYPE_CHECKING:
+    from streamlog.connectors import Worker
+    from streamlog.connectors.settings.endpoints import Step
+
+DESCRIPTION: Final = """\
+An ENDPOINT is one of:
+
+  NAME                                       a topic (any name without `/` or `:`)
+  ./NAME, PATH/, 'PATH/*.log'                a file, a directory or a quoted glob pattern
+  sqlite:///FILE                             a SQLite database
+  postgresql://USER:PASSWORD@HOST/DATABASE   a PostgreSQL database
+  http://HOST:9200/INDEX                     as a sink: an OpenSearch or Elasticsearch index
+  http://HOST/PATH                           as a source: a JSON API
+  webhook+http://HOST/PATH                   as a sink: a webhook
+
+Examples:
+  streamlog connect 'logs/*.log' lines                  copy each line to the topic `lines`
+  streamlog connect lines http://127.0.0.1:9200/logs    index the topic in a search engine
+  streamlog connect lines sqlite:///logs.db             copy the topic to the table `lines`
+  streamlog connect 'logs/*.log' lines sqlite:///logs.db --follow
+  streamlog connect ./orders.csv orders --format csv    import CSV, with field names from its header
+  streamlog connect orders ./orders.csv                 export the topic as CSV
+  streamlog connect orders lake/                        write Parquet files (or to s3://BUCKET/NAME)
+  streamlog connect run connectors.toml --follow        run the connectors in a configuration file
+  streamlog connect 'logs/*.log' lines --dir kafka://localhost:9092    use a Kafka cluster's topic
+
+Managing connectors, including those that run in another process:
+  streamlog connect status                              list connectors with their state and lag
+  streamlog connect offsets NAME                        show a connector's offsets
+  streamlog connect pause|resume|restart|stop NAME      control a connector
+  streamlog connect resend TOPIC                        replay a dead-letter topic
+
+If the command is stopped or killed, run it again to resume where it left off."""
+
+FILE_DESCRIPTION: Final = """\
+FILE is a TOML or JSON file with one table per connector, containing `from`, `to` and any options:
+
+  [logs]
+  from = "logs/*.log"
+  to = "lines"
+"""
+RETRY_TIMEOUT_MS: Final = 30_000
+"""The time to keep retrying an unavailable server. With --follow there is no limit."""
+
+UNFINISHED: Final = (
+    "its last line has no newline yet, or its last record may be incomplete; use --complete to copy it now"
+)
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `connect`."""
+    parser = add_command(
+        commands, "connect", run, "copy data between topics, files, databases and servers", DESCRIPTION
+    )
+    parser.add_argument(
+        "endpoints",
+        metavar="ENDPOINT",
+        nargs="+",
+        help="two or more endpoints; data is copied from each one to the next",
+    )
+    _add_shared(parser)
+    parser.add_argument(
+        "--first-line",
+        metavar="PATTERN",
+        help="a regular expression matching the first line of each multi-line record, such as a stack trace",
+    )
+    parser.add_argument(
+        "--format",
+        choices=["json", "csv"],
+        help="parse input files as JSON (documents may span lines or be in an array) or as CSV with a header row",
+    )
+    parser.add_argument(
+        "--complete",
+        action="store_true",
+        help="treat input files as complete: also copy a last line that has no newline",
+    )
+    parser.add_argument(
+        "--dead-letters",
+        metavar="TOPIC",
+        help="send rejected records to this dead-letter topic and continue (default: stop)",
+    )
+    add_sync(parser)
+
+    running = add_command(
+        commands,
+        "connect run",
+        run_file,
+        "run the connectors in a configuration file",
+        FILE_DESCRIPTION,
+        listed=False,
+    )
+    running.add_argument("file", metavar="FILE")
+    _add_shared(running)
+    add_sync(running)
+    add_parsers(commands)
+
+
+def _add_shared(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--kafka-config", metavar="FILE", help=KAFKA_CONFIG)
+    parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
+
+
+def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    """Copy between the given endpoints until the input ends or a signal arrives."""
+    return _copy(arguments, terminal, _steps(arguments), are_named=False)
+
+
+def run_file(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    """Run the connectors in a configuration file until the input ends or a signal arrives."""
+    from streamlog.connectors.settings.settings import read_settings
+
+    return _copy(arguments, terminal, read_settings(arguments.file))
+
+
+def _copy(
+    arguments: argparse.Namespace, terminal: Terminal, steps: list[Step], are_named: bool = True
+) -> int:
+    """Run the connectors that `steps` describes. `are_named` is true if the user chose their names."""
+    from streamlog.connectors import Worker
+    from streamlog.connectors.settings import endpoints
+
+    with _without_secrets():
+        for _, source, target, _ in steps:
+            endpoints.check(source, target)
+    writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
+    with (
+        _printing_warnings(terminal),
+        connected(arguments, arguments.kafka_config, create=writes_topics) as cluster,
+        Interrupts() as interrupts,
+        Worker(cluster) as worker,
+    ):
+        if not are_named:
+            steps = [
+                step._replace(name=endpoints.name_in(cluster, str(step.source), step.target))
+                for step in steps
+            ]
+        retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}
+        with _without_secrets():
+            ends = [
+                endpoints.add(worker, name, source, target, {**retry_options, **options})
+                for name, source, target, options in steps
+            ]
+        if arguments.follow:
+            terminal.note("streamlog: waiting for new data; press Ctrl-C to stop")
+        else:
+            worker.end()
+        try:
+            _wait(worker, interrupts, terminal)
+            if interrupts.requested is not None:
+                terminal.note(
+                    "streamlog: stopping after the current batch; press Ctrl-C again to stop immediately"
+                )
+            worker.close()
+        except (KeyboardInterrupt, Terminated):  # a second signal
+            worker.leave()
+            raise
+        _print_summary(worker, steps, terminal)
+        for path in sorted({path for end in ends for path in getattr(end, "unfinished", ())}):
+            terminal.note(f"streamlog: the end of {path} was left for the next run: {UNFINISHED}")
+        worker.check()
+        return interrupts.exit_code
+
+
+def _wait(worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
+    done = 0
+    reported: set[str] = set()
+    with terminal.progress("copying", None, "records") as progress:
+        while interrupts.requested is None and not worker.wait(SLICE_SECONDS):
+            copied = worker.copied
+            progress.advance(copied - done)
+            done = copied
+            for name, failure in worker.failures.items():
+                if name not in reported:  # warn now, because the other connectors may run for a long time
+                    terminal.warn(
+                        f"streamlog: {failure}. Run `streamlog connect restart {name}` to restart it"
+                    )
+                    reported.add(name)
+
+
+def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> None:
+    from streamlog.connectors.settings.endpoints import shown
+
+    ends = {name: (shown(source), shown(target)) for name, source, target, _ in steps}
+    if terminal.json:
+        terminal.document(
+            [
+                {"from": ends[status.name][0], "to": ends[status.name][1], **msgspec.structs.asdict(status)}
+                for status in worker.status()
+            ]
+        )
+        return
+    for status in worker.status():
+        refused = f", {plural(status.refused, 'record')} rejected" if status.refused else ""
+        source, target = ends[status.name]
+        if not terminal.quiet:
+            terminal.line(f"copied {plural(status.records, 'record')} from {source} to {target}{refused}")
+
+
+@contextmanager
+def _without_secrets() -> Iterator[None]:
+    """Turn a ConfigError into a UsageError, removing passwords from its message."""
+    from streamlog.connectors.running.redacting import without_passwords
+
+    try:
+        yield
+    except ConfigError as error:
+        raise UsageError(without_passwords(str(error))) from None
+
+
+@contextmanager
+def _printing_warnings(terminal: Terminal) -> Iterator[None]:
+    """Print the connectors' warnings, but not their errors, which the command reports itself."""
+    import logging
+
+    class Notes(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            if record.levelno < logging.ERROR:
+                terminal.note(f"streamlog: {record.getMessage()}")
+
+    logger, notes = logging.getLogger("streamlog.connectors"), Notes(logging.WARNING)
+    before, logger.propagate = logger.propagate, False
+    logger.addHandler(notes)
+    try:
+        yield
+    finally:
+        logger.removeHandler(notes)
+        logger.propagate = before
+
+
+# -- building the steps ------------------------------------------------------------------------------------
+
+
+def _steps(arguments: argparse.Namespace) -> list[Step]:
+    """Describe one connector (a `Step`) for each pair of adjacent endpoints."""
+    from streamlog.connectors.settings import endpoints
+
+    given = arguments.endpoints
+    if len(given) < 2:
+        suggestion = closest(given[0], CONNECT)
+        hint = f"; did you mean `streamlog connect {suggestion}`?" if suggestion else ""
+        raise UsageError(
+            f"missing destination after {given[0]!r}: expected `streamlog connect FROM TO`, such as "
+            f"`streamlog connect 'logs/*.log' lines`{hint}"
+        )
+    steps: list[Step] = []
+    for source, target in pairwise(given):
+        options: dict[str, Any] = {}
+        if endpoints.topic_of(source) is None and "://" not in source:
+            _check_files(source)
+            options = {"first_line": arguments.first_line, "complete": arguments.complete}
+            if arguments.format is not None:
+                options["format"] = arguments.format
+        if arguments.dead_letters is not None:
+            options["errors_deadletterqueue_topic_name"] = arguments.dead_letters
+        if endpoints.takes(target, "auto_evolve"):
+            # This is convenient for ad hoc copies. To choose otherwise, use a configuration file.
+            options["auto_evolve"] = True
+        steps.append(endpoints.Step(endpoints.name_for(source, target), source, target, options))
+    return steps
+
+
+def _check_files(source: str) -> None:
+    from glob import glob, has_magic
+
+    path = os.path.expanduser(source)
+    if not os.path.exists(path) and not (has_magic(path) and glob(path, recursive=True)):
+        raise CommandError(f"no such file: {source}")

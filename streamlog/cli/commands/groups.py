@@ -1,0 +1,263 @@
+"""`streamlog groups list|describe|reset-offsets|delete`."""
+
+from __future__ import annotations
+
+import argparse
+from functools import partial
+from typing import Any
+
+from streamlog.cli.arguments import Commands, add_command, add_family, add_partition, add_sync
+from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.opening import reading, topic_of, writing
+from streamlog.cli.records.offsets import Start, parse_start
+from streamlog.cli.terminal import Terminal, show
+from streamlog.errors.wording import closest, plural
+from streamlog.record import TopicPartition
+
+TO_HELP = "earliest, latest, an OFFSET, @MS (ms since the epoch), or a time such as 2024-05-01T12:00:00"
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `groups` and its subcommands."""
+    groups = add_family(commands, "groups", "list, describe, reset and delete consumer groups")
+    add_command(groups, "list", run_list, "list the consumer groups")
+
+    describe = add_command(
+        groups,
+        "describe",
+        run_describe,
+        "show committed offsets, lag and members of groups",
+        "For a partition without a committed offset, lag is counted from the log start offset, which is where\n"
+        "a consumer starts unless auto_offset_reset is set otherwise. This matches `group.lag()` in Python.",
+    )
+    describe.add_argument("groups", metavar="GROUP", nargs="*", help="the groups to describe (default: all)")
+
+    reset = add_command(
+        groups,
+        "reset-offsets",
+        run_reset,
+        "reset the committed offsets of a group",
+        "The group must have no active members. New offsets are clamped to each partition's offset range.\n\n"
+        "Example:\n  streamlog groups reset-offsets billing --to earliest --dry-run",
+    )
+    reset.add_argument("group", metavar="GROUP")
+    where = reset.add_mutually_exclusive_group(required=True)
+    where.add_argument("--to", type=partial(parse_start, allowed=TO_HELP), metavar="WHERE", help=TO_HELP)
+    where.add_argument(
+        "--shift-by", type=_shift, metavar="N", help="move the offsets forward by N, or back if N is negative"
+    )
+    reset.add_argument(
+        "--topic",
+        action="append",
+        metavar="TOPIC",
+        help="reset only this topic (may be repeated; required for a new group)",
+    )
+    add_partition(reset)
+    reset.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="show the new offsets without committing them; works while another process owns the directory",
+    )
+    add_sync(reset)
+
+    delete = add_command(groups, "delete", run_delete, "delete consumer groups and their committed offsets")
+    delete.add_argument("groups", metavar="GROUP", nargs="+")
+    add_sync(delete)
+
+
+def _shift(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"invalid value {text!r}: expected an integer") from None
+
+
+def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with reading(arguments) as cluster:
+        found = []
+        for name in cluster.groups:
+            group = _group_with_all_partitions(cluster, name)
+            found.append(
+                {
+                    "group": name,
+                    "state": group.state,
+                    "members": len(group.members()),
+                    "topics": sorted({tp.topic for tp in group.offsets()} | set(group.topics)),
+                    "lag": _total(group.lag()),
+                }
+            )
+    if terminal.json:
+        terminal.document(found)
+    elif not found:
+        terminal.note(
+            f"{arguments.dir} has no consumer groups yet; create one with `streamlog consume TOPIC --group NAME`"
+        )
+    else:
+        terminal.table(
+            ("group", "state", "members", "topics", "lag"), [list(group.values()) for group in found]
+        )
+    return 0
+
+
+def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with reading(arguments) as cluster:
+        names = [_require_group(cluster, name, arguments.dir) for name in arguments.groups] or cluster.groups
+        found = [_description(cluster, name) for name in names]
+    if terminal.json:
+        terminal.document(found)
+        return 0
+    if not found:
+        terminal.note(
+            f"{arguments.dir} has no consumer groups yet; create one with `streamlog consume TOPIC --group NAME`"
+        )
+    for number, group in enumerate(found):
+        if number:
+            terminal.line()
+        members = len(group["members"])
+        terminal.line(
+            f"{group['group']}: {group['state']}, {plural(members, 'member') if members else 'no members'}, lag "
+            f"{show(group['lag'])}"
+        )
+        terminal.table(
+            ("topic", "partition", "committed", "end", "lag", "member"),
+            [
+                (p["topic"], str(p["partition"]), p["committed"], p["end"], p["lag"], p["member"])
+                for p in group["partitions"]
+            ],
+        )
+    return 0
+
+
+def _require_group(cluster: Any, name: str, directory: str) -> str:
+    names = cluster.groups
+    if name in names:
+        return name
+    suggestion = closest(name, names)
+    hint = (
+        f"did you mean {suggestion!r}?"
+        if suggestion
+        else f"available groups: {', '.join(names[:8])}"
+        if names
+        else "the directory has no groups yet"
+    )
+    raise CommandError(f"no consumer group {name!r} in {directory}; {hint}")
+
+
+def _description(cluster: Any, name: str) -> dict[str, Any]:
+    group = _group_with_all_partitions(cluster, name)
+    members = group.members()
+    owners = {tp: member.member_id for member in members for tp in member.assignment}
+    offsets, lags = group.offsets(), group.lag()
+    partitions = []
+    for tp in sorted(lags.keys() | offsets.keys()):
+        is_deleted = tp.topic not in cluster.topics
+        partitions.append(
+            {
+                "topic": tp.topic,
+                "partition": tp.partition,
+                "committed": offsets.get(tp),
+                "end": None if is_deleted else cluster.topic(tp.topic)[tp.partition].high_watermark,
+                "lag": lags.get(tp),
+                "member": owners.get(tp),
+            }
+        )
+    return {
+        "group": name,
+        "state": group.state,
+        "lag": _total(lags),
+        "members": [
+            {"member": m.member_id, "partitions": [list(tp) for tp in m.assignment]} for m in members
+        ],
+        "partitions": partitions,
+    }
+
+
+def _group_with_all_partitions(cluster: Any, name: str) -> Any:
+    """Return the group with all partitions of its topics, including those without a committed offset."""
+    group = cluster.consumer_group(name)
+    topics = {tp.topic for tp in group.offsets()} | set(group.topics)
+    return cluster.consumer_group(name, sorted(topics)) if topics else group
+
+
+def _total(lags: dict[TopicPartition, int]) -> int | None:
+    """Return the total lag, or None if the group's topics are unknown."""
+    return sum(lags.values()) if lags else None
+
+
+def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    opening = reading if arguments.dry_run else writing
+    with opening(arguments) as cluster:
+        known = arguments.group in cluster.groups
+        if not known and not arguments.topic:
+            _require_group(cluster, arguments.group, arguments.dir)
+        topics = [topic_of(cluster, name, arguments.dir).name for name in arguments.topic or ()] or None
+        group = cluster.consumer_group(arguments.group)
+        before = group.offsets()
+        to = _target(arguments.to, arguments.shift_by)
+        target: dict[TopicPartition, int] = group.reset_offsets(to, topics=topics, dry_run=True)
+        if arguments.partition:
+            target = _select_partitions(target, set(arguments.partition))
+        members = len(group.members())
+        if not arguments.dry_run:
+            group.reset_offsets(target)
+        elif members:
+            terminal.note(
+                f"streamlog: group {arguments.group!r} has {plural(members, 'active member')}; offsets can "
+                "only be reset while the group is empty"
+            )
+        lag = {
+            tp: cluster.topic(tp.topic)[tp.partition].high_watermark - offset for tp, offset in target.items()
+        }
+    rows = [
+        {
+            "topic": tp.topic,
+            "partition": tp.partition,
+            "before": before.get(tp),
+            "committed": offset,
+            "lag": lag[tp],
+        }
+        for tp, offset in sorted(target.items())
+    ]
+    if terminal.json:
+        terminal.document({"group": arguments.group, "dry_run": arguments.dry_run, "partitions": rows})
+        return 0
+    title = (
+        f"{arguments.group}: offsets that would be committed (--dry-run, nothing changed)"
+        if arguments.dry_run
+        else f"{arguments.group}: committed new offsets"
+    )
+    terminal.table(
+        ("topic", "partition", "old offset", "new offset", "lag"),
+        [(r["topic"], str(r["partition"]), r["before"], r["committed"], r["lag"]) for r in rows],
+        title,
+    )
+    return 0
+
+
+def _select_partitions(target: dict[TopicPartition, int], numbers: set[int]) -> dict[TopicPartition, int]:
+    chosen = {tp: offset for tp, offset in target.items() if tp.partition in numbers}
+    missing = numbers - {tp.partition for tp in chosen}
+    if missing:
+        available = ", ".join(f"{tp.topic}-{tp.partition}" for tp in target) or "none"
+        raise CommandError(f"--partition {min(missing)} is not among the group's partitions: {available}")
+    return chosen
+
+
+def _target(to: Start | None, shift_by: int | None) -> str | int:
+    if to is None:
+        return f"shift:{shift_by}"
+    if to.kind == "last":
+        raise UsageError(f"invalid --to -{to.number}; did you mean --shift-by -{to.number}?")
+    return to.reset
+
+
+def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments) as cluster:
+        names = [_require_group(cluster, name, arguments.dir) for name in arguments.groups]
+        for name in names:
+            cluster.consumer_group(name).delete()
+            if not terminal.json and not terminal.quiet:
+                terminal.line(f"deleted group {name}")
+    if terminal.json:
+        terminal.document([{"group": name, "deleted": True} for name in names])
+    return 0

@@ -1,0 +1,204 @@
+"""`streamlog mirror`: copy topics between directories and Kafka clusters, each record exactly once."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Final
+
+from streamlog.backends.connecting import DIRECTORY
+from streamlog.backends.remote import KAFKA
+from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync
+from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
+from streamlog.cli.opening import connection_options, made, require_directory
+from streamlog.cli.terminal import Terminal
+from streamlog.errors import ProducerFencedError
+from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.mirror.mirror_run import Mirror, MirrorReport
+    from streamlog.record import TopicPartition
+
+DESCRIPTION: Final = """\
+SOURCE and TARGET are each a directory or kafka://host:port. Records keep their keys, values,
+headers, timestamps and partitions. Topics are created with the same partition count and options,
+and later changes to those are mirrored too. Committed offsets are copied, so consumer groups resume
+on the target where they left off.
+
+Examples:
+  streamlog mirror ./streamlog-data kafka://localhost:9092 --dry-run    show what would be copied
+  streamlog mirror ./streamlog-data kafka://localhost:9092              copy everything and exit
+  streamlog mirror kafka://broker:9092 ./copy --topics orders 'log-*' --follow
+
+If the command is stopped or killed, run it again to resume; no record is lost or duplicated.
+Only one mirror can run for the same source and target: starting a new one stops the old one."""
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `mirror`."""
+    parser = add_command(
+        commands, "mirror", run, "copy topics between directories and Kafka clusters", DESCRIPTION
+    )
+    parser.add_argument(
+        "source", metavar="SOURCE", help="a directory, which may be in use, or kafka://host:port"
+    )
+    parser.add_argument(
+        "target", metavar="TARGET", help="a directory (created if it does not exist) or kafka://host:port"
+    )
+    parser.add_argument(
+        "--topics",
+        nargs="+",
+        metavar="NAME",
+        help="copy only these topics; `*` is a wildcard (default: all topics except those starting with __)",
+    )
+    parser.add_argument(
+        "--groups",
+        nargs="+",
+        metavar="NAME",
+        help="copy committed offsets only for these groups; `*` is a wildcard",
+    )
+    parser.add_argument("--no-groups", action="store_true", help="do not copy committed offsets")
+    parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
+    parser.add_argument("--dry-run", action="store_true", help="show what would be copied without copying it")
+    for side in ("source", "target"):
+        parser.add_argument(
+            f"--{side}-config",
+            metavar="FILE",
+            help=f"a file of Kafka connection options for the {side}, one per line, such as security.protocol=SASL_SSL",
+        )
+    add_sync(parser)
+
+
+def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    """Copy records until the end or a signal, then copy the committed offsets."""
+    from streamlog.connectors.mirror.mirror_run import Mirror, open_source, open_target
+
+    _check(arguments)
+    source_options = connection_options(arguments.source, arguments.source_config, "--source-config")
+    target_options = connection_options(arguments.target, arguments.target_config, "--target-config")
+    if not arguments.target.startswith(KAFKA) and not arguments.dry_run:
+        target_options["sync"] = arguments.sync
+    groups = [] if arguments.no_groups else arguments.groups
+    with (
+        open_source(arguments.source, **source_options) as source,
+        _opened_target(
+            arguments, lambda: open_target(arguments.target, dry_run=arguments.dry_run, **target_options)
+        ) as target,
+        Interrupts() as interrupts,
+        Mirror(source, target, arguments.topics, groups=groups, follow=arguments.follow) as mirror,
+    ):
+        if arguments.dry_run:
+            mirror.check()
+            report = mirror.report()
+        else:
+            report = _copy(mirror, arguments, interrupts, terminal)
+        _print_report(report, arguments, terminal)
+        mirror.refusals.check()
+        return interrupts.exit_code
+
+
+def _opened_target(
+    arguments: argparse.Namespace, open_it: Callable[[], Cluster]
+) -> AbstractContextManager[Cluster]:
+    if arguments.dry_run or arguments.target.startswith(KAFKA):
+        return open_it()
+    return made(arguments.target.removeprefix(DIRECTORY), open_it)
+
+
+def _check(arguments: argparse.Namespace) -> None:
+    if arguments.dir != DIRECTORY_DEFAULT:
+        raise UsageError("mirror does not accept --dir; use `streamlog mirror SOURCE TARGET`")
+    if arguments.no_groups and arguments.groups:
+        raise UsageError("--groups cannot be used with --no-groups")
+    if arguments.dry_run and arguments.follow:
+        raise UsageError("--dry-run cannot be used with --follow")
+    if not arguments.source.startswith(KAFKA):
+        require_directory(arguments.source, argument_name="SOURCE")
+    if arguments.target.startswith(":memory:"):
+        raise CommandError(
+            "cannot mirror to ':memory:', which is discarded when the command exits; specify a directory"
+        )
+
+
+def _copy(
+    mirror: Mirror, arguments: argparse.Namespace, interrupts: Interrupts, terminal: Terminal
+) -> MirrorReport:
+    groups: dict[str, dict[TopicPartition, int]] = {}
+    total = None if arguments.follow else sum(topic.offsets for topic in mirror.topics.values())
+    mirror.begin()
+    if arguments.follow:
+        terminal.note(f"streamlog: following {arguments.source}; press Ctrl-C to stop")
+    with terminal.progress("copying", total, "records") as progress:
+        try:
+            while interrupts.requested is None and not mirror.at_end:
+                progress.advance(mirror.step(SLICE_SECONDS))
+                if arguments.follow:
+                    _add(groups, mirror.look_around())
+        except ProducerFencedError as error:
+            raise CommandError(
+                f"another mirror from {arguments.source} to {arguments.target} has started and taken over"
+            ) from error
+    _add(groups, mirror.copy_offsets())
+    return mirror.report(groups)
+
+
+def _add(groups: dict[str, dict[TopicPartition, int]], moved: dict[str, dict[TopicPartition, int]]) -> None:
+    for name, offsets in moved.items():
+        groups.setdefault(name, {}).update(offsets)
+
+
+def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal: Terminal) -> None:
+    for tp, count in report.deleted.items():
+        terminal.warn(
+            f"streamlog: {tp}: skipped {plural(count, 'offset')} that the source had already deleted"
+        )
+    if terminal.json:
+        terminal.document(
+            {
+                "source": arguments.source,
+                "target": arguments.target,
+                "dry_run": arguments.dry_run,
+                "records": report.records,
+                "topics": [
+                    {
+                        "name": topic.name,
+                        "partitions": topic.partitions,
+                        "new": topic.is_new,
+                        "partitions_added": topic.lacking,
+                        "offsets": topic.offsets,
+                        "options_left_out": topic.left_out,
+                    }
+                    for topic in report.topics
+                ],
+                "deleted": _listed(report.deleted.items()),
+                "groups": {name: _listed(offsets.items()) for name, offsets in report.groups.items()},
+            }
+        )
+        return
+    if terminal.quiet:
+        return
+    for topic in report.topics:
+        if topic.left_out:
+            terminal.note(
+                f"streamlog: {topic.name} is copied without {', '.join(topic.left_out)} (not applicable to the target)"
+            )
+        if topic.lacking:
+            terminal.note(
+                f"streamlog: {topic.name} grows by {plural(topic.lacking, 'partition')} in the target"
+            )
+    if arguments.dry_run:
+        rows = [(topic.name, topic.partitions, topic.is_new, topic.offsets) for topic in report.topics]
+        terminal.table(("topic", "partitions", "new", "offsets to copy"), rows)
+        return
+    moved = f" and the offsets of {plural(len(report.groups), 'group')}" if report.groups else ""
+    terminal.line(
+        f"copied {plural(report.records, 'record')} from {plural(len(report.topics), 'topic')}{moved} to "
+        f"{arguments.target}"
+    )
+
+
+def _listed(offsets: Iterable[tuple[TopicPartition, int]]) -> list[dict[str, object]]:
+    return [{"topic": tp.topic, "partition": tp.partition, "offset": offset} for tp, offset in offsets]

@@ -1,0 +1,284 @@
+"""One run of `produce`, which reads the input and writes it in groups of records.
+
+Each group is sent as one request. It is stored completely or not at all, and the next group is sent only
+when the result is known. No record is therefore stored after one that failed, and the error message can name
+the last stored line. The exception is a cluster with several brokers, where each partition has its own
+request. Lines after the first failure may then be stored, and the message reports how many.
+"""
+
+from __future__ import annotations
+
+import argparse
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate
+from typing import Any, Final
+
+from streamlog.cli.failures import CommandError
+from streamlog.cli.interrupts import Interrupts
+from streamlog.cli.opening import RECORD_BYTES_MAX
+from streamlog.cli.records.input_lines import Source, split_lines
+from streamlog.cli.records.record_maker import RecordMaker
+from streamlog.cli.terminal import Terminal, duration, size, when
+from streamlog.client.cluster.topic import Topic
+from streamlog.client.producing.outgoing import headers_bytes
+from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError
+from streamlog.errors.wording import plural
+from streamlog.files import line_ending_warning
+from streamlog.files.documents import Documents, Entries
+from streamlog.files.json_records import BadLine
+from streamlog.record import Record
+from streamlog.runtime.clock import SystemClock
+
+GROUP_RECORDS_MAX: Final = 4096
+GROUP_BYTES_MAX: Final = 1 << 20
+GROUP_SHARE: Final = 6
+"""A group is limited to max.message.bytes / GROUP_SHARE, so it fits in one batch even with its keys."""
+RECORD_OVERHEAD_BYTES: Final = 16
+LINGER_MS: Final = 60_000
+"""Long enough that the producer's thread does not send part of a group before it is flushed."""
+
+
+class Production:
+    """One run of `produce`, which writes the input sources to a topic."""
+
+    def __init__(
+        self,
+        cluster: Any,
+        topic: Topic,
+        arguments: argparse.Namespace,
+        maker: RecordMaker,
+        interrupts: Interrupts,
+        terminal: Terminal,
+    ) -> None:
+        self._cluster = cluster
+        self._topic = topic.name
+        self._arguments = arguments
+        self._maker = maker
+        self._interrupts = interrupts
+        self._terminal = terminal
+        self._clock = SystemClock()
+        self._started_ms = self._clock.monotonic_ms()
+        self._group_bytes_max = min(GROUP_BYTES_MAX, int(topic.config["max.message.bytes"]) // GROUP_SHARE)
+        self._retention_ms = _retention_ms(topic)
+        self._last = ""
+        """The location of the last stored line, for error messages."""
+        self.records = 0
+        self.bytes = 0
+
+    def run(self, sources: list[Source], advance: Callable[[int], object]) -> None:
+        """Produce the sources in order. On failure, raise a CommandError that names the line."""
+        options = {
+            "compression": self._arguments.compression,
+            "max_request_size": RECORD_BYTES_MAX,
+            "batch_size": RECORD_BYTES_MAX,
+            "linger_ms": LINGER_MS,
+        }
+        with self._cluster.producer(**options) as producer:
+            for source in sources:
+                if self._arguments.key_file:
+                    self._maker.key = source.title.encode("utf-8", "surrogateescape")
+                for entries in self._read(source, advance):
+                    for group in self._groups(entries):
+                        self._write(producer, source, group)
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def _read(self, source: Source, advance: Callable[[int], object]) -> Iterator[Entries]:
+        chunks = source.chunks(self._interrupts, advance)
+        try:
+            yield from self._whole_file(chunks) if self._arguments.whole_file else self._lines(source, chunks)
+        except CommandError as error:
+            raise CommandError(f"{error}. {self._describe_written()}") from error
+
+    def _whole_file(self, chunks: Iterator[bytes]) -> Iterator[Entries]:
+        content = b"".join(chunks)
+        if self._interrupts.requested is None:
+            self.bytes += len(content)
+            yield Entries([None], [content], is_unterminated=True)
+
+    def _lines(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+        documents = Documents() if self._maker.is_json else None
+        number = 1
+        for lines, is_unterminated in split_lines(chunks, self._interrupts):
+            entries = Entries(range(number, number + len(lines)), lines, is_unterminated)
+            if number == 1:
+                self._report_line_endings(source, lines[0], is_unterminated)
+            number += len(lines)
+            self.bytes += sum(map(len, lines)) + len(lines) - is_unterminated
+            yield self._maker.without_blank_lines(entries) if documents is None else documents.take(entries)
+        if documents is not None and self._interrupts.requested is None:
+            yield documents.end()
+
+    def _groups(self, entries: Entries) -> Iterator[Entries]:
+        """Split the entries into groups. An entry that exceeds the size limit gets its own group."""
+        locations, texts, is_unterminated = entries
+        added_bytes = RECORD_OVERHEAD_BYTES + len(self._maker.key or b"") + headers_bytes(self._maker.headers)
+        ends = [0, *accumulate([len(text) + added_bytes for text in texts])]
+        start = 0
+        while start < len(texts):
+            fitting = bisect_right(ends, ends[start] + self._group_bytes_max) - 1
+            end = min(max(fitting, start + 1), start + GROUP_RECORDS_MAX)
+            yield Entries(locations[start:end], texts[start:end], is_unterminated)
+            start = end
+
+    # -- writing ---------------------------------------------------------------------------------------------
+
+    def _write(self, producer: Any, source: Source, group: Entries) -> None:
+        """Send a group and wait until it is stored. On failure, raise a CommandError that names the line."""
+        records, bad_line = self._make_records(group)
+        self._warn_of_retention(source, group, records)
+        sent, send_error = self._send(producer, records)
+        stored, failure, stored_after = _outcome(producer, sent)
+        self.records += stored
+        if stored:
+            self._last = _describe_location(source, group.places[stored - 1])
+        error = failure or send_error or bad_line
+        if error is None:
+            return
+        message = self._describe_size_error(error) if isinstance(error, RecordTooLargeError) else str(error)
+        location = _describe_location(source, group.places[stored])
+        message = f"{location}: {message}. {self._describe_written(stored_after)}"
+        if isinstance(error, StorageError) and self._last:
+            message += f". The last stored record is {self._last}; free up space, then resume after it"
+        raise CommandError(message) from error
+
+    def _make_records(self, group: Entries) -> tuple[list[Any], BadLine | None]:
+        """Return the group's records (or key-value pairs) up to the first invalid line, and its error."""
+        maker = self._maker
+        records: list[Any] = []
+        try:
+            if maker.makes_pairs and not group.is_unterminated:
+                for text in group.texts:
+                    records.append(maker.pair(text))
+            else:
+                for text in group.texts:
+                    records.append(maker.record(text, group.is_unterminated))
+        except BadLine as bad_line:
+            return records, bad_line
+        return records, None
+
+    def _send(self, producer: Any, records: list[Any]) -> tuple[Sequence[Any], StreamlogError | None]:
+        """Send records until `send` raises, and return the futures and that error."""
+        if records and isinstance(records[0], tuple):
+            return producer.send_many(self._topic, records), None
+        sent: list[Any] = []
+        for record in records:
+            try:
+                future = producer.send(
+                    self._topic,
+                    record.value,
+                    record.key,
+                    headers=record.headers or None,
+                    partition=None if record.partition < 0 else record.partition,
+                    timestamp=None if record.timestamp < 0 else record.timestamp,
+                )
+            except StreamlogError as send_error:
+                return sent, send_error
+            sent.append(future)
+        return sent, None
+
+    # -- reporting -------------------------------------------------------------------------------------------
+
+    def _report_line_endings(self, source: Source, line: bytes, is_only: bool) -> None:
+        """Warn about line endings that will remain in the records or are not treated as line breaks."""
+        if self._arguments.raw or self._arguments.key_file:
+            return
+        message = line_ending_warning(line, is_only)
+        if message is not None and (is_only or not self._maker.is_json):
+            self._terminal.note(f"streamlog: {source.title} {message}")
+
+    def _warn_of_retention(self, source: Source, group: Entries, records: list[Any]) -> None:
+        """Warn about the first record that is older than the topic's retention time, before writing it."""
+        if self._retention_ms is None or not self._maker.is_json:
+            return  # only JSON input has timestamps
+        oldest_ms = self._clock.wall_ms() - self._retention_ms
+        for location, record in zip(group.places, records, strict=False):
+            if 0 <= record.timestamp < oldest_ms:
+                command = f"`streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}`"
+                self._terminal.warn(
+                    f"streamlog: {_describe_location(source, location)} has timestamp {when(record.timestamp)}, which "
+                    f"is past the retention period of topic {self._topic!r} "
+                    f"(retention.ms={self._retention_ms}), so it will be deleted; run {command} to keep "
+                    "all records"
+                )
+                self._retention_ms = None
+                return
+
+    def _describe_written(self, stored_after: int = 0) -> str:
+        if not self.records and not stored_after:
+            return "Nothing was written"
+        after = f"{plural(stored_after, 'record')} (to other partitions)" if stored_after else "none"
+        return f"Wrote {plural(self.records, 'record')} before this point and {after} after it"
+
+    def _describe_size_error(self, error: RecordTooLargeError) -> str:
+        """Explain a size error. Suggest the next power of two as the limit, since longer lines may follow."""
+        given, name = self._arguments, self._topic
+        option = f"--config max.message.bytes={1 << error.size_bytes.bit_length()}"
+        is_new_topic = given.create and not self.records
+        remedy = (
+            f"--create {option}"
+            if is_new_topic
+            else f"`streamlog topics alter {name} {option} --dir {given.dir}`"
+        )
+        return (
+            f"the record is {error.size_bytes:,} bytes, but topic {name!r} has "
+            f"max.message.bytes={error.allowed_bytes}; use {remedy} to raise the limit"
+        )
+
+    def report(self) -> None:
+        """Print the summary."""
+        elapsed_ms = max(1, self._clock.monotonic_ms() - self._started_ms)
+        terminal, keyless = self._terminal, self._maker.keyless
+        if terminal.json:
+            terminal.document(
+                {
+                    "topic": self._topic,
+                    "records": self.records,
+                    "bytes": self.bytes,
+                    "elapsed_ms": elapsed_ms,
+                    "keyless": keyless,
+                }
+            )
+        elif not terminal.quiet:
+            rate = self.records * 1000 / elapsed_ms
+            terminal.line(
+                f"{plural(self.records, 'record')} ({size(self.bytes)}) written to {self._topic} in "
+                f"{duration(elapsed_ms)}, {rate:,.0f}/s"
+            )
+        if keyless:
+            terminal.warn(
+                f"streamlog: {plural(keyless, 'line')} did not match --key-regex; such lines have no key "
+                "and are spread across the partitions"
+            )
+        if self._maker.record_like_count:
+            terminal.warn(
+                f'streamlog: {plural(self._maker.record_like_count, "document")} with "key" and "value" also had other '
+                "fields; such documents are stored whole as the record's value. "
+                f"The fields of a record are {', '.join(Record.__struct_fields__)}"
+            )
+
+
+def _outcome(producer: Any, sent: Sequence[Any]) -> tuple[int, BaseException | None, int]:
+    """Flush, and return (records stored before the first failure, its error, records stored after it)."""
+    try:
+        producer.flush()
+    except StreamlogError as error:
+        failures = [future.exception() if future.done() else error for future in sent]
+        first = next((index for index, failure in enumerate(failures) if failure is not None), None)
+        if first is None:
+            raise
+        return first, failures[first], failures[first:].count(None)
+    return len(sent), None, 0
+
+
+def _describe_location(source: Source, location: object) -> str:
+    return source.title if location is None else f"line {location} of {source.title}"
+
+
+def _retention_ms(topic: Topic) -> int | None:
+    """Return the topic's `retention.ms`, or None unless records expire based on their CreateTime."""
+    config = topic.config
+    retention_ms = int(config["retention.ms"])
+    ages = "delete" in config["cleanup.policy"] and config["message.timestamp.type"] == "CreateTime"
+    return retention_ms if ages and retention_ms >= 0 else None

@@ -1,0 +1,133 @@
+"""`streamlog serve`: serve a directory to Kafka clients over the Kafka protocol."""
+
+from __future__ import annotations
+
+import argparse
+
+from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
+from streamlog.cli.failures import Terminated, UsageError
+from streamlog.cli.opening import writing
+from streamlog.cli.terminal import Terminal
+from streamlog.config.cluster_config import ClusterConfig
+from streamlog.errors.wording import plural
+from streamlog.runtime import ThreadedRuntime
+
+PORT_DEFAULT = 9092
+DESCRIPTION = """\
+Prints a bootstrap address that any Kafka client can use, such as confluent-kafka, aiokafka,
+kafka-python, kafkajs, the Java client or kcat. The first broker listens on PORT, and any others on
+the following ports. Press Ctrl-C to stop; all acknowledged records are stored.
+
+This process owns the directory while it runs. Other programs can read the directory with mode="r",
+and can write through the bootstrap address."""
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `serve`."""
+    parser = add_command(commands, "serve", run, "run a Kafka-protocol server", DESCRIPTION)
+    parser.add_argument(
+        "directory", nargs="?", metavar="DIR", help="the data directory to serve (same as --dir)"
+    )
+    parser.add_argument(
+        "--host",
+        metavar="HOST",
+        default="127.0.0.1",
+        help="the address to listen on (default 127.0.0.1, reachable only from this machine)",
+    )
+    parser.add_argument(
+        "--port",
+        metavar="PORT",
+        type=whole(0),
+        default=PORT_DEFAULT,
+        help=f"the port to listen on, or 0 for any free port (default {PORT_DEFAULT})",
+    )
+    parser.add_argument(
+        "--no-auto-create",
+        action="store_true",
+        help="do not create topics automatically on first use; return an error instead",
+    )
+    parser.add_argument(
+        "--brokers",
+        type=whole(1),
+        metavar="N",
+        help="number of brokers in a new directory (default 1)",
+    )
+    add_config(parser, "a cluster option, such as num.partitions=4 (may be repeated)", "cluster_config")
+    add_sync(parser)
+    parser.add_argument(
+        "--advertised-host",
+        metavar="HOST",
+        default="",
+        help="the host name or address that clients connect to, if it differs from --host (for example in "
+        "a container, or to match a certificate)",
+    )
+    security = parser.add_argument_group("authentication, authorization and TLS")
+    security.add_argument(
+        "--users",
+        metavar="FILE",
+        help="a file of name:password lines; clients must authenticate with SASL (PLAIN or SCRAM)",
+    )
+    security.add_argument(
+        "--super-user",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="a user who is exempt from ACLs (may be repeated)",
+    )
+    security.add_argument(
+        "--certificate", metavar="FILE", help="the server certificate in PEM format; enables TLS"
+    )
+    security.add_argument(
+        "--key", metavar="FILE", help="the private key, if it is not in the certificate file"
+    )
+    security.add_argument(
+        "--client-ca",
+        metavar="FILE",
+        help="require client certificates signed by this certificate authority (mutual TLS)",
+    )
+    security.add_argument(
+        "--insecure",
+        action="store_true",
+        help="allow other machines to connect without authentication or with clear-text passwords",
+    )
+
+
+def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.wire.security.users import read_users  # only this command needs cryptography
+
+    if arguments.directory:
+        if arguments.dir != DIRECTORY_DEFAULT:
+            raise UsageError(
+                f"the directory was given twice, as {arguments.directory} and as --dir {arguments.dir}; "
+                "specify only one"
+            )
+        arguments.dir = arguments.directory
+    given = ClusterConfig.overrides(dict(arguments.cluster_config))
+    options = {
+        "advertised_host": arguments.advertised_host,
+        "auto_create_topics": not arguments.no_auto_create
+        and given.get("auto.create.topics.enable", "true") == "true",
+        "users": read_users(arguments.users) if arguments.users else {},
+        "super_users": arguments.super_user,
+        "certificate": arguments.certificate,
+        "key": arguments.key,
+        "client_ca": arguments.client_ca,
+        "insecure": arguments.insecure,
+    }
+    with (
+        writing(arguments, create=True) as cluster,
+        cluster.listen(arguments.host, arguments.port, **options) as listener,
+    ):
+        if terminal.json:
+            terminal.document({"directory": arguments.dir, "bootstrap_servers": listener.bootstrap_servers})
+        else:
+            brokers = plural(len(cluster.brokers), "broker")
+            terminal.line(
+                f"serving {arguments.dir} ({brokers}) at {listener.bootstrap_servers}; press Ctrl-C to stop"
+            )
+        terminal.flush()
+        try:
+            ThreadedRuntime().waiter().wait(None)
+        except (KeyboardInterrupt, Terminated):
+            pass  # the normal way to stop the server
+    return 0

@@ -1,0 +1,158 @@
+"""`streamlog sql`: query topics with SQL and print the result as a table, JSON or CSV."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import isfinite
+from pathlib import Path
+from typing import Any, Final, TextIO
+
+from streamlog.cli.arguments import Commands, add_command
+from streamlog.cli.commands.sql_output import write
+from streamlog.cli.opening import reading, writing
+from streamlog.cli.terminal import Terminal
+from streamlog.client.rows import Rows
+from streamlog.errors import StreamlogError
+
+COMPLETION_SOURCES_MAX: Final = 8
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `sql`."""
+    parser = add_command(
+        commands,
+        "sql",
+        run,
+        "query topics with SQL",
+        'Example:\n  streamlog sql "SELECT level, COUNT(*) FROM logs GROUP BY level"',
+    )
+    parser.add_argument(
+        "statement",
+        metavar="STATEMENT",
+        nargs="?",
+        help="SQL statements separated by semicolons, a .sql file, or - for stdin (default: stdin, or an "
+        "interactive prompt on a terminal)",
+    )
+    parser.add_argument(
+        "values", metavar="VALUE", nargs="*", help="a value for each ? placeholder in the statement"
+    )
+    parser.add_argument(
+        "--format",
+        choices=("table", "json", "csv"),
+        help="output format (default table; --json is short for --format json)",
+    )
+    parser.add_argument(
+        "--run",
+        dest="keeps_running",
+        action="store_true",
+        help="afterwards, run all persistent queries (CREATE ... AS SELECT and INSERT ... SELECT) until Ctrl-C",
+    )
+
+
+def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    format = arguments.format or ("json" if terminal.json else "table")
+    if arguments.keeps_running and arguments.statement is None:
+        return _keep_running(arguments, terminal)
+    if arguments.statement is None and sys.stdin.isatty():
+        return _prompt(arguments, format, terminal)
+    text = arguments.statement
+    if text in (None, "-"):
+        text = _read(sys.stdin)
+    elif text.endswith(".sql"):
+        with Path(text).open(encoding="utf-8") as file:
+            text = _read(file)
+    with _cluster_for(text, arguments) as cluster:
+        write(cluster.sql(text, *map(_value, arguments.values)), format, terminal)
+    return _keep_running(arguments, terminal) if arguments.keeps_running else 0
+
+
+def _keep_running(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments) as cluster:
+        names = [row.name for row in cluster.sql("SHOW QUERIES")]
+        if names:
+            terminal.note(f"running {', '.join(names)}; press Ctrl-C to stop")
+        cluster.sql.run()
+    return 0
+
+
+def _read(file: TextIO) -> str:
+    """Read at most one character more than the parser accepts, since the input may be endless."""
+    from streamlog.sql.lexer import TEXT_CHARS_MAX
+
+    return file.read(TEXT_CHARS_MAX + 1)
+
+
+def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> int:
+    from streamlog.cli.commands.sql_prompt import run_prompt, use_readline
+
+    def execute(text: str) -> Rows:
+        with _cluster_for(text, arguments) as cluster:
+            rows: Rows = cluster.sql(text)
+            if not rows.is_finite:  # a push query must be printed while the cluster is open
+                write(rows, format, terminal)
+                return Rows([], [])
+            return rows
+
+    def names(line: str) -> list[str]:
+        try:
+            with reading(arguments) as cluster:
+                return names_for(line, cluster)
+        except StreamlogError:
+            return []  # the directory does not exist yet
+
+    use_readline(names)
+    run_prompt(execute, lambda rows: write(rows, format, terminal), terminal)
+    return 0
+
+
+def names_for(line: str, cluster: Any) -> list[str]:
+    """Return the names for tab completion: topics, streams, tables and columns.
+
+    Columns come from the sources that the line mentions, or from the first few sources if it mentions none.
+    """
+    declared = [row.name for what in ("STREAMS", "TABLES") for row in cluster.sql(f"SHOW {what}")]
+    sources = list(dict.fromkeys([*declared, *(row.topic for row in cluster.sql("SHOW TOPICS"))]))
+    named = [name for name in sources if name.lower() in line.lower()]
+    columns = [
+        row.column
+        for name in named or sources[:COMPLETION_SOURCES_MAX]
+        for row in cluster.sql(f'DESCRIBE "{name}"')
+    ]
+    return list(dict.fromkeys([*sources, *columns]))
+
+
+@contextmanager
+def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
+    """Open the cluster in the mode that the statements need.
+
+    Statements that only read use read-only mode, which works while another process owns the directory. If
+    there are persistent queries and no owner, open the cluster for writing to update their tables first.
+    """
+    from streamlog.sql import syntax
+    from streamlog.sql.parsing.parser import parse
+
+    read_only = (syntax.Query, syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)
+    if not all(isinstance(statement, read_only) for statement in parse(text)):
+        with writing(arguments, create=True) as cluster:
+            yield cluster
+        return
+    with reading(arguments) as cluster:
+        if cluster.owner is not None or not cluster.sql.has_queries:
+            yield cluster
+            return
+    with writing(arguments) as cluster:
+        yield cluster
+
+
+def _value(text: str) -> str | int | float:
+    """Convert a parameter to a number if it looks like one. `nan` and `inf` remain strings."""
+    for kind in (int, float):
+        try:
+            if str(kind(text)) == text and isfinite(kind(text)):
+                return kind(text)
+        except ValueError:
+            pass
+    return text

@@ -1,0 +1,162 @@
+"""Print SQL results as a table, JSON or CSV.
+
+Columns are as wide as their content. If the terminal is too narrow, long values are wrapped. If that is not
+enough, each row is printed as a block of `column  value` lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import date, time, timedelta
+from textwrap import wrap
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.cli.terminal import Terminal, is_number, show
+from streamlog.client.rows import Rows
+from streamlog.errors.wording import plural, readable
+from streamlog.files.csv_cells import csv_row
+
+MIN_WIDTH: Final = 16
+"""The minimum width of a column whose values are wrapped."""
+_GAP: Final = 2
+_BORDERS: Final = 3
+"""The width that `rich` adds around each column."""
+
+
+def write(rows: Rows, format: str, terminal: Terminal) -> None:
+    """Print the rows to stdout. Rows of an unbounded result are printed as they arrive."""
+    if not rows.is_finite:
+        _write_streaming(rows, format, terminal)
+    elif not rows.columns and format == "table":
+        if rows.message:
+            terminal.note(rows.message)
+    elif format == "json":
+        terminal.document([row._asdict() for row in rows])
+    elif format == "csv":
+        for line in (rows.columns, *rows):
+            terminal.out.write(_csv(line))
+    else:
+        cells = [[cell(value) for value in row] for row in rows]
+        width = terminal.width
+        if width is None or sum(_widths(rows.columns, cells)) + _BORDERS * len(rows.columns) < width:
+            terminal.table(rows.columns, cells)
+        else:
+            for text in narrow(rows.columns, cells, width):
+                terminal.line(text)
+        if terminal.is_terminal:
+            terminal.note(plural(len(rows), "row"))
+
+
+def _write_streaming(rows: Rows, format: str, terminal: Terminal) -> None:
+    widths = [len(name) for name in rows.columns]
+
+    def aligned(texts: Iterable[str]) -> str:
+        """Align a row, widening the columns as needed."""
+        shown = list(texts)
+        widths[:] = map(max, widths, map(len, shown))
+        return "  ".join(text.ljust(width) for text, width in zip(shown, widths, strict=True)).rstrip()
+
+    if format == "csv":
+        terminal.out.write(_csv(rows.columns))
+    elif format == "table":
+        terminal.line(aligned(rows.columns))
+    terminal.flush()
+    for row in rows:
+        if format == "table":
+            terminal.line(aligned(show(cell(value)) for value in row))
+        elif format == "json":
+            terminal.out.write(msgspec.json.encode(row._asdict()) + b"\n")
+        else:
+            terminal.out.write(_csv(row))
+        terminal.flush()
+
+
+def _csv(values: Iterable[Any]) -> bytes:
+    return csv_row(map(_plain, values), "\n").encode("utf-8", "backslashreplace")
+
+
+def _plain(value: Any) -> Any:
+    """Convert a value to a JSON-compatible one, with dates and times in a form that spreadsheets read."""
+    if isinstance(value, bytes):
+        return value.decode("utf-8", "backslashreplace")
+    if isinstance(value, (date, time, timedelta)):
+        text = str(value)
+        return text.rstrip("0") if "." in text else text
+    return value if isinstance(value, (str, int, float, list, dict)) or value is None else _text(value)
+
+
+def cell(value: Any) -> str | None:
+    """Format a value for a table. Integers have no thousands separators because they may be IDs."""
+    if value is None or isinstance(value, (bool, int)):
+        return None if value is None else str(value).lower()
+    if isinstance(value, float):
+        return str(round(value, 6) if abs(value) >= 0.001 else value)
+    return readable(str(_text(_plain(value))).encode("utf-8", "backslashreplace"))
+
+
+def _text(value: Any) -> Any:
+    from streamlog.sql.functions.types import STRING, cast
+
+    return cast(value, STRING)
+
+
+# -- tables wider than the terminal ------------------------------------------------------------------------
+
+
+def narrow(columns: Sequence[str], cells: Sequence[Sequence[str | None]], width: int) -> list[str]:
+    """Return the lines of a table that fits in `width` characters."""
+    shown = [[show(one) for one in row] for row in cells]
+    widths = _widths(columns, cells)
+    heads = [len(name) for name in columns]
+    while _width_of(widths) > width:
+        widest = max(range(len(widths)), key=widths.__getitem__)
+        if widths[widest] <= max(MIN_WIDTH, heads[widest]):
+            return _blocks(columns, shown, width)
+        others = _width_of(widths) - widths[widest]
+        second = max([each for number, each in enumerate(widths) if number != widest], default=0)
+        widths[widest] = max(width - others, min(second, widths[widest] - 1), MIN_WIDTH, heads[widest])
+    right = [all(is_number(row[number]) for row in shown) for number in range(len(columns))]
+    lines = []
+    for row in [list(columns), *shown]:
+        parts = [_wrapped(text, each) for text, each in zip(row, widths, strict=True)]
+        for number in range(max(map(len, parts))):
+            texts = [part[number] if number < len(part) else "" for part in parts]
+            padded = [
+                text.rjust(each) if to_right else text.ljust(each)
+                for text, each, to_right in zip(texts, widths, right, strict=True)
+            ]
+            lines.append((" " * _GAP).join(padded).rstrip())
+    return lines
+
+
+def _blocks(columns: Sequence[str], rows: Sequence[Sequence[str]], width: int) -> list[str]:
+    """Format each row as a block of `column  value` lines."""
+    longest = max(map(len, columns))
+    indent = longest + _GAP if longest + _GAP + MIN_WIDTH <= width else _GAP
+    lines: list[str] = []
+    for row in rows:
+        lines += [""] if lines else []
+        for name, text in zip(columns, row, strict=True):
+            parts = _wrapped(text, max(MIN_WIDTH, width - indent))
+            if indent > _GAP:
+                lines.append(f"{name.ljust(indent)}{parts.pop(0)}".rstrip())
+            else:
+                lines.append(name)
+            lines += [" " * indent + part for part in parts]
+    return lines
+
+
+def _wrapped(text: str, width: int) -> list[str]:
+    return wrap(text, width, drop_whitespace=True, break_on_hyphens=False) or [""]
+
+
+def _widths(columns: Sequence[str], cells: Sequence[Sequence[str | None]]) -> list[int]:
+    return [
+        max(len(name), *(len(show(row[number])) for row in cells), 0) for number, name in enumerate(columns)
+    ]
+
+
+def _width_of(widths: Sequence[int]) -> int:
+    return sum(widths) + _GAP * (len(widths) - 1)

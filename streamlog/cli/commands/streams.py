@@ -1,0 +1,225 @@
+"""`streamlog streams [list]|run|describe|reset`: manage stream processing applications."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streamlog.cli.arguments import Commands, Parser, add_command, whole
+from streamlog.cli.failures import CommandError, Terminated
+from streamlog.cli.opening import reading
+from streamlog.cli.terminal import Terminal
+from streamlog.errors.wording import plural
+from streamlog.runtime import ThreadedRuntime
+
+if TYPE_CHECKING:
+    from streamlog.client.report import Report
+
+LIST = "list streams applications with their lag and state stores"
+LIST_DESCRIPTION = """\
+Lists both running and finished applications, based on their consumer groups and state stores.
+A stateless application is an ordinary consumer group and appears in `streamlog groups list`."""
+RUN = """\
+PROGRAM is a Python file. Every top-level Streams object in it runs until Ctrl-C or SIGTERM, and
+work in progress is committed before exiting. With --workers, this process owns the directory and
+serves it to the workers on 127.0.0.1.
+
+Examples:
+  streamlog streams run app.py --workers 4
+  streamlog streams run app.py --stop-at-end --report"""
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `streams` and its subcommands. The default subcommand is `list`."""
+    family = add_command(
+        commands, "streams", run_list, "run, list, describe and reset streams applications", LIST_DESCRIPTION
+    )
+    streams = family.add_subparsers(
+        metavar="SUBCOMMAND", dest="subcommand", title="subcommands", parser_class=Parser
+    )
+    add_command(streams, "list", run_list, LIST, LIST_DESCRIPTION)
+
+    running = add_command(streams, "run", run_run, "run the applications in a Python file", RUN)
+    running.add_argument("program", metavar="PROGRAM")
+    running.add_argument(
+        "--workers",
+        type=whole(1),
+        metavar="N",
+        help="run in N worker processes (requires the 'kafka' extra)",
+    )
+    running.add_argument(
+        "--stop-at-end", action="store_true", help="exit after processing all existing records"
+    )
+    running.add_argument(
+        "--report",
+        action="store_true",
+        help="on exit, print throughput, latency, the time of each step and the size of each store",
+    )
+    running.add_argument("--until-stdin-ends", action="store_true", help=argparse.SUPPRESS)
+    running.add_argument("--measurements-dir", help=argparse.SUPPRESS)
+
+    describing = add_command(
+        streams, "describe", run_describe, "show the topology of each application in a Python file"
+    )
+    describing.add_argument("program", metavar="PROGRAM")
+    describing.add_argument("--svg", metavar="FILE", help="write a diagram of the topology to this SVG file")
+
+    reset = add_command(
+        streams,
+        "reset",
+        run_reset,
+        "reset the applications in a Python file",
+        "The next run reads the input topics from the beginning and writes the output again.",
+    )
+    reset.add_argument("program", metavar="PROGRAM")
+    reset.add_argument(
+        "--store",
+        metavar="NAME",
+        help="rebuild only this state store, immediately and without writing any output again",
+    )
+
+
+def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with reading(arguments) as cluster:
+        topics, found = cluster.topics, []
+        for name in cluster.groups:
+            stores = sorted(
+                topic[len(name) + 1 : -len("-changelog")]
+                for topic in topics
+                if topic.startswith(f"{name}-") and topic.endswith("-changelog")
+            )
+            if not stores and f"{name}-stores" not in topics:
+                continue
+            group = cluster.consumer_group(name)
+            members = len(group.members())
+            found.append(
+                {
+                    "application": name,
+                    "state": "running" if members else "ended",
+                    "processes": members,
+                    "lag": sum(group.lag().values()),
+                    "stores": stores,
+                }
+            )
+    if terminal.json:
+        terminal.document(found)
+    elif not found:
+        terminal.note(
+            f"{arguments.dir} has no streams applications yet; start one with `streamlog streams run PROGRAM`"
+        )
+    else:
+        terminal.table(tuple(found[0]), [list(one.values()) for one in found])
+    return 0
+
+
+def run_run(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.cli.commands.streams_program import applications
+    from streamlog.cli.commands.streams_reports import saving_measurements
+
+    with applications(arguments.program) as found:
+        if arguments.workers:
+            reports = _run_in_workers(found, arguments, terminal)
+        else:
+            with saving_measurements(found, arguments.measurements_dir):
+                _run_in_process(found, arguments.stop_at_end, arguments.until_stdin_ends)
+            reports = [app.report() for app in found] if arguments.report else []
+    if arguments.report and terminal.json:
+        terminal.document(reports)
+    elif reports:
+        terminal.line("\n\n".join(map(str, reports)))
+    return 0
+
+
+def _run_in_workers(found: list[Any], arguments: argparse.Namespace, terminal: Terminal) -> list[Report]:
+    """Run the applications in worker processes. With `--report`, return their combined reports."""
+    from tempfile import TemporaryDirectory
+
+    from streamlog.cli.commands.streams_reports import combined_reports
+    from streamlog.cli.commands.streams_workers import run_workers
+
+    options = ["--stop-at-end"] * arguments.stop_at_end + ["--debug"] * arguments.debug
+    command = ["streams", "run", arguments.program, "--until-stdin-ends", *options]
+    terminal.note(
+        f"running {', '.join(app.name for app in found)} with "
+        f"{plural(arguments.workers, 'worker')}; press Ctrl-C to stop"
+    )
+    if not arguments.report:
+        run_workers(found, arguments.workers, command, terminal)
+        return []
+    with TemporaryDirectory(prefix="streamlog-report-") as directory:
+        started = run_workers(found, arguments.workers, [*command, "--measurements-dir", directory], terminal)
+        return combined_reports(directory, started, terminal)
+
+
+def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool) -> None:
+    """Run each application in its own thread. If one fails, stop them all."""
+    runtime = ThreadedRuntime()
+    changed = runtime.waiter()
+    running_apps = [app.program.threaded_run(stop_at_end) for app in found]
+    failures: list[BaseException] = []
+    stdin_closed = False
+
+    def work(run: Any) -> None:
+        try:
+            run.run()
+        except BaseException as error:
+            failures.append(error)
+        running_apps.remove(run)
+        changed.set()
+
+    def watch_stdin() -> None:
+        nonlocal stdin_closed
+        while os.read(0, 1):  # avoids `sys.stdin`, whose lock the interpreter needs at shutdown
+            pass
+        stdin_closed = True
+        changed.set()
+
+    threads = [runtime.spawn("streamlog-streams", partial(work, run)) for run in [*running_apps]]
+    if until_stdin_ends:
+        runtime.spawn("streamlog-stdin", watch_stdin)
+    try:
+        while running_apps and not failures and not stdin_closed:
+            changed.wait(None)
+    except (KeyboardInterrupt, Terminated):
+        pass  # the normal way to stop
+    finally:
+        for run in [*running_apps]:
+            run.stop()
+        for thread in threads:
+            thread.join()
+    if failures:
+        raise failures[0]
+
+
+def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.cli.commands.streams_program import applications
+
+    with applications(arguments.program) as found:
+        descriptions = {app.name: app.describe() for app in found}
+        if arguments.svg:
+            if len(found) > 1:
+                raise CommandError(
+                    f"--svg requires a single application, but {arguments.program} has {len(found)}"
+                )
+            with open(arguments.svg, "w", encoding="utf-8") as file:
+                file.write(descriptions[found[0].name].svg)
+    if terminal.json:
+        terminal.document({name: text.splitlines() for name, text in descriptions.items()})
+    else:
+        for text in descriptions.values():
+            terminal.line(str(text))
+    return 0
+
+
+def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.cli.commands.streams_program import applications
+
+    with applications(arguments.program) as found:
+        if arguments.store:
+            found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
+        for app in found:
+            app.reset(arguments.store)
+            terminal.note(f"{app.name}: {f'rebuilt store {arguments.store}' if arguments.store else 'reset'}")
+    return 0

@@ -1,0 +1,66 @@
+"""Import a Python program as a module and find the `Streams` objects at its top level."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
+from typing import Any
+
+from streamlog.cli.failures import CommandError
+from streamlog.streams import Streams
+
+
+class _StopImport(BaseException):
+    """Stops the import when the program calls `run()`. Its applications are fully defined by then."""
+
+
+@contextmanager
+def applications(path: str) -> Iterator[list[Streams]]:
+    """Yield the applications of a program, and close their clusters afterwards."""
+    file = Path(path)
+    if not file.is_file():
+        raise CommandError(f"no such file: {path}; specify a Python file that creates a Streams object")
+    module = _import_program(file)
+    found = list({id(one): one for one in vars(module).values() if isinstance(one, Streams)}.values())
+    if not found:
+        raise CommandError(
+            f"{path} has no Streams object at its top level; define one, such as app = "
+            "streamlog.Streams('data/', 'shop')"
+        )
+    for app in found:
+        if app.cluster.closed:
+            raise CommandError(
+                f"the cluster of application {app.name!r} is closed at the end of {path}; pass the "
+                "directory to Streams(...), or open the cluster without `with`"
+            )
+    try:
+        yield found
+    finally:
+        for app in found:
+            app.cluster.close()
+
+
+def _import_program(file: Path) -> Any:
+    name = file.stem if file.stem.isidentifier() and file.stem not in sys.modules else "streams_program"
+    spec = spec_from_file_location(name, file)
+    if spec is None or spec.loader is None:
+        raise CommandError(f"{file} is not a Python file: expected a name ending in .py")
+    module = module_from_spec(spec)
+    sys.modules[name] = module  # type annotations are resolved through sys.modules
+    sys.path.insert(0, str(file.resolve().parent))  # as for `python app.py`
+    run, enter = Streams.run, Streams.__enter__
+
+    def stop_import(*_: object, **__: object) -> Any:
+        raise _StopImport
+
+    Streams.run = Streams.__enter__ = stop_import  # type: ignore[method-assign]
+    try:
+        spec.loader.exec_module(module)
+    except _StopImport:
+        pass
+    finally:
+        Streams.run, Streams.__enter__ = run, enter  # type: ignore[method-assign]
+    return module

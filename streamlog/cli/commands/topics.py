@@ -1,0 +1,261 @@
+"""`streamlog topics create|list|describe|delete|alter`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from streamlog.cli.arguments import (
+    Commands,
+    add_command,
+    add_config,
+    add_family,
+    add_replication,
+    add_sync,
+    whole,
+)
+from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.opening import reading, reject_internal, topic_of, writing
+from streamlog.cli.terminal import Terminal, show, size
+from streamlog.client.cluster.topic import Topic, record_counts
+from streamlog.errors.wording import plural
+
+CONFIG_HELP = "a Kafka topic option, such as retention.ms=3600000 (may be repeated)"
+
+
+def add_parser(commands: Commands) -> None:
+    """Add `topics` and its subcommands."""
+    topics = add_family(commands, "topics", "create, list, describe, delete and alter topics")
+    create = add_command(topics, "create", run_create, "create topics, and the data directory if needed")
+    create.add_argument("topics", metavar="TOPIC", nargs="+")
+    create.add_argument(
+        "--partitions", "-p", type=whole(1), metavar="N", help="number of partitions (default 1)"
+    )
+    add_config(create, CONFIG_HELP)
+    create.add_argument(
+        "--if-not-exists",
+        action="store_true",
+        help="do not fail if a topic already exists with the given partitions and options",
+    )
+    add_replication(create)
+    add_sync(create)
+
+    add_command(topics, "list", run_list, "list the topics")
+
+    describe = add_command(topics, "describe", run_describe, "show partitions, offsets and options of topics")
+    describe.add_argument("topics", metavar="TOPIC", nargs="*", help="the topics to describe (default: all)")
+    describe.add_argument(
+        "--all-config", action="store_true", help="show all effective options, including defaults"
+    )
+
+    delete = add_command(topics, "delete", run_delete, "delete topics and their records")
+    delete.add_argument("topics", metavar="TOPIC", nargs="+")
+    delete.add_argument("--if-exists", action="store_true", help="do not fail if a topic does not exist")
+    delete.add_argument(
+        "--yes",
+        "-y",
+        action="store_true",
+        help="do not ask for confirmation (implied when not on a terminal)",
+    )
+    add_sync(delete)
+
+    alter = add_command(topics, "alter", run_alter, "add partitions or change topic options")
+    alter.add_argument("topics", metavar="TOPIC", nargs="+")
+    alter.add_argument(
+        "--partitions",
+        "-p",
+        type=whole(1),
+        metavar="N",
+        help="increase the partition count to N; this changes which partition a key maps to",
+    )
+    add_config(alter, CONFIG_HELP)
+    alter.add_argument(
+        "--delete-config",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="reset an option to its default (may be repeated)",
+    )
+    add_sync(alter)
+
+
+def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments, create=True) as cluster:
+        created = []
+        for name in arguments.topics:
+            reject_internal(name)
+            existed = name in cluster.topics
+            if existed and not arguments.if_not_exists:
+                raise CommandError(
+                    f"topic {name!r} already exists in {arguments.dir}; use --if-not-exists to skip it, or "
+                    "`streamlog topics alter` to change it"
+                )
+            topic = cluster.create_topic(
+                name,
+                partitions=arguments.partitions,
+                replication_factor=arguments.replication_factor,
+                config=dict(arguments.config) or None,
+                exist_ok=arguments.if_not_exists,
+            )
+            created.append({"topic": name, "partitions": len(topic), "created": not existed})
+            if not terminal.json and not terminal.quiet:
+                what = "found existing" if existed else "created"
+                terminal.line(
+                    f"{what} topic {name} with {plural(len(topic), 'partition')} in {arguments.dir}"
+                )
+        if terminal.json:
+            terminal.document(created)
+    return 0
+
+
+def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with reading(arguments) as cluster:
+        found = [_summary(cluster.topic(name)) for name in cluster.topics]
+    if terminal.json:
+        terminal.document(found)
+    elif not found:
+        terminal.note(
+            f"{arguments.dir} has no topics yet; create one with `streamlog topics create NAME --dir {arguments.dir}`"
+        )
+    else:
+        terminal.table(
+            ("topic", "partitions", "records", "size", "cleanup"),
+            [
+                (t["topic"], t["partitions"], t["records"], size(t["bytes"]), t["cleanup_policy"])
+                for t in found
+            ],
+        )
+    return 0
+
+
+def _summary(topic: Topic) -> dict[str, Any]:
+    partitions = topic.partitions
+    return {
+        "topic": topic.name,
+        "partitions": len(partitions),
+        "records": sum(record_counts(topic).values()),
+        "bytes": sum(p.size_bytes for p in partitions),
+        "cleanup_policy": topic.config["cleanup.policy"],
+    }
+
+
+def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with reading(arguments) as cluster:
+        topics = [topic_of(cluster, name, arguments.dir) for name in arguments.topics or cluster.topics]
+        found = [_description(topic, arguments.all_config) for topic in topics]
+    if terminal.json:
+        terminal.document(found)
+        return 0
+    for number, topic in enumerate(found):
+        if number:
+            terminal.line()
+        factor = topic["replication_factor"]
+        terminal.line(
+            f"{topic['topic']}: {plural(len(topic['partitions']), 'partition')}, replication factor "
+            f"{factor}, id {topic['topic_id']}"
+        )
+        if arguments.all_config:
+            terminal.table(("option", "value"), topic["config"].items())
+            terminal.line()
+        else:
+            options = ", ".join(f"{name}={value}" for name, value in topic["config"].items())
+            terminal.line("options: " + (options or "all at their defaults (--all-config shows them)"))
+        terminal.table(
+            ("partition", "leader", "replicas", "isr", "start offset", "end offset", "records", "size"),
+            [
+                (
+                    p["partition"],
+                    p["leader"],
+                    p["replicas"],
+                    p["isr"],
+                    p["log_start_offset"],
+                    p["high_watermark"],
+                    p["records"],
+                    size(p["bytes"]),
+                )
+                for p in topic["partitions"]
+            ],
+        )
+        under_replicated = topic["under_replicated_partitions"]
+        if under_replicated:
+            terminal.line(
+                f"under-replicated: {plural(len(under_replicated), 'partition')} ({show(under_replicated)})"
+            )
+    return 0
+
+
+def _description(topic: Topic, all_config: bool) -> dict[str, Any]:
+    records = record_counts(topic)
+    return {
+        "topic": topic.name,
+        "topic_id": topic.topic_id,
+        "replication_factor": topic.replication_factor,
+        "under_replicated_partitions": [p.number for p in topic.partitions if len(p.isr) < len(p.replicas)],
+        "config": dict(sorted((topic.config if all_config else topic.config_overrides).items())),
+        "partitions": [
+            {
+                "partition": p.number,
+                "leader": p.leader,
+                "replicas": list(p.replicas),
+                "isr": list(p.isr),
+                "leader_epoch": p.leader_epoch,
+                "log_start_offset": p.log_start_offset,
+                "high_watermark": p.high_watermark,
+                "log_end_offset": p.log_end_offset,
+                "records": records[p.number],
+                "bytes": p.size_bytes,
+            }
+            for p in topic.partitions
+        ],
+    }
+
+
+def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments) as cluster:
+        names = [
+            name
+            for name in dict.fromkeys(arguments.topics)
+            if name in cluster.topics or not arguments.if_exists
+        ]
+        topics = [topic_of(cluster, name, arguments.dir, suggest_create=False) for name in names]
+        if (
+            topics
+            and not arguments.yes
+            and sys.stdin.isatty()
+            and sys.stderr.isatty()
+            and not _confirmed(topics)
+        ):
+            raise CommandError("nothing was deleted")
+        for topic in topics:
+            topic.delete()
+            if not terminal.json and not terminal.quiet:
+                terminal.line(f"deleted topic {topic.name}")
+    if terminal.json:
+        terminal.document([{"topic": name, "deleted": True} for name in names])
+    return 0
+
+
+def _confirmed(topics: list[Topic]) -> bool:
+    what = ", ".join(f"{t.name} ({plural(sum(record_counts(t).values()), 'record')})" for t in topics)
+    sys.stderr.write(f"Permanently delete {what}? [y/N] ")
+    sys.stderr.flush()
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def run_alter(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    if arguments.partitions is None and not arguments.config and not arguments.delete_config:
+        raise UsageError("nothing to alter; specify --partitions, --config or --delete-config")
+    changes: dict[str, str | None] = {**dict(arguments.config), **dict.fromkeys(arguments.delete_config)}
+    with writing(arguments) as cluster:
+        topics = [topic_of(cluster, name, arguments.dir) for name in arguments.topics]
+        for topic in topics:
+            if changes:
+                topic.alter_config(changes)
+            if arguments.partitions is not None:
+                topic.add_partitions(arguments.partitions)
+            if not terminal.json and not terminal.quiet:
+                terminal.line(f"altered topic {topic.name}")
+        if terminal.json:
+            terminal.document([_description(topic, False) for topic in topics])
+    return 0

@@ -1,0 +1,1 @@
+"""Record input and output for commands: formats, templates, keys and offsets."""

@@ -1,0 +1,131 @@
+"""Read lines from files and stdin, preserving every byte.
+
+Compressed and UTF-16 files are decoded (see `files`), and other input is left unchanged. Only the newline
+byte ends a line: `\\r`, NUL and invalid UTF-8 are part of it. A last line without a newline is marked with
+the LINE_END header, so that writing the values out again reproduces the input exactly.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from typing import BinaryIO, Final
+
+from streamlog.cli.failures import CommandError
+from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
+from streamlog.errors import DamagedFileError, UnsupportedOperationError
+from streamlog.files import Report, content_of
+from streamlog.record import Record
+
+LINE_END: Final = "streamlog.line-end"
+"""The header that marks a value without a trailing newline. Its value is the line ending, which is empty."""
+
+UNTERMINATED: Final = ((LINE_END, b""),)
+STDIN: Final = "-"
+_CHUNK_BYTES: Final = 1 << 18
+
+
+class Source:
+    """One input: a file, or stdin."""
+
+    def __init__(self, name: str, *, is_raw: bool = False, report: Report | None = None) -> None:
+        """Create a source. `is_raw` disables decompression and decoding. For `report`, see `files`."""
+        self.name = name
+        self.is_stdin = name == STDIN
+        self._is_raw = is_raw
+        self._report = report
+
+    @property
+    def title(self) -> str:
+        """The name to show in messages."""
+        return "stdin" if self.is_stdin else self.name
+
+    def size_bytes(self) -> int | None:
+        """Return the size of the input, or None if it is unknown."""
+        if self.is_stdin:
+            return None
+        try:
+            found = os.stat(self.name)
+        except OSError as error:
+            raise unreadable(self.name, error) from error
+        return found.st_size or None
+
+    def chunks(self, interrupts: Interrupts, advance: Callable[[int], object] = bool) -> Iterator[bytes]:
+        """Yield the content as it arrives, until the input ends or a signal is received.
+
+        `advance` is called with the number of bytes read. Failures raise CommandError.
+        """
+        try:
+            if self.is_stdin:
+                yield from self._content(_chunks(sys.stdin.buffer, interrupts, advance))
+            else:
+                with open(self.name, "rb", buffering=0) as file:
+                    yield from self._content(_chunks(file, interrupts, advance))
+        except DamagedFileError as error:
+            if interrupts.requested is None:  # otherwise the interrupt truncated the input
+                raise CommandError(str(error)) from error
+        except UnsupportedOperationError as error:
+            raise CommandError(str(error)) from error
+        except OSError as error:
+            raise unreadable(self.title, error) from error
+
+    def _content(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        return chunks if self._is_raw else content_of(chunks, self.title, self._report)
+
+
+def unreadable(name: str, error: OSError) -> CommandError:
+    """Return the error for an input that cannot be read."""
+    return CommandError(f"cannot read {name}: {error.strerror or error}")
+
+
+def _chunks(file: BinaryIO, interrupts: Interrupts, advance: Callable[[int], object]) -> Iterator[bytes]:
+    read = _reader(file)
+    while interrupts.requested is None:
+        chunk = read()
+        if chunk is None:
+            continue
+        if not chunk:
+            return
+        advance(len(chunk))
+        yield chunk
+
+
+def _reader(file: BinaryIO) -> Callable[[], bytes | None]:
+    """Return a function that returns the next bytes, b"" at the end of the file, or None on a timeout."""
+    try:
+        descriptor = file.fileno()
+    except (OSError, ValueError):
+        return lambda: file.read(_CHUNK_BYTES)
+    import select
+
+    def read() -> bytes | None:
+        ready, _, _ = select.select([descriptor], [], [], SLICE_SECONDS)
+        return os.read(descriptor, _CHUNK_BYTES) if ready else None
+
+    return read
+
+
+def split_lines(chunks: Iterator[bytes], interrupts: Interrupts) -> Iterator[tuple[list[bytes], bool]]:
+    """Yield `(lines, is_unterminated)` as chunks arrive. The lines have no trailing newlines.
+
+    `is_unterminated` is true only for a final line without a newline, which is yielded alone. After an
+    interrupt, the incomplete remainder is dropped.
+    """
+    rest: list[bytes] = []  # joined only once, because a line may span thousands of chunks
+    for chunk in chunks:
+        rest.append(chunk)
+        if b"\n" in chunk:
+            lines = b"".join(rest).split(b"\n")
+            rest = [lines.pop()]
+            yield lines, False
+    if any(rest) and interrupts.requested is None:
+        yield [b"".join(rest)], True
+
+
+def terminator(record: Record) -> bytes:
+    """Return the line ending to write after a value: a newline, unless the input had none."""
+    for name, value in record.headers:
+        if name == LINE_END:
+            return value or b""
+    return b"\n"

@@ -1,0 +1,97 @@
+"""Convert the input of `produce` to records according to the command-line options."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from typing import Final
+
+from streamlog.cli.records.input_lines import UNTERMINATED
+from streamlog.cli.records.key_pattern import KeyPattern
+from streamlog.files.documents import Entries
+from streamlog.files.json_records import BadLine, parse_json, resembles_record
+from streamlog.record import Headers, Record
+
+Pair = tuple[bytes | None, bytes | None]
+_NO_KEY: Final = "the topic is compacted, so every record needs a key, and this line has none"
+
+
+class RecordMaker:
+    """Converts lines and JSON documents to records."""
+
+    def __init__(self, arguments: argparse.Namespace) -> None:
+        self.is_json = arguments.format == "json"
+        self.key = None if arguments.key is None else os.fsencode(arguments.key)
+        self.headers: Headers = tuple((name, os.fsencode(value)) for name, value in arguments.header)
+        self.keyless = 0
+        """The number of lines that --key-regex did not match."""
+        self.record_like_count = 0
+        """The number of JSON documents that were treated as values but may have been meant as records."""
+        self.needs_keys = False
+        """Whether the topic is compacted, in which case a record without a key fails its whole batch."""
+        self._separator = os.fsencode(arguments.separator) if arguments.format == "key-value" else b""
+        self._pattern = None if arguments.key_regex is None else KeyPattern(arguments.key_regex)
+        self._null = None if arguments.null is None else os.fsencode(arguments.null)
+        self._partition = -1 if arguments.partition is None else arguments.partition
+
+    @property
+    def makes_pairs(self) -> bool:
+        """Whether records have only a key and a value, so that they can be sent as pairs, which is faster."""
+        return not self.is_json and self._partition < 0 and not self.headers
+
+    def without_blank_lines(self, entries: Entries) -> Entries:
+        """Drop blank lines in the key-value format, where they are not valid records."""
+        if not self._separator or all(map(bytes.strip, entries.texts)):
+            return entries
+        kept = [
+            (position, text)
+            for position, text in zip(entries.places, entries.texts, strict=True)
+            if text.strip() or self._separator in text
+        ]
+        return Entries(
+            [position for position, _ in kept], [text for _, text in kept], entries.is_unterminated
+        )
+
+    def pair(self, text: bytes) -> Pair:
+        """Return the key and value of a non-JSON line. Raise BadLine if it is invalid."""
+        key, value = self.key, text
+        if self._separator:
+            key, separator, value = text.partition(self._separator)
+            if not separator:
+                raise BadLine(
+                    f"no separator {os.fsdecode(self._separator)!r} between key and value (use --separator "
+                    "to choose another)"
+                )
+        elif self._pattern is not None:
+            key = self._pattern.find(text)
+            if key is None:
+                if self.needs_keys:
+                    raise BadLine(f"{_NO_KEY}: --key-regex does not match it")
+                self.keyless += 1
+        return self._checked(key, value)
+
+    def record(self, text: bytes, is_unterminated: bool = False) -> Record:
+        """Return the record for a line or document. Raise BadLine if it is invalid."""
+        if self.is_json:
+            parsed = parse_json(text)
+            self.record_like_count += parsed.value is text and resembles_record(text)
+            key, value = self._checked(self.key if parsed.key is None else parsed.key, parsed.value)
+            return Record(
+                "", self._partition, -1, parsed.timestamp, key, value, parsed.headers + self.headers
+            )
+        key, value = self.pair(text)
+        headers = self.headers + UNTERMINATED if is_unterminated else self.headers
+        return Record("", self._partition, -1, -1, key, value, headers)
+
+    def _checked(self, key: bytes | None, value: bytes | None) -> Pair:
+        if self._null is not None:
+            key = None if key == self._null else key
+            value = None if value is None or value.removesuffix(b"\r") == self._null else value
+        if key is None and self.needs_keys:
+            remedy = (
+                'its "key" is missing or null; use --key to set a default key'
+                if self.is_json
+                else "set one with --key-regex, --key, --key-file or --format key-value"
+            )
+            raise BadLine(f"{_NO_KEY}: {remedy}")
+        return key, value

@@ -1,0 +1,133 @@
+"""The interfaces through which a `Cluster` administers its backend and creates clients.
+
+Each kind of backend in `streamlog.backends` implements `Admin` and `ClientFactory`. An operation that a
+backend does not support raises `UnsupportedOperationError` or `ReadOnlyError`. The public methods of
+`Cluster` and `BrokerHandle` document the arguments and errors, and check that the cluster is open.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from pathlib import Path
+
+    from streamlog.broker.replication.network import Network
+    from streamlog.client.cluster.brokers import BrokerHandle
+    from streamlog.client.cluster.listening import Listener
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.producing.awaiting import CallersLoop
+    from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.config import ConsumerConfig, ProducerConfig
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.storage.cleaner_report import CleanerReport
+
+Quotas = dict[tuple[str | None, str | None], dict[str, float]]
+"""The quotas of Kafka clients, keyed by `(user, client_id)`."""
+
+
+class ClientFactory(Protocol):
+    """Creates the producers and consumers of one cluster."""
+
+    @property
+    def producer_config(self) -> type[ProducerConfig]:
+        """The class that parses producer options."""
+
+    @property
+    def consumer_config(self) -> type[ConsumerConfig]:
+        """The class that parses consumer options."""
+
+    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
+        """Create a producer's backend. `loop` is the caller's event loop, which must not block."""
+
+    def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
+        """Create a consumer."""
+
+
+class Admin(Protocol):
+    """The operations on a cluster as a whole."""
+
+    def summary(self) -> str:
+        """Return the summary for the cluster's `repr`, such as the number of topics."""
+
+    def path(self) -> Path:
+        """Return the cluster's directory."""
+
+    def streams_path(self) -> str:
+        """Return the default directory for state stores."""
+
+    def cluster_id(self) -> str: ...
+
+    def groups(self) -> list[str]:
+        """Return the sorted names of all groups that have members or committed offsets."""
+
+    def clean(self) -> CleanerReport: ...
+
+    def backup(self, path: Path) -> None: ...
+
+    # -- topics ----------------------------------------------------------------------------------------------
+
+    def images(self, names: Iterable[str]) -> dict[str, TopicImage]:
+        """Return the metadata of several topics from one lookup, omitting those that do not exist."""
+
+    def wait_for_topic(self, name: str) -> None:
+        """Wait until a topic that another client may have just created is usable."""
+
+    def different_options(self, topic: str, overrides: Mapping[str, str]) -> list[tuple[str, object, object]]:
+        """Return (option, requested, effective) for each override that the topic does not match."""
+
+    # -- brokers ---------------------------------------------------------------------------------------------
+
+    def brokers(self) -> list[BrokerHandle]: ...
+
+    def add_broker(self) -> BrokerHandle: ...
+
+    def network(self) -> Network: ...
+
+    def reassign(self, topic: str, assignment: Mapping[int, Iterable[int] | None]) -> None: ...
+
+    def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None: ...
+
+    def config(self) -> dict[str, str]: ...
+
+    def alter_config(self, config: Mapping[str, Any], broker: int | None) -> None: ...
+
+    # -- Kafka clients ---------------------------------------------------------------------------------------
+
+    def listen(self, host: str, port: int, options: dict[str, Any]) -> Listener: ...
+
+    def client_quotas(self) -> Quotas: ...
+
+    def alter_client_quotas(
+        self, quotas: Mapping[str, float | None], user: str | None, client_id: str | None
+    ) -> None: ...
+
+
+class BrokerControl(Protocol):
+    """Inspects the brokers that run in this process, and injects faults into them."""
+
+    def check_usable(self) -> None:
+        """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
+
+    def state(self, broker_id: int) -> str: ...
+
+    def controller_id(self) -> int: ...
+
+    def rack(self, broker_id: int) -> str | None: ...
+
+    def set_rack(self, broker_id: int, rack: str | None) -> None: ...
+
+    def start(self, broker_id: int) -> None: ...
+
+    def stop(self, broker_id: int) -> None: ...
+
+    def crash(self, broker_id: int, lose_unsynced: bool) -> None: ...
+
+    def pause(self, broker_id: int) -> None: ...
+
+    def resume(self, broker_id: int) -> None: ...
+
+    def fill_disk(self, broker_id: int, full: bool) -> None: ...
+
+    def slow_disk(self, broker_id: int, ms: int) -> None: ...

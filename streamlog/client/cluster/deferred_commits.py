@@ -1,0 +1,71 @@
+"""Commit the positions of garbage-collected consumers when their cluster is closed.
+
+Closing a cluster auto-commits for every consumer that the application did not close. A consumer that is
+garbage-collected earlier must leave its group immediately. It cannot commit at that point, because the
+application may still be processing the records of its last poll, so its positions are kept here.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streamlog.client.consuming.consumer import engine_of
+from streamlog.errors import StreamlogError
+from streamlog.runtime import WARNING, Logger
+
+if TYPE_CHECKING:
+    from streamlog.client.backend import Backend
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.group_offsets import GroupOffsets
+    from streamlog.record import TopicPartition
+
+
+class _Origin(NamedTuple):
+    """The topic ID and committed offset when a position was saved. A change makes the position obsolete."""
+
+    topic_id: object
+    committed_offset: int | None
+
+
+class DeferredCommits:
+    """The uncommitted positions of a cluster's garbage-collected consumers, by group."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._groups: dict[str, tuple[GroupOffsets, dict[TopicPartition, tuple[int, _Origin]]]] = {}
+
+    def add(self, consumer: Consumer) -> None:
+        """Keep the positions that closing `consumer` would commit. Call this before it leaves its group."""
+        from streamlog.client.groups.group_offsets import GroupOffsets
+
+        group_id, positions = consumer.config.group_id, engine_of(consumer).commits.pending_auto_commit()
+        if group_id is None or not positions:
+            return
+        offsets = GroupOffsets(self._backend, group_id, consumer.config)
+        committed = offsets.committed()
+        _, kept = self._groups.setdefault(group_id, (offsets, {}))
+        kept.update({tp: (offset, self._origin(tp, committed)) for tp, offset in positions.items()})
+
+    def discard(self, group_id: str) -> None:
+        """Drop the positions of a group whose offsets the application has reset or deleted."""
+        self._groups.pop(group_id, None)
+
+    def commit(self) -> None:
+        """Commit each position that is not obsolete. A failure is logged, like that of any auto-commit."""
+        while self._groups:
+            group_id, (offsets, kept) = self._groups.popitem()
+            try:
+                self._commit_group(offsets, kept)
+            except StreamlogError as error:
+                message = "group %r will receive the last records of a garbage-collected consumer again: %s"
+                Logger("streamlog.consumer").log(WARNING, message, group_id, error)
+
+    def _commit_group(self, offsets: GroupOffsets, kept: dict[TopicPartition, tuple[int, _Origin]]) -> None:
+        committed = offsets.committed()
+        valid = {tp: offset for tp, (offset, origin) in kept.items() if origin == self._origin(tp, committed)}
+        if valid:
+            offsets.store(valid)
+
+    def _origin(self, tp: TopicPartition, committed: dict[TopicPartition, int]) -> _Origin:
+        topic = self._backend.topics.get(tp.topic)
+        return _Origin(None if topic is None else topic.topic_id, committed.get(tp))

@@ -1,0 +1,541 @@
+"""The in-process cluster: its directory, metadata log and brokers, and the entry points for clients.
+
+    client --> BrokerCluster --> the leader's broker (turn)   Produce, groups, deletions
+                             +-> partition views and store    reads
+                             +-> metadata log (turn)          topics, options
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction. A view is the
+immutable state of a partition that readers see. The image is the in-memory copy of the cluster metadata. See
+the glossary in docs/internals/architecture.md for other terms.
+
+Invariants:
+ 1. A directory has one owner process (`flock`), and that process has one `BrokerCluster` for it.
+ 2. A topic change is committed to the metadata log before the brokers apply it. A crash in between can
+    leave orphaned logs, which are deleted after the directory is reopened.
+ 3. The cluster is unusable in a forked child: every entry point checks the process id, using
+    `Environment.check_process`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from streamlog.broker.broker import Broker
+from streamlog.broker.controller.metadata import AppendMetadata, MetadataLog
+from streamlog.broker.controller.store_audit import check_metadata_exists, metadata_lost
+from streamlog.broker.partitions.direct_writes import batch_writer
+from streamlog.broker.partitions.maintenance import DropTopic, MoveHighWatermarks, RefreshTopic
+from streamlog.broker.partitions.partition import Partition
+from streamlog.broker.requests import api
+from streamlog.broker.requests.api import GroupRequest
+from streamlog.broker.turns.pending import wait_until_processed
+from streamlog.broker.turns.turn import Pending
+from streamlog.broker.turns.watching import Watcher
+from streamlog.cluster import coordinator_client
+from streamlog.cluster.dynamic_config import apply_stored_config, effective
+from streamlog.cluster.group_coordinator_client import GroupCoordinatorClient
+from streamlog.cluster.heartbeats import Heartbeats
+from streamlog.cluster.housekeeping import Housekeeping
+from streamlog.cluster.metrics import measure, measure_broker
+from streamlog.cluster.sole_broker import resume_leading
+from streamlog.cluster.store_recovery import open_stores, stamp_stopped
+from streamlog.config import ClusterConfig, TopicConfig
+from streamlog.core.cluster.cluster_image import (
+    CONSUMER_OFFSETS_TOPIC,
+    BrokerRegistered,
+    ControllerElected,
+    TopicImage,
+)
+from streamlog.errors import (
+    ClosedError,
+    ConfigError,
+    LeaderNotAvailableError,
+    NetworkError,
+    NotControllerError,
+    StoreForkedError,
+    StreamlogError,
+    TopicAlreadyExistsError,
+    TopicDeletionDisabledError,
+)
+from streamlog.errors.wording import plural
+from streamlog.metrics import MetricsRegistry
+from streamlog.runtime import Runtime, ThreadedRuntime, call_all
+from streamlog.runtime.address_space import limit_malloc_arenas
+from streamlog.storage.directory import ClusterDirectory
+from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
+from streamlog.storage.filesystem import device
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from streamlog.cluster.dispatching import Dispatcher
+    from streamlog.cluster.peers import Peers
+
+CONTROLLER_ID: Final = 0
+ALLOCATOR_HINT_BYTES: Final = 16 * 1024 * 1024
+"""The size of a block that is allocated and freed to raise glibc's dynamic mmap threshold permanently.
+
+Otherwise every batch of about 128 KiB is allocated in freshly mapped, zeroed pages. In measurements, that
+reduced `send_many` of 1 KiB records to a third of its speed.
+"""
+BROKERS_ADDRESS_SPACE_SHARE: Final = 1 / 4
+METADATA_ADDRESS_SPACE_SHARE: Final = 1 / 64
+"""The shares of the address space given to the brokers' stores and the metadata store under `ulimit -v`."""
+READERS_WAIT_MS: Final = 1000
+CONTROLLER_POLL_MS: Final = 20
+REQUEST_WAIT_MS: Final = 60_000
+"""The longest wait for a paused broker. This is Kafka's default.api.timeout.ms."""
+
+
+class BrokerCluster:
+    """All brokers of one directory. `streamlog.Cluster` is the public interface to it."""
+
+    own_name = ""  # only clients of a remote cluster need a name to tell their processes apart
+    leaders_version = 0
+    """Increases when leaders change, so that readers and group members know to look them up again."""
+
+    def __init__(
+        self,
+        directory: ClusterDirectory,
+        brokers: int | None,
+        sync: str,
+        config: ClusterConfig,
+        runtime: Runtime | None = None,
+    ) -> None:
+        bytes(ALLOCATOR_HINT_BYTES)
+        limit_malloc_arenas()
+        self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
+        self.directory = directory
+        self.given_config = self.config = config  # as opened, and with `dynamic_config` applied
+        self.sync = sync
+        self.metrics = MetricsRegistry(self.runtime.clock)
+        self.incarnation = f"{self.runtime.random.getrandbits(64):016x}"
+        self.closed = self._released = False
+        self.environments: list[Environment] = []
+        # Held to close a store, or to write to one outside a turn.
+        self.stores_lock = self.runtime.turn_lock()
+        self.listeners: list[Any] = []  # servers for other processes; closed with the cluster
+        self.on_listen: Callable[[Any], object] = bool  # called with each listener; tests inject faults here
+        try:
+            directory.announce(incarnation=self.incarnation)
+            self.metadata = MetadataLog(
+                self._open_metadata_store(),
+                self.runtime,
+                config.inbox_requests_max,
+                self._default_counts,
+                config,
+            )
+            self._join_brokers(brokers)
+            self.config = self.config_of(None)
+            self.metadata.configure(self.config)
+            self.brokers = [self.new_broker(*opened) for opened in open_stores(self).items()]
+            self._peers: Peers | None = None
+            self.watch_lock = self.runtime.turn_lock()
+            self.set_running_brokers(self.brokers)
+            self.waiting_fetches: deque[None] = deque()
+            self.request_times, self.group_counters = measure(self)
+            self.topics: dict[str, TopicImage] = self.metadata.image.topics
+            self.heartbeats = Heartbeats(self.runtime)
+            self.housekeeping = Housekeeping(self)
+            for owner in (self.metadata, *self.brokers):
+                owner.on_checkpoint_due = self.housekeeping.wake
+        except BaseException:
+            for environment in self.environments:
+                environment.close(force=True)
+            directory.close()
+            raise
+        try:
+            if len(self.brokers) > 1:
+                self.peers.open()
+            else:
+                resume_leading(self.broker)
+            self.housekeeping.start()  # last, because the partitions that it loads need roles
+            self.metadata.on_config = partial(apply_stored_config, self)
+            self.runtime.attach(self)
+        except BaseException:  # the caller cannot close the cluster, and threads may be running
+            with suppress(StreamlogError):  # most likely another error from the same store
+                self.close()
+            raise
+
+    def __repr__(self) -> str:
+        state = "closed" if self.closed else f"{len(self.brokers)} brokers, {len(self.topics)} topics"
+        return f"BrokerCluster({self.directory.location!r}, {state})"
+
+    # -- opening and closing ---------------------------------------------------------------------------------
+
+    def _open_metadata_store(self) -> Environment:
+        check_metadata_exists(self.directory)
+        path = self.directory.metadata_path
+        if not has_data(path):
+            remove_files(path, DATA_FILE)  # an interrupted creation by an older version may leave it empty
+        return self.open_environment(path)
+
+    def open_environment(self, path: str) -> Environment:
+        """Open the store of a broker or of the metadata log, creating it if necessary."""
+        # The metadata store syncs every commit, whatever `sync` is. If a power loss rolled back a topic whose
+        # records survived in a broker's store, the next topic would get its log ids and inherit the records.
+        # Also, records synced by `flush.ms` would be useless if their topic were lost. Topic changes are
+        # rare, so syncing them is cheap. The metadata store also ignores `disk_bytes_max`: users cannot free
+        # space in it, so they could not recover if it filled up.
+        is_metadata = path == self.directory.metadata_path
+        if is_metadata:
+            sync, share = self.sync if self.directory.in_memory else "full", METADATA_ADDRESS_SPACE_SHARE
+        else:
+            # With "normal", each store could lose its last commit independently of the others. That could
+            # undo a transaction's records, decision or marker on one broker after another has acted on it.
+            count = len(self.metadata.image.brokers)
+            sync = "full" if self.sync == "normal" and count > 1 else self.sync
+            share = BROKERS_ADDRESS_SPACE_SHARE / count
+        environment = Environment.open(
+            path,
+            address_space_share=share,
+            sync=sync,  # type: ignore[arg-type]
+            map_bytes=self.config.map_bytes,
+            disk_bytes_max=None if is_metadata else self.config.disk_bytes_max,
+            max_readers=self.config.max_readers,
+            # The directory's file system has already been checked, and missing paths will be created on it.
+            allow_network_fs=self.config.allow_network_fs
+            or device(path) in (None, device(self.directory.location)),
+        )
+        self.environments.append(environment)
+        return environment
+
+    def _join_brokers(self, brokers: int | None) -> None:
+        """Register the brokers of a new directory, or check `brokers` against an existing one."""
+        known = self.metadata.image.brokers
+        if known:
+            if brokers is not None and brokers != len(known):
+                raise ConfigError(
+                    f"invalid brokers={brokers}: the cluster in {self.directory.location} has "
+                    f"{plural(len(known), 'broker')}; omit the option, or use add_broker() to add one",
+                    option="brokers",
+                    value=brokers,
+                    allowed=str(len(known)),
+                )
+            return
+        if self.directory.brokers():
+            raise metadata_lost(self.directory)  # with a new metadata log, their logs would be orphans
+        count = 1 if brokers is None else brokers
+        if isinstance(count, bool) or not isinstance(count, int) or count < 1:
+            allowed = "an int >= 1"
+            raise ConfigError(
+                f"invalid brokers={brokers!r}: expected an integer >= 1",
+                option="brokers",
+                value=brokers,
+                allowed=allowed,
+            )
+        records: list[Any] = [BrokerRegistered(broker_id, self.incarnation) for broker_id in range(count)]
+        records.append(ControllerElected(CONTROLLER_ID, 1))
+        self.metadata.call(AppendMetadata(records, 0, 0))
+
+    def set_running_brokers(self, brokers: list[Broker]) -> None:
+        """Set the running brokers, sorted by id, and update `admit_produce` and `put_produce`."""
+        self.brokers = brokers
+        for owner in brokers:
+            owner.busy = self.metadata.busy
+        if not brokers:
+            return  # all are stopped: keep the entry points, so that callers get a stopped broker's error
+        self.broker = broker = brokers[0]
+        # `admit_produce()` runs turns while the leader's inbox is full. `put_produce(pending)` enqueues a
+        # Produce without running any. They are bound methods rather than wrappers because every record that
+        # is sent on its own goes through both.
+        way: Broker | Dispatcher = broker if self._peers is None else self._peers.dispatcher
+        self.wait = way.wait
+        self.advance = way.advance
+        self.admit_produce = way.admit
+        self.put_produce = way.put
+        self.writer = batch_writer(broker) if self._peers is None else None
+
+    def measure_broker(self, broker: Broker) -> None:
+        """Include a broker that joined later in the cluster's metrics."""
+        measure_broker(self, broker, self.request_times, self.group_counters)
+
+    @property
+    def peers(self) -> Peers:
+        """The state shared among brokers. It is created on first use, as a lone broker rarely needs it."""
+        peers = self._peers
+        if peers is None:
+            from streamlog.cluster.peers import Peers
+
+            peers = self._peers = Peers(self)
+            self.set_running_brokers(self.brokers)
+        return peers
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether leaders can move, so that every lookup must find the current leader."""
+        return self._peers is not None
+
+    def new_broker(self, broker_id: int, environment: Environment) -> Broker:
+        config = self.config_of(broker_id)
+        return Broker(
+            broker_id, environment, self.metadata, self.runtime, config, self.incarnation, self.metrics
+        )
+
+    def _default_counts(self) -> tuple[int, int]:
+        return self.config.num_partitions, min(
+            self.config.default_replication_factor, len(self.metadata.image.brokers)
+        )
+
+    def check_usable(self) -> None:
+        """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
+        self.metadata.environment.check_process()
+        if self.closed:
+            self.raise_closed()
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether the parent process opened the cluster, so that this process must not touch it."""
+        try:
+            for environment in self.environments[:1]:
+                environment.check_process()
+        except StoreForkedError:
+            return True
+        return False
+
+    def raise_closed(self) -> NoReturn:
+        raise ClosedError(
+            f"the cluster at {self.directory.location} is closed; open it again with streamlog.open(...)"
+        )
+
+    def close(self) -> None:
+        """Stop the threads, finish the requests in progress, sync and release the directory. Idempotent.
+
+        Every step is attempted even if others raise. A second interrupt can abort the call; calling it again
+        then continues the shutdown. If it is called inside a turn, for example by a signal handler, the
+        cluster is closed after that turn.
+        """
+        if self._released or self.after_own_turn(self.close):
+            return
+        self.closed = True
+        if self.is_foreign:
+            return
+        steps = [*(one.close for one in self.listeners), self.heartbeats.stop, self.housekeeping.stop]
+        if self._peers is not None:
+            steps.append(self._peers.dispatcher.close)
+            steps.append(self._peers.close)
+        steps += [broker.close for broker in self.brokers]
+        steps.append(partial(stamp_stopped, self, self.brokers))
+        steps.append(self.metadata.close)
+        steps += [partial(self.close_environment, environment) for environment in reversed(self.environments)]
+        steps += [self.directory.close, partial(self.runtime.detach, self)]
+        steps.append(partial(setattr, self, "_released", True))
+        call_all(steps)
+
+    def after_own_turn(self, call: Callable[[], None]) -> bool:
+        """Postpone `call` and return True if this thread must not block, for example inside a turn."""
+        return self.metadata.after_own_turn(call)
+
+    def close_environment(self, environment: Environment) -> None:
+        """Close a store after its broker has stopped, or when the cluster closes."""
+        with self.stores_lock:
+            is_closed = environment.close()
+        if not is_closed:
+            self._wait_for_readers(environment)
+        if environment.closed and not self.closed and environment in self.environments:
+            self.environments.remove(environment)
+
+    def _wait_for_readers(self, environment: Environment) -> None:
+        """Wait briefly for threads that are still reading. The last snapshot to end closes the file."""
+        waiter = self.runtime.waiter()
+        for _ in range(READERS_WAIT_MS):
+            if environment.close():
+                return
+            waiter.wait(1)
+
+    def backup(self, path: Path) -> None:
+        """Copy the running cluster to a new directory. Raises StorageError and leaves no copy on failure."""
+        from streamlog.cluster.readonly.backup import backup_owned
+
+        backup_owned(self, path)
+
+    def check_may_write(self, what: str) -> None:
+        """Do nothing, since the owner may always write. `ClusterReader` raises instead."""
+
+    # -- lookups ---------------------------------------------------------------------------------------------
+
+    def topic(self, name: str) -> TopicImage:
+        """Return a topic's metadata. Raises UnknownTopicOrPartitionError."""
+        return self.metadata.image.topic(name)
+
+    def together(self) -> AbstractContextManager[object]:
+        """Return a context for a group of related lookups. It does nothing, as local lookups are cheap."""
+        return nullcontext()
+
+    def topic_for_client(self, name: str) -> TopicImage:
+        """Return a topic's metadata, first creating the topic if `auto_create_topics` is enabled."""
+        image = self.topics.get(name)
+        if image is None and self.config.auto_create_topics:
+            try:
+                self.create_topic(name, -1, -1, {})
+            except TopicAlreadyExistsError:
+                pass  # another thread created it first
+        return self.topic(name) if image is None else image
+
+    def topic_config(self, name: str) -> TopicConfig:
+        return TopicConfig.with_overrides(self.topic(name).config, self.config)
+
+    def topic_options(self, name: str) -> dict[str, str]:
+        return self.topic_config(name).dotted()
+
+    def topic_overrides(self, name: str) -> dict[str, str]:
+        return dict(self.topic(name).config)
+
+    def partition(self, topic: str, number: int) -> Partition:
+        """Return the leader's replica of a partition, for reading and watching."""
+        if self.closed:
+            self.check_usable()
+        if self._peers is not None:
+            return self.leader(topic, number).partition(topic, number)
+        return self.broker.partition(topic, number)
+
+    def leader(self, topic: str, number: int) -> Broker:
+        """Return the broker that leads a partition.
+
+        Raises:
+            UnknownTopicOrPartitionError: The partition does not exist.
+            LeaderNotAvailableError: The partition has no leader. Retriable.
+            NetworkError: The leader is down and the controller has not noticed yet. Retriable.
+        """
+        if self._peers is None:
+            return self.broker
+        image = self.metadata.image.partition(topic, number)
+        if image.leader < 0:
+            raise LeaderNotAvailableError(
+                f"{topic}-{number} has no leader: its replicas are {image.replicas}, and none of the "
+                f"in-sync replicas {image.isr} is running",
+                topic=topic,
+                partition=number,
+                isr=image.isr,
+            )
+        broker = self._peers.running(image.leader)
+        if broker is None:
+            from streamlog.broker.replication.network import down
+
+            raise down(image.leader)
+        return broker
+
+    def any_replica(self, topic: str, number: int) -> Partition:
+        """Return any running replica to wait on. Raises LeaderNotAvailableError if there is none."""
+        for broker_id in self.metadata.image.partition(topic, number).replicas:
+            broker = self.peers.running(broker_id)
+            if broker is not None:
+                return broker.partition(topic, number)
+        raise LeaderNotAvailableError(
+            f"no broker with a replica of {topic}-{number} is running", topic=topic, partition=number
+        )
+
+    def leader_of(self, partition: Partition) -> Broker:
+        """Return the broker that has this replica."""
+        return partition.home or self.broker
+
+    def watcher(self) -> Watcher:
+        return Watcher(self.runtime, self.watch_lock, self.waiting_fetches)
+
+    def _post_to_brokers(self, request: object) -> None:
+        """Post a request to every broker and wait. A paused broker processes it when it resumes."""
+        for broker in self.brokers:
+            try:
+                wait_until_processed(broker, [broker.post(request)])
+            except (ClosedError, NetworkError):
+                continue  # it has just stopped, and will see the change when it restarts
+
+    # -- writing ---------------------------------------------------------------------------------------------
+
+    def create_topic(
+        self, name: str, partitions: int, replication_factor: int, config: dict[str, str]
+    ) -> TopicImage:
+        self.check_usable()
+        self.ask_controller(api.CreateTopic(name, partitions, replication_factor, config))
+        return self.topic(name)
+
+    def delete_topic(self, name: str) -> None:
+        self.check_usable()
+        if not self.config.delete_topic_enable:
+            why = f"cannot delete topic {name!r}: the cluster was opened with delete_topic_enable=False"
+            raise TopicDeletionDisabledError(why, topic=name)
+        image = self.ask_controller(api.DeleteTopic(name))
+        self._post_to_brokers(DropTopic(image))
+        for broker in self.brokers:
+            try:
+                broker.coordinators.forget_topic(name)
+            except (ClosedError, NetworkError):
+                continue  # it has just stopped; the next coordinator will see that the topic was deleted
+
+    def control(self, request: object) -> None:
+        """Send a request through `ask_controller`, and raise the first per-partition error, if any."""
+        self.peers.open()
+        errors: Mapping[object, Exception] = self.ask_controller(request)
+        for error in errors.values():
+            raise error
+
+    def ask_controller(self, request: object) -> Any:
+        """Return the controller's reply to a request, waiting for a controller if there is none."""
+        deadline_ms = self.runtime.clock.monotonic_ms() + REQUEST_WAIT_MS
+        waiter = None
+        while True:
+            try:
+                return self.metadata.call(request, REQUEST_WAIT_MS)
+            except NotControllerError:
+                if self.runtime.clock.monotonic_ms() >= deadline_ms:
+                    raise
+            waiter = waiter or self.runtime.waiter()
+            waiter.wait(CONTROLLER_POLL_MS)
+
+    def create_partitions(self, name: str, total: int) -> TopicImage:
+        self.check_usable()
+        self.ask_controller(api.CreatePartitions(name, total))
+        return self.topic(name)
+
+    def alter_topic(self, name: str, changes: dict[str, str | None]) -> TopicImage:
+        self.check_usable()
+        self.ask_controller(api.AlterTopicConfig(name, changes))
+        self._post_to_brokers(RefreshTopic(name))
+        self.move_high_watermarks()
+        return self.topic(name)
+
+    def move_high_watermarks(self) -> None:
+        """Recompute the high watermarks, because `min.insync.replicas` may have changed."""
+        if self._peers is not None:
+            self._post_to_brokers(MoveHighWatermarks())
+
+    def config_of(self, broker_id: int | None) -> ClusterConfig:
+        """Return a broker's effective configuration, or the cluster-wide one if `broker_id` is None."""
+        return effective(self.given_config, self.metadata.image.broker_configs, broker_id)
+
+    def delete_records(self, topic: str, partition: int, before_offset: int) -> int:
+        self.check_usable()
+        request, leader = api.DeleteRecords(topic, partition, before_offset), self.leader(topic, partition)
+        call = leader.call if self._peers is None else partial(self._peers.fetch_scheduler.call, leader)
+        start: int = call(request, REQUEST_WAIT_MS)
+        return start
+
+    # -- groups ----------------------------------------------------------------------------------------------
+
+    def ensure_offsets_topic(self) -> None:
+        """Create `__consumer_offsets` when the first group is used."""
+        if CONSUMER_OFFSETS_TOPIC not in self.topics:
+            coordinator_client.ensure_topic(self, GroupRequest)
+
+    def post_group(
+        self, group_id: str, event: Any, on_done: Callable[[Pending], None] | None = None
+    ) -> Pending:
+        """Post an event to a group's coordinator without waiting for the reply."""
+        self.ensure_offsets_topic()
+        return coordinator_client.post(self, GroupRequest(group_id, event), on_done)
+
+    def call_group(self, group_id: str, event: Any, timeout_ms: int | None = None) -> Any:
+        self.ensure_offsets_topic()
+        if timeout_ms is None and self.is_replicated:
+            timeout_ms = REQUEST_WAIT_MS
+        return coordinator_client.call(self, GroupRequest(group_id, event), timeout_ms)
+
+    @property
+    def coordinator(self) -> GroupCoordinatorClient:
+        """A client for the group coordinators."""
+        self.ensure_offsets_topic()
+        return GroupCoordinatorClient(self)

@@ -1,0 +1,139 @@
+"""Find coordinators of any kind and send them requests, for in-process clients.
+
+    name --hash--> partition of the internal topic --leader--> the coordinating broker
+
+The coordinator is looked up for each request, because it moves with the partition's leadership.
+
+Sources: Kafka FindCoordinator, TransactionManager (which errors are retried).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.broker.coordinators.host import COORDINATORS
+from streamlog.broker.requests.api import CoordinatorRequest, CreateTopic, InitProducerId, TransactionRequest
+from streamlog.broker.turns.pending import Pending
+from streamlog.core.coordinator_partition import coordinator_partition
+from streamlog.errors import (
+    ClosedError,
+    CoordinatorNotAvailableError,
+    LeaderNotAvailableError,
+    NetworkError,
+    StreamlogError,
+    StreamlogTimeoutError,
+    TopicAlreadyExistsError,
+)
+
+if TYPE_CHECKING:
+    from streamlog.broker.broker import Broker
+    from streamlog.cluster.cluster import BrokerCluster
+
+TOPIC_CONFIG: Final = {"cleanup.policy": "compact", "retention.ms": "-1"}
+COORDINATOR_RETRY_MS: Final = 10
+"""The retry backoff when a coordinator is moving or is still completing the previous transaction."""
+
+
+def ensure_topic(cluster: BrokerCluster, kind: type[CoordinatorRequest]) -> None:
+    """Create the internal topic for a kind of coordinator, if it does not exist yet."""
+    registration = COORDINATORS[kind]
+    if registration.topic in cluster.topics:
+        return
+    cluster.check_usable()
+    partitions = registration.partitions(cluster.config)
+    try:
+        cluster.ask_controller(CreateTopic(registration.topic, partitions, config=dict(TOPIC_CONFIG)))
+    except TopicAlreadyExistsError:
+        pass
+
+
+def find_coordinator(cluster: BrokerCluster, kind: type[CoordinatorRequest], name: str) -> Broker:
+    """Return the broker that coordinates `name`. Raises CoordinatorNotAvailableError, which is retriable."""
+    if not cluster.is_replicated:
+        return cluster.broker
+    topic = COORDINATORS[kind].topic
+    number = coordinator_partition(name, len(cluster.topic(topic).partitions))
+    try:
+        broker = cluster.leader(topic, number)
+        broker.partition(topic, number)  # makes the broker load the partition and assume its role
+        return broker
+    except (LeaderNotAvailableError, NetworkError, ClosedError) as error:
+        raise not_available(cluster, kind, name, error) from error
+
+
+def not_available(
+    cluster: BrokerCluster, kind: type[CoordinatorRequest], name: str, error: StreamlogError
+) -> CoordinatorNotAvailableError:
+    """Build the error for a name without a coordinator. Raises ClosedError if the cluster is closed."""
+    cluster.check_usable()
+    key = COORDINATORS[kind].key
+    message = f"{key} {name!r} currently has no coordinator: {error}"
+    return CoordinatorNotAvailableError(message, **{key: name})
+
+
+def post(
+    cluster: BrokerCluster, request: CoordinatorRequest, on_done: Callable[[Pending], None] | None = None
+) -> Pending:
+    """Send a request without waiting. If there is no coordinator, return a `Pending` that has failed."""
+    if not cluster.is_replicated:
+        return cluster.broker.post(request, on_done=on_done)
+    try:
+        return find_coordinator(cluster, type(request), request.name).post(request, on_done=on_done)
+    except (ClosedError, NetworkError, CoordinatorNotAvailableError) as error:
+        refused = Pending(request)
+        refused.error = error
+        refused.taken = refused.done = True
+        return refused
+
+
+def call(cluster: BrokerCluster, request: CoordinatorRequest, timeout_ms: int | None) -> Any:
+    """Send a request to its coordinator and wait, running the followers' fetches in the meantime.
+
+    Raises:
+        CoordinatorNotAvailableError: There is no coordinator, or it has stopped responding and is about to
+            be replaced. This error is retriable.
+        StreamlogTimeoutError: The timeout expired.
+    """
+    if not cluster.is_replicated:
+        return cluster.broker.call(request, timeout_ms)
+    kind, name = type(request), request.name
+    broker = find_coordinator(cluster, kind, name)
+    silence_ms = cluster.config_of(broker.id).broker_session_timeout_ms
+    pending = broker.enqueue(request)
+    if cluster.runtime.may_help():
+        cluster.peers.fetch_scheduler.fetch_until(broker.advance, lambda: pending.done)
+    try:
+        broker.wait(pending, silence_ms if timeout_ms is None else min(timeout_ms, silence_ms))
+    except StreamlogTimeoutError as error:
+        if timeout_ms is not None and timeout_ms <= silence_ms:
+            raise
+        raise not_available(cluster, kind, name, error) from error
+    return pending.result()
+
+
+def call_transaction(
+    cluster: BrokerCluster, transactional_id: str, event: Any, timeout_ms: int = 60_000
+) -> tuple[int, int]:
+    """Send an event to a transaction coordinator, with retries. Return the new producer id and epoch.
+
+    Non-retriable errors are raised immediately. When the timeout expires, the last error is raised.
+    """
+    ensure_topic(cluster, TransactionRequest)
+    if type(event) is InitProducerId:
+        cluster.metadata.transactional_ids[transactional_id] = None
+    request = TransactionRequest(transactional_id, event)
+    clock, left_ms = cluster.runtime.clock, timeout_ms
+    deadline_ms = clock.monotonic_ms() + timeout_ms
+    waiter = None
+    while True:
+        try:
+            answer: tuple[int, int] = call(cluster, request, left_ms)
+            return answer
+        except StreamlogError as error:
+            if not error.retriable or clock.monotonic_ms() >= deadline_ms:
+                raise
+        cluster.check_usable()
+        waiter = waiter or cluster.runtime.waiter()
+        waiter.wait(COORDINATOR_RETRY_MS)
+        left_ms = max(0, deadline_ms - clock.monotonic_ms())

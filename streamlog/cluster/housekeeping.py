@@ -1,0 +1,458 @@
+"""Retention, compaction and other long-running work, done in the background or on request.
+
+    every log.retention.check.interval.ms    retention: plan in a snapshot, apply in a turn
+    every log.cleaner.backoff.ms             compaction: rewrite batches from a snapshot, swap in a turn
+    every offsets.retention.check.interval.ms
+                                             coordinators remove expired offsets and transactional ids
+    when a fold's checkpoint is due          encode the checkpoint, then store it over one or more turns
+    every minute                             free the LMDB reader slots of killed processes, which pin freed
+                                             pages, and warn about readers that keep a snapshot open
+
+`storage.retention`, `storage.cleaner` and `core.replica` make the decisions. This module schedules them,
+selects the partitions and passes the results to the broker. A compaction is discarded if its log was
+truncated or deleted in the meantime. An error in one partition, such as a corrupt batch, does not keep the
+others from being cleaned.
+
+A turn is one round in which a broker processes its queued requests in one LMDB transaction. Slow work is
+prepared outside turns, so that it does not delay requests. A fold is state that is computed by replaying a
+log, such as a coordinator's groups.
+
+Sources: Kafka LogManager.cleanupLogs, LogCleanerManager.grabFilthiestCompactedLog.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from streamlog.broker.broker import Broker
+from streamlog.broker.partitions.checkpointing import try_to_save
+from streamlog.broker.partitions.maintenance import (
+    RaiseLogStart,
+    SaveCleanerCheckpoint,
+    SwapCompacted,
+    TrimHead,
+)
+from streamlog.broker.partitions.partition import Partition, is_untrimmed
+from streamlog.broker.partitions.reading import aborted_of
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
+from streamlog.broker.turns.retries import RETRY_MS, is_transient
+from streamlog.errors import (
+    CorruptStoreError,
+    ReplicaNotAvailableError,
+    StreamlogError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.runtime import WARNING, Logger, Service
+from streamlog.storage.cleaner_report import CleanerReport
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.storage.cleaner import CompactionWork, ProducerTail
+    from streamlog.storage.env import Environment
+    from streamlog.storage.statistics import OldReader
+
+
+ResultT = TypeVar("ResultT")
+
+FIRST_RUN_AFTER_MS: Final = 30_000
+"""The maximum delay of the first run, so that it does not slow startup (log.initial.task.delay.ms)."""
+BUSY_POLL_MS: Final = 1
+STALE_READERS_MS: Final = 60_000
+"""The interval between checks for killed readers, whose snapshots pin freed pages and grow the file."""
+
+READER_CHECKS_TO_WARN: Final = 2
+"""Warn after this many checks find the same snapshot.
+
+A snapshot is normally open for microseconds, so such a reader is suspended or is copying a backup.
+"""
+
+
+class Housekeeping:
+    """The log cleaner of one cluster. `run_now()` does all due work in the caller's thread."""
+
+    def __init__(self, cluster: BrokerCluster) -> None:
+        self._cluster = cluster
+        self._service = Service(cluster.runtime, "streamlog-cleaner", self.serve)
+        self.next_run_ms = self._next_expiry_ms = self._next_release_ms = 0
+        self._next_compaction_ms: int | None = None  # None if no compaction is scheduled
+        self._is_started = self._stopped = self.has_loaded_unfinished = False
+        self._load_again = False
+        self._lock = cluster.runtime.lock()
+        self._is_running = False
+        self._readers: dict[str, tuple[tuple[int, int] | None, int]] = {}
+        """For each store, its oldest reader as (pid, transaction id), and how many checks have found it."""
+        # For each broker, the metadata log's end offset when the broker was last checked for orphaned logs.
+        self._swept: dict[int, int] = {}
+        self.last_error: StreamlogError | None = None
+
+    def __repr__(self) -> str:
+        return f"Housekeeping({'stopped' if self._stopped else 'on'})"
+
+    def start(self) -> None:
+        """Start the background runs.
+
+        The brokers must be connected first, or the partitions loaded by a run would get no role.
+        """
+        self._is_started = True
+        config, now_ms = self._cluster.config, self._cluster.runtime.clock.monotonic_ms()
+        self.next_run_ms = now_ms + min(config.log_retention_check_interval_ms, FIRST_RUN_AFTER_MS)
+        self._next_expiry_ms = now_ms + config.offsets_retention_check_interval_ms
+        self._next_release_ms = now_ms + STALE_READERS_MS
+        self._service.wake()
+
+    def stop(self) -> None:
+        self._stopped = True
+        self._service.stop()
+
+    def run_now(self) -> CleanerReport:
+        """Enforce retention and compact all eligible partitions now, for `Cluster.clean`.
+
+        Raises the store's errors, or ClosedError if the cluster is closed.
+        """
+        self._cluster.check_usable()
+        self._expire()
+        self.save_folds()
+        return self._run_exclusively(force=True)
+
+    def save_folds(self) -> int:
+        """Save the metadata and coordinator checkpoints that are due, and return how many were written."""
+        return self._exclusively(self._save_folds)
+
+    def _save_folds(self) -> int:
+        count = self._cluster.metadata.save_overdue()
+        for broker in self._cluster.brokers:
+            for coordinator in broker.coordinators.made():
+                count += coordinator.save_overdue()
+        return count
+
+    def wake(self) -> None:
+        """Wake the cleaner, for example because a checkpoint is due. May be called inside a turn."""
+        self._service.wake()
+
+    def _exclusively(self, action: Callable[[], ResultT]) -> ResultT:
+        """Run `action` in one thread at a time.
+
+        This uses a flag instead of a lock, because no thread may wait while it holds a lock.
+        """
+        waiter = self._cluster.runtime.waiter()
+        mine = False
+        try:
+            while True:
+                with self._lock:
+                    mine, self._is_running = not self._is_running, True
+                if mine:
+                    return action()
+                waiter.wait(BUSY_POLL_MS)
+        finally:
+            if mine:
+                self._is_running = False
+
+    def _run_exclusively(self, force: bool, compacted_only: bool = False) -> CleanerReport:
+        return self._exclusively(lambda: self._run(force, compacted_only))
+
+    def serve(self, now_ms: int) -> int | None:
+        if self._stopped or not self._is_started:
+            return None
+        clock, config = self._cluster.runtime.clock, self._cluster.config
+        try_to_save(self.save_folds)
+        try:
+            if not self.has_loaded_unfinished or self._load_again:
+                self._load_unfinished()
+            if now_ms >= self._next_expiry_ms:
+                self._next_expiry_ms = now_ms + config.offsets_retention_check_interval_ms
+                self._expire()
+            if now_ms >= self._next_release_ms:
+                self._next_release_ms = now_ms + STALE_READERS_MS
+                for broker in self._cluster.brokers:
+                    self._check_readers(broker.environment)
+                self._check_readers(self._cluster.metadata.environment)
+            is_run_due = now_ms >= self.next_run_ms
+            if is_run_due or (self._next_compaction_ms is not None and now_ms >= self._next_compaction_ms):
+                if is_run_due:
+                    self.next_run_ms = now_ms + config.log_retention_check_interval_ms
+                self._next_compaction_ms = None
+                self._run_exclusively(force=False, compacted_only=not is_run_due)
+                self.last_error = None
+        except StreamlogError as error:
+            if self._cluster.closed:
+                return None
+            # A full disk or a corrupt batch must not stop the cleaner. The next run retries, and
+            # `streamlog verify` gives details.
+            self.last_error = error
+            _log_failure(error)
+        if not (config.log_cleaner_enable and self._any_compacted()):
+            self._next_compaction_ms = None
+        elif self._next_compaction_ms is None:  # other wake-ups must not postpone a scheduled compaction
+            self._next_compaction_ms = clock.monotonic_ms() + config.log_cleaner_backoff_ms
+        return min(
+            self.next_run_ms,
+            self._next_expiry_ms,
+            self._next_release_ms,
+            self._next_compaction_ms or self.next_run_ms,
+            clock.monotonic_ms() + RETRY_MS if self._load_again else self.next_run_ms,
+        )
+
+    def _load_unfinished(self) -> None:
+        """Load transactions left open by an earlier process. Until aborted, they block `read_committed`."""
+        self.has_loaded_unfinished, self._load_again = True, False
+        errors: list[StreamlogError] = []
+        for broker in self._cluster.brokers:
+            try:
+                broker.coordinators.load_unfinished()
+            except StreamlogError as error:
+                if is_transient(error):
+                    self._load_again = True
+                else:
+                    errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def _check_readers(self, environment: Environment) -> None:
+        """Free the slots of killed readers, and warn about a snapshot open since the last check."""
+        environment.release_stale_readers()
+        reader = environment.oldest_reader()
+        location, shown = (
+            environment.location,
+            None if reader is None else (reader.pid, reader.transaction_id),
+        )
+        before, checks = self._readers.get(location, (None, 0))
+        checks = checks + 1 if shown == before else 1
+        self._readers[location] = shown, checks
+        if reader is not None and checks == READER_CHECKS_TO_WARN:
+            _warn_about_reader(environment, reader)
+
+    def _expire(self) -> None:
+        """Expire committed offsets and transactional ids."""
+        for broker in self._cluster.brokers:
+            if not broker.paused:
+                broker.coordinators.expire()
+
+    def _any_compacted(self) -> bool:
+        default = ",".join(self._cluster.config.log_cleanup_policy)
+        return any(
+            "compact" in topic.config.get("cleanup.policy", default)
+            for topic in list(self._cluster.topics.values())
+        )
+
+    def _run(self, force: bool, compacted_only: bool) -> CleanerReport:
+        reports: list[CleanerReport] = []
+        errors: list[StreamlogError] = []
+        for broker in self._cluster.brokers:
+            if broker.paused:
+                continue  # a later run will cover it
+            try:
+                reports.append(self._run_at(broker, force, compacted_only, errors))
+            except StreamlogError:
+                if self._cluster.closed or not broker.closed:
+                    raise
+                # The broker stopped or crashed in the meantime. A run after its restart will cover it.
+        if errors:
+            raise errors[0]
+        return CleanerReport(
+            sum(report.retained for report in reports),
+            sum(report.compacted for report in reports),
+            sum(report.compacted_bytes for report in reports),
+        )
+
+    def _run_at(
+        self, broker: Broker, force: bool, compacted_only: bool, errors: list[StreamlogError]
+    ) -> CleanerReport:
+        """Do the work that is due on one broker. Per-partition errors are appended to `errors`."""
+        retained = compacted = freed = 0
+        metadata_end = self._cluster.metadata.state.log_end_offset
+        if self._swept.get(broker.id) != metadata_end:
+            broker.deletions.find_orphans()
+            self._swept[broker.id] = metadata_end
+        for topic in list(self._cluster.topics.values()):
+            config = broker.topic_config(topic)
+            if not (config.compacts or (config.deletes and not compacted_only)):
+                continue
+            for number in range(len(topic.partitions)):
+                if self._stopped:
+                    return CleanerReport(retained, compacted, freed)
+                try:
+                    if broker.id not in topic.partitions[number].replicas:
+                        continue
+                    partition = broker.partition(topic.name, number)
+                    if not compacted_only:
+                        retained += self._retain(broker, partition, force)
+                    if config.compacts and (force or self._cluster.config.log_cleaner_enable):
+                        change = self._compact(broker, partition, force)
+                        compacted += change is not None
+                        freed -= change or 0
+                except UnknownTopicOrPartitionError:
+                    break  # the topic was deleted in the meantime
+                except ReplicaNotAvailableError:
+                    continue  # reassigned away and back: the old log is still being deleted
+                except StreamlogError as error:
+                    if broker.closed:
+                        raise
+                    errors.append(error)
+        return CleanerReport(retained, compacted, freed)
+
+    def _retain(self, broker: Broker, partition: Partition, force: bool) -> bool:
+        """Apply retention to one partition, and return whether its log start offset advanced.
+
+        If an earlier deletion is still in progress, wait for it if `force` is true. Otherwise leave the
+        partition to the next run.
+        """
+        clock = self._cluster.runtime.clock
+        deadline_ms = clock.monotonic_ms() + INTERNAL_WAIT_MS
+        tick: Pending | None = None
+        while (has_moved := self._try_to_retain(broker, partition)) is None:
+            if not force or self._stopped or clock.monotonic_ms() >= deadline_ms:
+                return False
+            if tick is None or tick.done:  # one at a time, or they pile up at a paused broker
+                tick = broker.post(Tick())  # makes the broker continue the deletion
+            self._cluster.runtime.waiter().wait(BUSY_POLL_MS)
+        return has_moved
+
+    def _try_to_retain(self, broker: Broker, partition: Partition) -> bool | None:
+        """Apply retention, or return None if an unfinished deletion still counts toward the log's size."""
+        view, config = partition.view, partition.config
+        if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
+            return False
+        if not partition.serves:
+            return False  # a follower gets its log start offset from the leader
+        from streamlog.storage import retention
+
+        view, snapshot = broker.reader.open(partition)
+        with snapshot:
+            if partition in broker.deletions.trimming or partition.view is not view:
+                return None
+            if is_untrimmed(snapshot, partition.log_id, view.log_start_offset):
+                broker.post(TrimHead(partition))
+                return None
+            start = retention.plan_retention(
+                retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset),
+                now_ms=self._cluster.runtime.clock.wall_ms(),
+                retention_ms=config.retention_ms,
+                retention_bytes=config.retention_bytes,
+                size_bytes=view.size_bytes,
+                log_start_offset=view.log_start_offset,
+                high_watermark=view.high_watermark,
+            )
+        if start <= view.log_start_offset:
+            return False
+        broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
+        return True
+
+    def _compact(self, broker: Broker, partition: Partition, force: bool) -> int | None:
+        """Compact a partition if it is dirty enough. Return its size change in bytes, or None if skipped.
+
+        This takes several passes if the dirty keys do not all fit in the key map.
+        """
+        truncations = partition.truncations
+        work = self._due_compaction(broker, partition, force)
+        if work is None:
+            return None
+        from streamlog.storage import cleaner
+
+        change = 0
+        while True:
+            compaction = cleaner.Compaction(
+                broker.environment, partition.log_id, work, self._cluster.runtime.give_way
+            )
+            for plan in compaction.plans():
+                if self._stopped:
+                    return change
+                swapped: int | None = broker.call(
+                    SwapCompacted(partition, truncations, plan), INTERNAL_WAIT_MS
+                )
+                if swapped is None:
+                    return change  # the log was truncated or its topic deleted, so abandon this pass
+                change += swapped
+            checkpoint = compaction.checkpoint
+            broker.call(SaveCleanerCheckpoint(partition, truncations, checkpoint), INTERNAL_WAIT_MS)
+            if checkpoint.first_dirty_offset >= work.end_offset or self._stopped:
+                return change
+            work = msgspec.structs.replace(
+                work, first_dirty_offset=checkpoint.first_dirty_offset, producers=_tails(partition)
+            )
+
+    def _due_compaction(self, broker: Broker, partition: Partition, force: bool) -> CompactionWork | None:
+        """Return the compaction work for a partition, or None if it is not dirty enough."""
+        view, config = partition.view, partition.config
+        if view is None:
+            return None
+        from streamlog.storage import cleaner
+
+        now_ms = self._cluster.runtime.clock.wall_ms()
+        with broker.environment.snapshot() as snapshot:
+            try:
+                checkpoint = cleaner.load_cleaner_checkpoint(snapshot, partition.log_id)
+            except CorruptStoreError:
+                checkpoint = None  # only a cache: the pass starts at the log start and writes a new one
+            first_dirty = cleaner.first_dirty_offset(checkpoint, view.log_start_offset, view.log_end_offset)
+            end_offset = cleaner.cleanable_end_offset(
+                snapshot,
+                partition.log_id,
+                first_dirty,
+                view.last_stable_offset,
+                now_ms,
+                config.min_compaction_lag_ms,
+            )
+            aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, end_offset)
+            dirtiness = cleaner.measure_dirty(
+                snapshot,
+                partition.log_id,
+                first_dirty,
+                end_offset,
+                view.size_bytes,
+                self._cluster.runtime.give_way,
+            )
+        if not cleaner.needs_compaction(
+            dirtiness,
+            now_ms=now_ms,
+            min_cleanable_dirty_ratio=0.0 if force else config.min_cleanable_dirty_ratio,
+            max_compaction_lag_ms=config.max_compaction_lag_ms,
+            next_delete_horizon_ms=-1 if checkpoint is None else checkpoint.next_delete_horizon_ms,
+        ):
+            return None
+        return cleaner.CompactionWork(
+            view.log_start_offset,
+            first_dirty,
+            end_offset,
+            now_ms,
+            config.delete_retention_ms,
+            aborted,
+            producers=_tails(partition),
+            map_bytes_max=self._cluster.config.log_cleaner_dedupe_buffer_size,
+            is_replicated=self._cluster.is_replicated,
+        )
+
+
+def _tails(partition: Partition) -> dict[int, ProducerTail]:
+    """Return the position of each producer's last batch. Compaction keeps that batch even if it is empty."""
+    table = partition.producers
+    if table is None:
+        return {}
+    from streamlog.storage.cleaner import ProducerTail
+
+    return {
+        producer_id: ProducerTail(state.last_offset if state.batches else None, state.producer_epoch)
+        for producer_id, state in dict(table.states).items()
+    }
+
+
+def _warn_about_reader(environment: Environment, reader: OldReader) -> None:
+    stats = environment.stats()
+    Logger("streamlog.cleaner").log(
+        WARNING,
+        "process %d has held a snapshot of %s for more than %d s, so the space freed since then cannot be "
+        "reused and the file is growing (%d bytes, %d in use); resume the process if it is suspended (kill "
+        "-CONT %d), or terminate it; no action is needed if it is taking a backup",
+        reader.pid,
+        environment.location,
+        STALE_READERS_MS // 1_000,
+        stats.file_bytes,
+        stats.live_bytes,
+        reader.pid,
+    )
+
+
+def _log_failure(error: StreamlogError) -> None:
+    Logger("streamlog.cleaner").log(WARNING, "retention or compaction failed and will be retried: %s", error)

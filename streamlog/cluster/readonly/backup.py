@@ -1,0 +1,131 @@
+"""Online backup of a cluster.
+
+    data/ --simultaneous snapshots of all environments--> copy.partial-PID/ --rename when complete--> copy/
+
+The copy is what the process would have left if it had been killed at that instant, so opening it runs normal
+crash recovery: decided transactions are completed, open ones are aborted, and orphaned logs are deleted.
+
+Invariants:
+ 1. The copy appears under its final name complete, or not at all.
+ 2. It includes every broker's store, even those of brokers that are down.
+ 3. A directory with a missing, stale, foreign or unreadable store is not copied.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from streamlog.cluster.readonly.owned_stores import with_owned_stores
+from streamlog.cluster.readonly.stores import audit_snapshots
+from streamlog.errors import ClosedError, CorruptStoreError, StorageError
+from streamlog.storage.backup import consistent_snapshots
+from streamlog.storage.directory import ClusterDirectory, read_format
+from streamlog.storage.env import Environment, has_data
+from streamlog.storage.filesystem import failed, is_new, sync_directory
+
+if TYPE_CHECKING:
+    from streamlog.broker.controller.store_audit import Fault
+    from streamlog.cluster.cluster import BrokerCluster
+
+
+def backup_owned(cluster: BrokerCluster, path: Path) -> None:
+    """Back up a cluster owned by this process. Raises StorageError or ClosedError, leaving no copy."""
+    directory, metadata = cluster.directory, cluster.metadata.environment
+    with_owned_stores(
+        cluster, lambda stores, faults: backup_environments(directory, stores, faults, metadata, path)
+    )
+
+
+def backup_environments(
+    directory: ClusterDirectory,
+    brokers: Mapping[int, Environment],
+    faults: Mapping[int, Fault],
+    metadata: Environment,
+    path: Path,
+) -> None:
+    """Copy the cluster into the new or empty `path`. Raises StorageError or ClosedError, leaving no copy."""
+    path = Path(path).absolute()
+    if path.is_relative_to(directory.path):
+        raise StorageError(
+            f"cannot back up into {path}: it is inside the cluster directory {directory.path}", path=str(path)
+        )
+    if not is_new(path):
+        raise StorageError(
+            f"cannot back up into {path}: it is not empty; choose an empty or new directory", path=str(path)
+        )
+    if os.path.ismount(path) or path.is_symlink():
+        # The final rename would fail, so report that before copying.
+        raise StorageError(
+            f"cannot back up into {path}: it is a mount point or a symbolic link, which the finished backup "
+            f"cannot be renamed to; choose a new directory inside it, such as {path / 'copy'}",
+            path=str(path),
+        )
+    _sweep(path)
+    partial = path.with_name(f"{path.name}.partial-{os.getpid()}")
+    # Outside the try block: this fails if another backup is writing there, and that copy must be kept.
+    copy = ClusterDirectory.open(partial, allow_network_fs=True, written_by=directory.format.written_by)
+    try:
+        try:
+            targets = {copy.broker_path(number): store for number, store in sorted(brokers.items())}
+            targets[copy.metadata_path] = metadata
+            _copy_instant(directory, sorted(brokers), faults, targets)
+        finally:
+            copy.close()
+        (partial / "LOCK").unlink(missing_ok=True)
+        sync_directory(partial)
+        partial.rename(path)
+        sync_directory(path.parent)
+    except BaseException as error:
+        from shutil import rmtree
+
+        rmtree(partial, ignore_errors=True)
+        if isinstance(error, OSError) and not isinstance(error, StorageError):
+            raise failed(f"back up into {path}", path, error) from error
+        raise
+
+
+def _sweep(path: Path) -> None:
+    """Remove partial copies of `path` left by killed processes. Locked copies are in use and are kept."""
+    from glob import escape
+    from shutil import rmtree
+
+    for left in path.parent.glob(f"{escape(path.name)}.partial-[0-9]*"):
+        try:
+            if read_format(left) is None:
+                continue
+            found = ClusterDirectory.open(left, allow_network_fs=True)
+        except StorageError:
+            continue
+        rmtree(left, ignore_errors=True)
+        found.close()
+
+
+def _brokers_with_data(directory: ClusterDirectory) -> set[int]:
+    return {one for one in directory.brokers() if has_data(directory.broker_path(one))}
+
+
+def _copy_instant(
+    directory: ClusterDirectory,
+    brokers: list[int],
+    faults: Mapping[int, Fault],
+    targets: dict[str, Environment],
+) -> None:
+    snapshots = consistent_snapshots(list(targets.values()))
+    try:
+        audit = audit_snapshots(directory, brokers, snapshots, faults)
+        if audit.faults:
+            raise CorruptStoreError(f"{audit.describe()}; no backup was created", path=directory.location)
+        missing = _brokers_with_data(directory) - set(brokers)
+        if missing:
+            raise ClosedError(
+                f"brokers {sorted(missing)} were added to {directory.location} while the backup was starting"
+            )
+        for (target, environment), snapshot in zip(targets.items(), snapshots, strict=True):
+            environment.backup(target, snapshot)
+            snapshot.close()  # close it early, since an open snapshot prevents reuse of freed pages
+    finally:
+        for snapshot in snapshots:
+            snapshot.close()

@@ -1,0 +1,548 @@
+"""A read-only backend for a cluster directory, which may be owned by any process or by none.
+
+    owner --commits--> metadata/ broker-0/ ... <--snapshots-- ClusterReader <-- Consumer, Topic, Partition
+                       (LMDB: one writer, readers in any process)
+
+The owner is the process that has the directory open for writing. It stores a checkpoint with each log, which
+records where the log starts and how far it may be read. This reader takes a partition's offsets (its "view")
+from the checkpoint in the snapshot being read, so it needs no cooperation from the owner. There are no
+notifications across processes, so a waiting consumer polls every few ms, with backoff
+(`partitions.PollingWatcher`). A reader that is not waiting costs nothing.
+
+Invariants:
+ 1. The snapshot is opened before the metadata log is read. If a topic still exists *after* that, all its
+    records are in the snapshot, because the owner commits a topic's deletion before it deletes the records.
+ 2. The image (the cluster metadata) reflects the metadata log up to some offset, which only increases.
+ 3. LMDB allows one environment per file in a process. If this process owns the cluster, the reader borrows
+    the owner's environments and looks them up again when they close. The reader closes the environments that
+    it opened itself before an owner opens them (`release`). Opening a directory's environments requires
+    `opening_lock`.
+ 4. No snapshot is open while `opening_lock` is being acquired or while user code runs.
+
+Not implemented: reading a cluster whose brokers' stores were copied separately.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+
+import msgspec
+
+from streamlog.broker.metrics.topic_meters import TopicMeters
+from streamlog.broker.partitions.partition import Partition, state_of
+from streamlog.cluster.readonly.backup import backup_environments
+from streamlog.cluster.readonly.groups import StoredGroups
+from streamlog.cluster.readonly.high_watermark import replicated_end
+from streamlog.cluster.readonly.partitions import (
+    POLL_MS_MAX,
+    POLL_MS_MIN,
+    PollingWatcher,
+    ReaderPartition,
+    SnapshotReader,
+    broker_of,
+)
+from streamlog.cluster.readonly.stores import Stores, load_image, open_stores, visible_commit
+from streamlog.config import ClusterConfig, TopicConfig
+from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage, TopicImage
+from streamlog.core.replica.replica import ReplicaState
+from streamlog.errors import (
+    ClosedError,
+    CorruptStoreError,
+    NotAStreamlogDirectoryError,
+    NotLeaderOrFollowerError,
+    ReadOnlyError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.metrics import MetricsRegistry
+from streamlog.runtime import Lock, Runtime, ThreadedRuntime
+from streamlog.storage import log
+from streamlog.storage.directory import ClusterDirectory
+from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.ownership import Owner, live_owner
+from streamlog.storage.verification import Dumped, dump_slices
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+
+TOPIC_METRICS: Final = "kafka.server:type=BrokerTopicMetrics,name="
+ATTEMPTS_MAX: Final = 20
+RELEASE_MS: Final = 2000
+OWNER_POLL_MS: Final = 50
+"""How often a waiting reader checks whether an owner with an unsaved high watermark is still alive."""
+
+ResultT = TypeVar("ResultT")
+
+
+class ClusterReader:
+    """The read-only counterpart of `BrokerCluster`, with the same interface for reading."""
+
+    is_replicated = False
+    own_name = ""
+    leaders_version = 0  # never changes, since every read looks up the leader in the image
+
+    def __init__(
+        self,
+        path: Path,
+        config: ClusterConfig,
+        find_owner: Callable[[], BrokerCluster | None],
+        opening_lock: Lock,
+        runtime: Runtime | None = None,
+    ) -> None:
+        """Create a reader. `find_owner` returns the cluster open for writing in this process, if any.
+
+        It is called with `opening_lock` held.
+        """
+        self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
+        self.config = config
+        self.closed = False
+        self._process = os.getpid()
+        self.metrics = MetricsRegistry(self.runtime.clock)
+        self.reader = SnapshotReader(self)
+        self.coordinator = StoredGroups(self)
+        self.directory = ClusterDirectory.open(path, read_only=True, allow_network_fs=config.allow_network_fs)
+        self._find_owner = find_owner
+        self._opening_lock = opening_lock
+        self._refresh_lock = self.runtime.lock()
+        self._watch_lock = self.runtime.turn_lock()
+        self._image = ClusterImage()
+        self._image_offset = 0
+        self._image_mark = -1
+        self._partitions: dict[int, ReaderPartition] = {}
+        self._meters: dict[str, TopicMeters] = {}
+        self._stores: Stores | None = None
+        self._marked: dict[int, tuple[ReplicaState, ReplicaState]] = {}
+        self._has_unsaved_watermark = False
+        """Whether the owner has acknowledged more than its stored high watermark, or soon will."""
+        self._has_died = False
+        self._owner_check_ms = 0
+
+    def __repr__(self) -> str:
+        state = "closed" if self.closed else f"{len(self._image.topics)} topics"
+        return f"ClusterReader({str(self.directory.path)!r}, {state})"
+
+    # -- environments ----------------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Open the environments. The caller holds `opening_lock`."""
+        self._stores = self._find_stores()
+
+    def _find_stores(self) -> Stores:
+        owner = self._find_owner()
+        if owner is not None and not owner.closed:
+            brokers = {broker.id: broker.environment for broker in owner.brokers}
+            return Stores(owner.metadata.environment, brokers, owner.incarnation)
+        for attempt in range(ATTEMPTS_MAX):
+            try:
+                is_final = attempt + 1 == ATTEMPTS_MAX or self.owner() is None
+                return open_stores(self.directory, self.config, skips_corrupt=is_final)
+            except (CorruptStoreError, NotAStreamlogDirectoryError):
+                # The owner may still be creating its files, or may have allocated pages without writing them
+                # yet.
+                if attempt + 1 == ATTEMPTS_MAX or self.owner() is None:
+                    raise
+                self.runtime.waiter().wait(POLL_MS_MAX)
+        raise AssertionError("the last attempt returns or raises")
+
+    def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
+        """Call `action` with the stores. Retry if they are closed because an owner starts or stops."""
+        for attempt in range(ATTEMPTS_MAX):
+            if self.closed:
+                self.raise_closed()
+            stores = self._stores
+            if stores is not None:
+                if not stores.is_protected:
+                    self._reject_unprotected()
+                try:
+                    return action(stores)
+                except ClosedError:
+                    if self.closed or attempt + 1 == ATTEMPTS_MAX:
+                        raise
+            with self._opening_lock:
+                if self._stores is stores and not self.closed:
+                    if stores is not None:
+                        self._wait_closed(stores.close())
+                    self._stores = self._find_stores()
+        raise AssertionError("the last attempt returns or raises")
+
+    def _reject_unprotected(self) -> None:
+        """Raise ReadOnlyError if the directory has an owner.
+
+        Called when this reader cannot register in LMDB's lock file. An owner could then overwrite pages while
+        they are being read.
+        """
+        owner = self.owner()
+        if owner is not None:
+            path = self.directory.path
+            raise ReadOnlyError(
+                f"cannot safely read {path} while process {owner.pid} ({owner.process}) on {owner.host} is "
+                "writing to it: the directory is mounted read-only or owned by another user, so this "
+                'process cannot register as a reader; give it write access (mode="r" does not modify any '
+                "records), or read a backup",
+                path=str(path),
+                pid=owner.pid,
+            )
+
+    def release(self) -> None:
+        """Close the stores opened here, so that an owner can open them. The caller holds `opening_lock`."""
+        if self._stores is not None:
+            self._wait_closed(self._stores.close())
+            self._stores = None  # last, so that the next call can finish an interrupted one
+
+    def _wait_closed(self, environments: list[Environment]) -> None:
+        """Wait up to RELEASE_MS for the environments to close, which happens when their snapshots end."""
+        deadline_ms = self.runtime.clock.monotonic_ms() + RELEASE_MS
+        waiter = self.runtime.waiter()
+        for environment in environments:
+            while not environment.close() and self.runtime.clock.monotonic_ms() < deadline_ms:
+                waiter.wait(POLL_MS_MIN)
+
+    def close(self) -> None:
+        """Close the reader. Idempotent. The caller holds `opening_lock`."""
+        self.closed = True
+        self.release()
+        self.directory.close()
+
+    def check_usable(self) -> None:
+        """Raise ClosedError if the reader is closed, or StoreForkedError in a forked child."""
+        if self.closed:
+            self.raise_closed()
+        stores = self._stores
+        if stores is not None:
+            stores.metadata.check_process()
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether the reader was inherited from a parent process."""
+        return os.getpid() != self._process
+
+    def raise_closed(self) -> NoReturn:
+        raise ClosedError(
+            f'the reader of {self.directory.path} is closed; open it again with streamlog.open(..., mode="r")'
+        )
+
+    def owner(self) -> Owner | None:
+        """Return the directory's current owner, or None."""
+        return live_owner(self.directory.path)
+
+    def owner_incarnation(self) -> str | None:
+        """Return the live owner's incarnation, "" if it is unknown, or None if there is no owner.
+
+        An incarnation is an id that is generated each time the directory is opened for writing.
+        """
+        here = self._owned_here()
+        if here is not None:
+            return here
+        owner = self.owner()
+        return None if owner is None else owner.incarnation
+
+    def _owned_here(self) -> str | None:
+        """Return the owner's incarnation if this process is the owner, or else None."""
+        stores = self._stores
+        return None if stores is None or stores.metadata.closing else stores.incarnation
+
+    # -- metadata --------------------------------------------------------------------------------------------
+
+    def image(self) -> ClusterImage:
+        """Return the current cluster image from the metadata log."""
+        return self.with_stores(self._refresh)
+
+    def _refresh(self, stores: Stores) -> ClusterImage:
+        stores.audit(self.directory)  # raises if the metadata store is stale
+        mark = visible_commit(stores.metadata)
+        if mark == self._image_mark:
+            return self._image
+        with self._refresh_lock:
+            if mark != self._image_mark:
+                with stores.metadata.snapshot() as snapshot:
+                    self._image_offset = load_image(snapshot, self._image, self._image_offset)
+                self._image_mark = mark
+        return self._image
+
+    @property
+    def topics(self) -> dict[str, TopicImage]:
+        return self.image().topics
+
+    @property
+    def brokers(self) -> list[int]:
+        """The brokers' ids."""
+        return sorted(self.image().brokers)
+
+    def topic(self, name: str) -> TopicImage:
+        """Return a topic's metadata. Raises UnknownTopicOrPartitionError."""
+        image = self.topics.get(name)
+        if image is None:
+            raise UnknownTopicOrPartitionError(
+                f"unknown topic {name!r}; it must be created by the cluster's owner", topic=name
+            )
+        return image
+
+    def topic_for_client(self, name: str) -> TopicImage:
+        return self.topic(name)
+
+    def topic_config(self, name: str) -> TopicConfig:
+        return self._config_in(self.image(), self.topic(name))
+
+    def _config_in(self, image: ClusterImage, topic: TopicImage) -> TopicConfig:
+        from streamlog.cluster.dynamic_config import effective
+
+        return TopicConfig.with_overrides(topic.config, effective(self.config, image.broker_configs))
+
+    def topic_options(self, name: str) -> dict[str, str]:
+        return self.topic_config(name).dotted()
+
+    def topic_overrides(self, name: str) -> dict[str, str]:
+        return dict(self.topic(name).config)
+
+    def partition(self, topic: str, number: int) -> ReaderPartition:
+        """Return a partition for reading and watching. Raises UnknownTopicOrPartitionError."""
+        image = self.topic(topic)
+        if not 0 <= number < len(image.partitions):
+            raise UnknownTopicOrPartitionError(
+                f"topic {topic!r} has no partition {number}; valid partitions: 0 to "
+                f"{len(image.partitions) - 1}",
+                topic=topic,
+                partition=number,
+            )
+        log_id = image.partitions[number].log_id
+        partition = self._partitions.get(log_id)
+        if partition is None:
+            config = TopicConfig.with_overrides(image.config, self.config)
+            partition = self._partitions.setdefault(
+                log_id, ReaderPartition(self, image, number, config, self._topic_meters(topic))
+            )
+        return partition
+
+    any_replica = partition  # a reader has one view of a partition, regardless of its leader
+
+    def _topic_meters(self, name: str) -> TopicMeters:
+        meters = self._meters.get(name)
+        if meters is None:
+            meters = TopicMeters(lambda metric: self.metrics.meter(TOPIC_METRICS + metric, topic=name))
+            meters = self._meters.setdefault(name, meters)
+        return meters
+
+    def leader_of(self, partition: Partition) -> ClusterReader:
+        """Return `self`, which takes the place of the leader broker for every partition."""
+        return self
+
+    def watcher(self) -> PollingWatcher:
+        return PollingWatcher(self, self.runtime, self._watch_lock)
+
+    def marks(self) -> tuple[int, ...]:
+        """Return a value that changes when the owner commits, or dies with an unsaved high watermark."""
+        marks = self.with_stores(Stores.marks)
+        if (
+            self._has_unsaved_watermark
+            and (now_ms := self.runtime.clock.monotonic_ms()) >= self._owner_check_ms
+        ):
+            self._owner_check_ms = now_ms + OWNER_POLL_MS
+            self._has_died = self.owner_incarnation() is None
+        return *marks, self._has_died
+
+    # -- views -----------------------------------------------------------------------------------------------
+
+    def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
+        """Return a view and its snapshot. Raises NotLeaderOrFollowerError for a deleted topic."""
+
+        def read(stores: Stores) -> tuple[ReplicaState | None, Snapshot]:
+            while True:
+                leader_id = self._leader_id(stores, partition)
+                snapshot = stores.broker(leader_id).snapshot()
+                try:
+                    view = self._view(stores, snapshot, partition)
+                    if view is None or self._leader_id(stores, partition) == leader_id:
+                        return view, snapshot
+                except BaseException:
+                    snapshot.close()
+                    raise
+                snapshot.close()  # the leader changed, so this broker's log may be truncated
+
+        view, snapshot = self.with_stores(read)
+        if view is None:
+            snapshot.close()
+            self._partitions.pop(partition.log_id, None)
+            raise NotLeaderOrFollowerError(
+                f"{partition.topic}-{partition.number} no longer exists: the cluster's owner deleted the "
+                "topic",
+                topic=partition.topic,
+                partition=partition.number,
+            )
+        return view, snapshot
+
+    def views(self, partitions: Sequence[Any]) -> list[ReplicaState | None]:
+        """Return the views of several partitions, with None for those whose topic was deleted."""
+
+        def read(stores: Stores) -> list[ReplicaState | None]:
+            snapshots: dict[int, Snapshot] = {}
+            try:
+                leaders = [self._leader_id(stores, partition) for partition in partitions]
+                for leader_id in leaders:
+                    if leader_id in snapshots:
+                        continue
+                    snapshots[leader_id] = stores.broker(leader_id).snapshot()
+                return [
+                    self._view(stores, snapshots[leader_id], partition)
+                    for leader_id, partition in zip(leaders, partitions, strict=True)
+                ]
+            finally:
+                for snapshot in snapshots.values():
+                    snapshot.close()
+
+        return self.with_stores(read)
+
+    def _leader_id(self, stores: Stores, partition: Partition) -> int:
+        """Return the broker whose store to read. For a deleted topic, return the last one used."""
+        topic = self._refresh(stores).topics.get(partition.topic)
+        if topic is not None and topic.topic_id == partition.topic_id:
+            partition.leader_id = self._good_replica(stores, partition, topic.partitions[partition.number])
+        return partition.leader_id
+
+    def _good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
+        """Return the leader, or another in-sync replica if the leader's store cannot be trusted."""
+        leader_id, audit = broker_of(image), stores.audit(self.directory)
+        if not audit.faults and not audit.lagging:
+            return leader_id
+        good = audit.good_replicas(image)
+        if not good:
+            raise CorruptStoreError(
+                f"{partition.topic}-{partition.number} has no usable replica: {audit.describe()}; put the "
+                "correct files back or restore a backup",
+                path=self.directory.location,
+            )
+        return leader_id if leader_id in good else good[0]
+
+    def owner_here(self) -> BrokerCluster:
+        """Return the cluster whose stores are borrowed. Raises ClosedError."""
+        with self._opening_lock:
+            owner = self._find_owner()
+        if owner is None:
+            raise ClosedError("the cluster's owner has just closed it")
+        return owner
+
+    def _view(self, stores: Stores, snapshot: Snapshot, partition: Partition) -> ReplicaState | None:
+        checkpoint = log.load_checkpoint(snapshot, partition.log_id)
+        topic = self._refresh(stores).topics.get(partition.topic)  # after opening the snapshot (invariant 1)
+        if topic is None or topic.topic_id != partition.topic_id:
+            return None
+        image = topic.partitions[partition.number]
+        state = state_of(checkpoint, image.leader_epoch)
+        if state.high_watermark < state.log_end_offset and len(image.replicas) > 1:
+            state = self._with_recovered_watermark(stores, snapshot, partition, image, state)
+        return cast(ReaderPartition, partition).stabilized(snapshot, state)
+
+    def _with_recovered_watermark(
+        self,
+        stores: Stores,
+        snapshot: Snapshot,
+        partition: Partition,
+        image: PartitionImage,
+        state: ReplicaState,
+    ) -> ReplicaState:
+        """Return the state with its high watermark recovered, if the owner was killed before storing it."""
+        stored, marked = self._marked.get(image.log_id, (None, state))
+        if stored != state:
+            if self.owner_incarnation() is not None:
+                self._has_unsaved_watermark = True  # the owner will either store it or die first
+                return state
+            now = self._refresh(stores)  # options may have changed since the partition was looked up
+            enough = self._config_in(now, now.topic(partition.topic)).min_insync_replicas
+            untrusted = set(image.isr).difference(stores.audit(self.directory).good_replicas(image))
+            mark = replicated_end(stores, snapshot, image, partition.leader_id, state, enough, untrusted)
+            marked = msgspec.structs.replace(state, high_watermark=mark)
+            self._marked[image.log_id] = state, marked
+        return marked
+
+    def dump(self, topic: str, number: int, start_offset: int, end_offset: int | None) -> Iterator[Dumped]:
+        """Yield a partition's batches that end in [start_offset, end_offset), including corrupt ones."""
+        partition = self.partition(topic, number)
+
+        def next_slice(stores: Stores) -> list[Dumped]:
+            return next(
+                dump_slices(
+                    stores.broker(self._leader_id(stores, partition)),
+                    partition.log_id,
+                    start_offset,
+                    end_offset,
+                ),
+                [],
+            )
+
+        while slice_ := self.with_stores(next_slice):
+            yield from slice_
+            start_offset = slice_[-1].last_offset + 1
+
+    # -- backup ----------------------------------------------------------------------------------------------
+
+    def backup(self, path: Path) -> None:
+        """Copy the cluster into a new directory. The owner can keep writing."""
+        self.check_usable()
+
+        def copy(stores: Stores) -> None:
+            if stores.borrowed:  # the owner is in this process, and its backup includes stopped brokers
+                self.owner_here().backup(path)
+            else:
+                if stores.unopened:
+                    stores.check_unchanged()
+                backup_environments(self.directory, stores.brokers, stores.unopened, stores.metadata, path)
+
+        self.with_stores(copy)
+
+    def together(self) -> AbstractContextManager[object]:
+        """Return a no-op context manager, for compatibility with `BrokerCluster.together`."""
+        return nullcontext()
+
+    def after_own_turn(self, call: Callable[[], None]) -> bool:
+        """Return False, because a reader never runs turns."""
+        return False
+
+    # -- operations that require ownership -------------------------------------------------------------------
+
+    def refuse_write(self, what: str) -> NoReturn:
+        """Raise a ReadOnlyError that identifies the directory's owner and suggests what to do."""
+        path = self.directory.path
+        owner = self.owner()
+        if self._owned_here() is not None:
+            advice = 'this process also has it open for writing, so use the cluster opened with mode="rw"'
+        elif owner is None:
+            advice = 'no process has it open for writing, so you can open it with mode="rw"'
+        else:
+            holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
+            advice = (
+                f"{holder} has it open for writing, so use that process, or stop it and open the cluster with "
+                'mode="rw"'
+            )
+        raise ReadOnlyError(
+            f'{path} is open read-only (mode="r"), so {what} is not possible; {advice}',
+            path=str(path),
+            pid=None if owner is None else owner.pid,
+        )
+
+    def create_topic(self, *_: object) -> NoReturn:
+        self.refuse_write("creating a topic")
+
+    def delete_topic(self, *_: object) -> NoReturn:
+        self.refuse_write("deleting a topic")
+
+    def create_partitions(self, *_: object) -> NoReturn:
+        self.refuse_write("adding partitions")
+
+    def alter_topic(self, *_: object) -> NoReturn:
+        self.refuse_write("changing a topic's options")
+
+    def delete_records(self, *_: object) -> NoReturn:
+        self.refuse_write("deleting records")
+
+    def admit_produce(self) -> NoReturn:
+        self.refuse_write("producing")
+
+    check_may_write = refuse_write
+
+    def call_group(self, *_: object) -> NoReturn:
+        self.refuse_write("changing a group or its offsets")
+
+    def post_group(self, *_: object, **__: object) -> NoReturn:
+        self.refuse_write("joining a group")

@@ -1,0 +1,1 @@
+"""Broker services for clients: access control, quotas, replica selection and the listener's reads."""

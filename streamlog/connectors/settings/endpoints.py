@@ -1,0 +1,249 @@
+"""Resolve the endpoints (names, paths and URLs) used on the command line and in connector files.
+
+logs/*.log, ./notes.txt, /var/log     files            sqlite:///shop.db, postgresql://...    a table
+lines, topic:run                      a topic          lake/, s3://bucket/orders              Parquet files
+
+`OUTSIDE` lists the external endpoints, which are all those that are not topics.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from inspect import signature
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.connectors.databases.postgres_source import postgres
+from streamlog.connectors.databases.query_source import query
+from streamlog.connectors.databases.sql_sink import sql
+from streamlog.connectors.files.file_sink import file
+from streamlog.connectors.files.file_source import files
+from streamlog.connectors.files.parquet_sink import parquet
+from streamlog.connectors.mirror.mirror_connector import mirror
+from streamlog.connectors.running.options import Options
+from streamlog.connectors.running.positions import begin_behind, stored_positions
+from streamlog.connectors.running.redacting import without_passwords
+from streamlog.connectors.servers.http_source import http
+from streamlog.connectors.servers.search_sink import search
+from streamlog.connectors.servers.webhook_sink import webhook
+from streamlog.connectors.worker import Worker
+from streamlog.errors import ConfigError
+from streamlog.errors.wording import closest
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TOPIC: Final = "topic:"
+_NOT_IN_NAMES: Final = re.compile(r"[^\w.]+", re.ASCII)
+_SIMPLE: Final = re.compile(r"/?[\w.]+(/[\w.]+)*", re.ASCII)
+"""Matches topics and paths that convert to a connector name unambiguously."""
+
+
+class Outside(NamedTuple):
+    """A type of external endpoint. Its source and sink factories take the endpoint and their own options."""
+
+    looks: str
+    """The syntax, as shown in error messages."""
+    schemes: tuple[str, ...]
+    """The URL schemes, without any `+suffix`. An empty string matches a plain path."""
+    endings: tuple[str, ...]
+    """The path suffixes. An empty string matches any path."""
+    source: Callable[..., Any] | None
+    """The source factory. If it has a `select` option, that defaults to the topic's name."""
+    sink: Callable[..., Any] | None
+
+
+class Step(NamedTuple):
+    """The definition of a connector: its name, its two endpoints and their options."""
+
+    name: str
+    source: str | list[str]
+    """An external endpoint, several paths, or one or more topics."""
+    target: str
+    options: dict[str, Any]
+
+
+OUTSIDE: Final = (
+    Outside(
+        "sqlite:///FILE, postgresql://USER:PASSWORD@HOST/DATABASE",
+        ("sqlite", "postgres", "postgresql"),
+        ("",),
+        query,
+        sql,
+    ),
+    Outside("http://HOST:9200/INDEX of a search engine", ("http", "https"), ("",), None, search),
+    Outside("http://HOST/PATH that answers in JSON", ("http", "https"), ("",), http, None),
+    Outside("webhook+http://HOST/PATH", ("webhook",), ("",), None, webhook),
+    Outside("kafka://HOST:PORT", ("kafka",), ("",), mirror, None),
+    Outside("s3://BUCKET/NAME", ("s3",), (".csv", ".jsonl"), None, file),
+    Outside("s3://BUCKET/NAME", ("s3",), ("",), None, parquet),
+    Outside("FOLDER/", ("",), ("/", ".parquet"), None, parquet),
+    Outside("a path", ("",), ("",), files, file),
+)
+"""The types of external endpoint. The first match is used."""
+
+
+def topic_of(place: str) -> str | None:
+    """Return the topic that an endpoint names, or `None` if it is external, such as a file or database."""
+    if place.startswith(TOPIC):
+        return place.removeprefix(TOPIC)
+    return None if re.search(r"[/:*?~\\]", place) or os.path.exists(place) else place
+
+
+def topics_of(places: str | list[str]) -> list[str] | None:
+    """Return the topics that the endpoints name, or `None` if any of them is external."""
+    topics = [topic_of(place) for place in ([places] if isinstance(places, str) else places)]
+    return None if None in topics else [str(topic) for topic in topics]
+
+
+def name_for(source: str, target: str) -> str:
+    """Derive a stable, unique connector name from two endpoints. The name contains no passwords."""
+    places = [_named(place) for place in (source, target)]
+    name = _short_name(places)
+    if all(map(_SIMPLE.fullmatch, places)) and name.count("-to-") == 1:
+        return name
+    return f"{name}-{_digest(' '.join(places))}"
+
+
+def name_in(cluster: Cluster, source: str, target: str) -> str:
+    """Return the result of `name_for`, or the short name if the connector has already run under it.
+
+    The short name has no digest, so several endpoints may have shared it. It is kept for file sources and for
+    sinks that store their own positions, because those positions identify the endpoint. Any other connector
+    copies the position to its unique name, so that its progress does not make the others skip data.
+    """
+    name, short = name_for(source, target), _short_name([_named(source), _named(target)])
+    if name == short:
+        return name
+    topic = topic_of(target)
+    if topic is not None:
+        known = {place.partition("/")[0] for place, filled in stored_positions(cluster) if filled == topic}
+        is_told = "://" not in source
+    elif "://" in target or os.path.exists(os.path.expanduser(target)):
+        known = {group.removeprefix("connect-") for group in cluster.groups}
+        is_told = _maker(target, is_source=False) not in (search, webhook)
+    else:
+        return name  # the target does not exist, so the short name belongs to another path
+    if short not in known or name in known:
+        return name
+    if is_told:
+        return short
+    begin_behind(cluster, short, name)
+    return name
+
+
+def _short_name(places: list[str]) -> str:
+    return "-to-".join(_NOT_IN_NAMES.sub("-", place).strip("-") or "all" for place in places)
+
+
+def _named(place: str) -> str:
+    if "://" in place:
+        told, _, query = without_passwords(re.sub(r"//[^\s]*@", "//", place)).partition("?")
+        if place.startswith("http") and query:  # a different query string is a different source
+            return f"{told}-{_digest(query)}"
+        return told.replace("***", _digest(place)) if place.startswith("webhook") else told
+    return topic_of(place) or os.path.abspath(os.path.expanduser(place))
+
+
+def _digest(text: str) -> str:
+    return blake2b(text.encode(), digest_size=4).hexdigest()
+
+
+def shown(places: str | list[str]) -> str:
+    """Format endpoints for display, with passwords redacted."""
+    return without_passwords(places if isinstance(places, str) else ", ".join(places))
+
+
+def check(source: str | list[str], target: str) -> None:
+    """Raise `ConfigError` unless one side is a topic and the other is a supported external endpoint."""
+    source_topics, target_topic = topics_of(source), topic_of(target)
+    if (source_topics is None) == (target_topic is None):
+        what = "both topics" if source_topics else "neither a topic"
+        raise ConfigError(
+            f"{shown(source)} and {shown(target)} are {what}; allowed: one topic, and a file "
+            "or a database. A file in this folder is written ./NAME",
+            option="to",
+        )
+    if source_topics is None:
+        if not isinstance(source, str) and any("://" in place for place in source):
+            raise ConfigError(f"{shown(source)}: allowed: one URL, or several paths", option="from")
+        for place in [source] if isinstance(source, str) else source:
+            _maker(place, is_source=True)
+    else:
+        _maker(target, is_source=False)
+
+
+def add(worker: Worker, name: str, source: str | list[str], target: str, options: Mapping[str, Any]) -> Any:
+    """Add a connector between topics and an external endpoint to a worker.
+
+    Args:
+        worker: The worker that runs the connector.
+        name: The connector's name.
+        source: The endpoint to read, or a list of topics or paths.
+        target: The endpoint to write to.
+        options: The options of the source or sink, together with those of the connector.
+
+    Returns:
+        The source or sink that was created.
+
+    Raises:
+        ConfigError: An endpoint or option is invalid.
+    """
+    check(source, target)
+    source_topics, target_topic = topics_of(source), topic_of(target)
+    if target_topic is not None:
+        make = _maker(source if isinstance(source, str) else source[0], is_source=True)
+        if make is query and "tables" in options:
+            make = postgres  # change data capture
+        own, others = _shared_out(name, make, {"select": target_topic}, options)
+        made = make(source, **own)
+        worker.source(name, made, to=target_topic, **others)
+    else:
+        assert source_topics is not None
+        make = _maker(target, is_source=False)
+        own, others = _shared_out(name, make, {}, options)
+        made = make(target, **own)
+        worker.sink(name, made, source_topics, **others)
+    return made
+
+
+def _maker(place: str, is_source: bool) -> Callable[..., Any]:
+    """Return the source or sink factory for an external endpoint. Raise `ConfigError` if there is none."""
+    scheme, mark, rest = place.partition("://")
+    scheme, path = (scheme.partition("+")[0], rest.partition("?")[0]) if mark else ("", place)
+    known = [one for one in OUTSIDE if (one.source if is_source else one.sink) is not None]
+    for one in known:
+        if scheme in one.schemes and path.endswith(one.endings):
+            make = one.source if is_source else one.sink
+            assert make is not None
+            return make
+    raise ConfigError(
+        f"{without_passwords(place)}: allowed {'to read from' if is_source else 'to write to'}: "
+        f"{', '.join(dict.fromkeys(one.looks for one in known))}",
+        option="url",
+    )
+
+
+def takes(target: str, option: str) -> bool:
+    """Return whether the sink for `target` accepts `option`. Raise `ConfigError` if there is no such sink."""
+    return topic_of(target) is None and option in signature(_maker(target, is_source=False)).parameters
+
+
+def _shared_out(
+    name: str, make: Callable[..., Any], defaults: Mapping[str, Any], options: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Split options into those of the source or sink and those of the connector.
+
+    Raise `ConfigError` for an option that belongs to neither.
+    """
+    its_own = [*signature(make).parameters][1:]  # the first parameter is the endpoint
+    for option in options:
+        if option not in its_own and option not in Options.__struct_fields__:
+            known = [*its_own, *Options.__struct_fields__]
+            near = closest(option, known)
+            hint = f"did you mean {near!r}?" if near else f"there are {', '.join(known)}"
+            raise ConfigError(f"connector {name!r}: there is no option {option!r}; {hint}", option=option)
+    own = {option: value for option, value in {**defaults, **options}.items() if option in its_own}
+    return own, {option: value for option, value in options.items() if option not in its_own}

@@ -1,0 +1,43 @@
+"""Format CSV rows so that a spreadsheet displays their cells and never evaluates them as formulas.
+
+    value     written as
+    =1+1      '=1+1         a string that looks like a formula is prefixed with '
+    x;=1+1    "x;=1+1"      a cell with ; or a tab is quoted, because they may be read as delimiters
+
+Sources: RFC 4180 (CSV); OWASP, CSV Injection.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+SPREADSHEETS: Final = (".xlsx", ".xls", ".ods")
+"""The extensions of native spreadsheet formats, which are not CSV."""
+_FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")  # noqa: RUF001 full-width forms too
+_NUMBER: Final = re.compile(r"[+-][0-9]+([.][0-9]+)?([eE][+-]?[0-9]+)?")
+_QUOTED: Final = re.compile(r'[",;\t\r\n]|^\s|\s$')
+
+
+def csv_row(values: Iterable[Any], end: str = "\r\n") -> str:
+    """Format JSON-compatible values as one CSV line. None becomes an empty cell."""
+    cells = [csv_cell(value) for value in values]
+    written = [f'"{cell.replace(chr(34), chr(34) * 2)}"' if _QUOTED.search(cell) else cell for cell in cells]
+    return (",".join(written) if written != [""] else '""') + end  # readers skip an empty line
+
+
+def csv_cell(value: Any) -> str:
+    """Return the text of the cell for a value."""
+    if value is None:
+        return ""
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, (dict, list)):
+        return msgspec.json.encode(value).decode()
+    if not isinstance(value, str):
+        return str(value)
+    is_safe = not value.startswith(_FORMULA) or _NUMBER.fullmatch(value)
+    return value if is_safe else f"'{value}"

@@ -1,0 +1,134 @@
+"""Parse the JSON records that `streamlog consume --format json` writes, for `produce` and for connectors.
+
+    {"key": "k", "value": {"n": 1}, "headers": [["a", "b"]], "timestamp": 1714564800000}     a full record
+    {"n": 1}                                                                                 only a value
+
+Data that is not valid UTF-8 is written as {"base64": "..."}.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.errors.wording import readable
+from streamlog.record import Record
+
+FIELDS: Final = frozenset(Record.__struct_fields__)
+"""The field names of a record in JSON."""
+_SECONDS: Final = range(10**9, 10**10)
+"""The years 2001 to 2286 in seconds since the epoch. As milliseconds, these would all be in early 1970."""
+
+
+class BadLine(ValueError):
+    """A line of input is not in the expected format."""
+
+
+def parse_json(text: bytes) -> Record:
+    """Convert a JSON document to a record, or raise BadLine.
+
+    An object that has only fields written by `consume --format json` describes a full record: `value` is
+    required, and `key`, `headers` and `timestamp` are optional. Any other document becomes the record's
+    value.
+    """
+    try:
+        document = msgspec.json.decode(text)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadLine(f"invalid JSON: {error}{_excerpt(text, str(error))}") from None
+    if not isinstance(document, dict) or not document or document.keys() - FIELDS:
+        return Record(value=text)
+    if "value" not in document:
+        raise BadLine(
+            f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone)'
+        )
+    return Record(
+        key=_data("key", document.get("key")),
+        value=_data("value", document["value"]),
+        timestamp=_timestamp(document),
+        headers=_headers(document.get("headers")),
+    )
+
+
+def _excerpt(text: bytes, error: str) -> str:
+    """Return an excerpt of the input at the position of a decoding error."""
+    found = re.search(r"\(byte (\d+)\)", error)
+    rest = text[int(found[1]) :] if found else b""
+    return f", at {readable(rest[:20])!r}" if rest else ""
+
+
+def resembles_record(text: bytes) -> bool:
+    """Return whether a document has "key" and "value" fields, which suggests it was meant as a record."""
+    if b'"key"' not in text or b'"value"' not in text:
+        return False
+    document = msgspec.json.decode(text)
+    return isinstance(document, dict) and "key" in document and "value" in document
+
+
+def _timestamp(document: dict[str, Any]) -> int:
+    """Return the record's timestamp in ms, or -1 if it has none.
+
+    Reject timestamps that appear to be in seconds, unless the document has an "offset" field and so comes
+    from `consume`.
+    """
+    given = document.get("timestamp")
+    if given is None or given == -1:
+        return -1
+    if isinstance(given, str):
+        timestamp = time_ms(given)
+        if timestamp is not None:
+            return timestamp
+    elif isinstance(given, (int, float)) and int(given) in _SECONDS and "offset" not in document:
+        raise BadLine(
+            f'"timestamp" {given} appears to be in seconds; use milliseconds since the epoch: {int(given * 1000)}'
+        )
+    elif type(given) is int and given >= 0:
+        return given
+    raise BadLine(
+        f'invalid "timestamp" {given!r}: expected milliseconds since the epoch or a time such as "2024-05-01T12:00:00Z"'
+    )
+
+
+def _data(field: str, given: Any) -> bytes | None:
+    if given is None:
+        return None
+    if isinstance(given, str):
+        return given.encode()
+    if isinstance(given, dict) and list(given) == ["base64"]:
+        try:
+            return b64decode(given["base64"], validate=True)
+        except (ValueError, TypeError):
+            raise BadLine(f'"{field}" is not valid base64') from None
+    return msgspec.json.encode(given)
+
+
+def _headers(given: Any) -> tuple[tuple[str, bytes | None], ...]:
+    if given is None:
+        return ()
+    pairs = list(given.items()) if isinstance(given, dict) else given
+    if not isinstance(pairs, list):
+        raise BadLine('"headers" must be an object or a list of [name, value] pairs')
+    headers = []
+    for pair in pairs:
+        if not isinstance(pair, (list, tuple)) or len(pair) != 2 or not isinstance(pair[0], str):
+            raise BadLine('"headers" must be an object or a list of [name, value] pairs')
+        headers.append((pair[0], _data("headers", pair[1])))
+    return tuple(headers)
+
+
+def time_ms(text: str) -> int | None:
+    """Convert an ISO 8601 time (local by default) to ms since the epoch. Return None if it is invalid."""
+    from datetime import datetime
+
+    if not re.match(r"\d{4}-\d\d-\d\d", text):
+        return None
+    # Python 3.10 accepts only three or six fractional digits.
+    text = re.sub(r"\.(\d+)", lambda found: f".{found[1]:0<6.6}", text)
+    try:
+        parsed = datetime.fromisoformat(text[:-1] + "+00:00" if text.endswith(("Z", "z")) else text)
+    except ValueError:
+        return None
+    milliseconds = int(parsed.timestamp() * 1000)
+    return milliseconds if milliseconds >= 0 else None

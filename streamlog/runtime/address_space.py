@@ -1,0 +1,52 @@
+"""Helpers to stay within the address-space limit (RLIMIT_AS, `ulimit -v`) and to report it in errors."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Final
+
+TIGHT_LIMIT_BYTES: Final = 16 << 30
+MALLOC_ARENAS_MAX: Final = 2
+_M_ARENA_MAX: Final = -8  # from glibc's malloc.h
+
+
+def address_space_limit() -> int | None:
+    """Return the limit in bytes, or None if there is none."""
+    try:
+        import resource
+    except ImportError:
+        return None
+    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
+    return None if limit == resource.RLIM_INFINITY else limit
+
+
+def limit_malloc_arenas() -> None:
+    """Under a tight limit, keep glibc from reserving 64 MiB for each thread, unless MALLOC_ARENA_MAX is set.
+
+    The threads of three brokers would otherwise use up 2 GB and leave no room for the next thread's stack.
+    """
+    limit = address_space_limit()
+    if (
+        limit is None
+        or limit >= TIGHT_LIMIT_BYTES
+        or sys.platform != "linux"
+        or "MALLOC_ARENA_MAX" in os.environ
+    ):
+        return
+    try:
+        import ctypes
+
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, MALLOC_ARENAS_MAX)
+    except (ImportError, OSError, AttributeError):
+        pass  # no ctypes, or a C library without arenas
+
+
+def address_space_hint() -> str:
+    """Return a sentence to append to an error that the limit may have caused, or "" if there is no limit."""
+    limit = address_space_limit()
+    if limit is None:
+        return ""
+    return (
+        f". The address space of this process is limited to {limit >> 20} MiB (ulimit -v); raise that limit"
+    )

@@ -1,0 +1,115 @@
+"""Clocks. Outside `testing`, this is the only module that may import `time`.
+
+1. There are two clocks: a monotonic clock for deadlines and durations, and a wall clock for record
+   timestamps. Never compare one with the other.
+2. Times are integer milliseconds. Microseconds are used only to measure latency.
+3. State machines never read a clock; they take `now_ms`. The code that drives them has a `Clock`, and tests
+   use a `ManualClock`.
+4. Patching the `time` module, for example with freezegun, does not affect `SystemClock`. Waits take real
+   time, so deadlines must use real time too. Record timestamps also come from the unpatched clock.
+
+Sources: TigerBeetle's time.zig; aioquic's `now` arguments.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from typing import Protocol
+
+    _time = time
+else:
+    Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
+
+    # Load a private copy of `time`, which is unpatched even if time is frozen during this import.
+    _time = time.__spec__.loader.create_module(time.__spec__)
+    time.__spec__.loader.exec_module(_time)
+
+YIELD_SECONDS: Final = 50e-6
+
+
+def give_way() -> None:
+    """Sleep briefly so that other threads can run. Merely releasing the GIL gives them no time to wake up."""
+    _time.sleep(YIELD_SECONDS)
+
+
+def monotonic_seconds() -> float:
+    """Return the unpatched `time.monotonic()`, the clock that event loops normally use."""
+    seconds: float = _time.monotonic()
+    return seconds
+
+
+class Clock(Protocol):
+    """A source of monotonic and wall-clock time."""
+
+    def monotonic_ms(self) -> int:
+        """Return the milliseconds since an arbitrary fixed point. The value never decreases."""
+
+    def monotonic_us(self) -> int:
+        """Return the monotonic time in microseconds, for measuring latency."""
+
+    def wall_ms(self) -> int:
+        """Return the milliseconds since the epoch. The value jumps if the system clock is changed."""
+
+    def wall_ns(self) -> int:
+        """Return the wall-clock time in nanoseconds, for code that runs per record or per turn."""
+
+    def monotonic_ns(self) -> int:
+        """Return the monotonic time in nanoseconds, for code that runs per record or per turn."""
+
+
+class SystemClock:
+    """The operating system's clocks."""
+
+    __slots__ = ()
+
+    wall_ns = staticmethod(_time.time_ns)
+    monotonic_ns = staticmethod(_time.monotonic_ns)
+
+    def monotonic_ms(self) -> int:
+        return _time.monotonic_ns() // 1_000_000
+
+    def monotonic_us(self) -> int:
+        return _time.monotonic_ns() // 1_000
+
+    def wall_ms(self) -> int:
+        return _time.time_ns() // 1_000_000
+
+
+class ManualClock:
+    """A clock that advances only when `advance` is called. Monotonic and wall time both start at `now_ms`."""
+
+    __slots__ = ("_monotonic_ms", "_wall_offset_ms")
+
+    def __init__(self, now_ms: int = 0) -> None:
+        self._monotonic_ms = now_ms
+        self._wall_offset_ms = 0
+
+    def monotonic_ms(self) -> int:
+        return self._monotonic_ms
+
+    def monotonic_us(self) -> int:
+        return self._monotonic_ms * 1_000
+
+    def wall_ms(self) -> int:
+        return self._monotonic_ms + self._wall_offset_ms
+
+    def wall_ns(self) -> int:
+        return self.wall_ms() * 1_000_000
+
+    def monotonic_ns(self) -> int:
+        return self._monotonic_ms * 1_000_000
+
+    def advance(self, ms: int) -> None:
+        """Advance both clocks by `ms` milliseconds."""
+        if ms < 0:
+            raise ValueError(
+                f"cannot advance the clock by {ms} ms; use set_wall_ms() to move the wall clock backwards"
+            )
+        self._monotonic_ms += ms
+
+    def set_wall_ms(self, wall_ms: int) -> None:
+        """Set only the wall clock, as an administrator or NTP would."""
+        self._wall_offset_ms = wall_ms - self._monotonic_ms

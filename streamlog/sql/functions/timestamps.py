@@ -1,0 +1,268 @@
+"""Date, timestamp and interval arithmetic for SQL.
+
+All values are in UTC. Epoch milliseconds and ISO 8601 strings are also accepted as timestamps.
+
+    SQL      DATE               TIMESTAMP                  INTERVAL 2 HOURS     INTERVAL 1 MONTH
+    Python   date(2026, 1, 5)   datetime(2026, 1, 5, 10)   timedelta(hours=2)   Months(1)
+"""
+
+from __future__ import annotations
+
+import re
+from calendar import monthrange
+from collections.abc import Callable
+from datetime import date, datetime, timedelta, timezone
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.errors.wording import closest
+
+EPOCH: Final = datetime(1970, 1, 1)
+_MS: Final = timedelta(milliseconds=1)
+_ISO: Final = re.compile(
+    r"(\d{4})[-/](\d\d?)[-/](\d\d?)(?:[T ]+(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?"
+)
+_ISO_LENGTHS: Final = (10, 16, 19, 23, 26)
+
+
+class Months(msgspec.Struct, frozen=True, order=True):
+    """An interval in calendar months. 31 January plus one month is the last day of February."""
+
+    count: int
+
+
+def to_moment(value: Any) -> date:
+    """Convert a value to a `date` if it is a date or a date-only string, and to a `datetime` otherwise.
+
+    Raises:
+        ValueError: A string is not a valid date or timestamp.
+        TypeError: The value has an unsupported type.
+    """
+    if isinstance(value, date):
+        return value
+    if isinstance(value, str) and len(value) == 10:
+        return to_timestamp(value).date()
+    return to_timestamp(value)
+
+
+def to_timestamp(value: Any) -> datetime:
+    """Convert epoch milliseconds, an ISO 8601 string or a date to a `datetime`.
+
+    Raises:
+        ValueError: A string is not a valid date or timestamp.
+        TypeError: The value has an unsupported type.
+    """
+    if isinstance(value, datetime):
+        return value
+    if isinstance(value, str):
+        return _read(value)
+    if isinstance(value, date):
+        return datetime(value.year, value.month, value.day)
+    if isinstance(value, (int, float)) and not isinstance(value, bool):
+        return EPOCH + timedelta(milliseconds=int(value))
+    raise TypeError(f"{value!r:.80} is no moment")
+
+
+def _read(text: str) -> datetime:
+    """Parse a string such as `2026-01-05`, `2026/01/05 10:00` or `2026-01-05T10:00:01.5+02:00`."""
+    if len(text) in _ISO_LENGTHS and text[4] == text[7] == "-":  # Fast path for common formats.
+        try:
+            found = datetime.fromisoformat(text)
+            if found.tzinfo is None:
+                return found
+        except ValueError:
+            pass
+    iso = _ISO.fullmatch(text.strip())
+    if iso is None:
+        raise ValueError(f"{text!r:.80} is no moment")
+    fraction = (iso[7] or "").ljust(6, "0")[:6]
+    year, month, day, hour, minute, second = (int(iso[number] or 0) for number in range(1, 7))
+    moment = datetime(year, month, day, hour, minute, second, int(fraction))
+    if iso[8] is None or iso[8] in ("Z", "UTC"):
+        return moment
+    digits = iso[8][1:].replace(":", "").ljust(4, "0")
+    offset = timedelta(hours=int(digits[:2]), minutes=int(digits[2:]))
+    return moment + offset if iso[8][0] == "-" else moment - offset
+
+
+def in_utc(value: Any) -> Any:
+    """Convert a timezone-aware `datetime` to naive UTC. Return any other value unchanged."""
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return value.astimezone(timezone.utc).replace(tzinfo=None)
+    return value
+
+
+def to_ms(value: Any) -> int:
+    """Convert a date or timestamp to milliseconds since the epoch."""
+    return value if isinstance(value, int) else (to_timestamp(value) - EPOCH) // _MS
+
+
+def in_zone(moment: datetime, zone: str, sign: int) -> datetime:
+    """Convert a timestamp from UTC to local time in `zone` if `sign` is 1, or back to UTC if it is -1."""
+    if zone.upper() == "UTC":
+        return moment
+    from zoneinfo import ZoneInfo
+
+    aware = moment.replace(tzinfo=ZoneInfo("UTC" if sign > 0 else zone))
+    return moment + sign * (aware.astimezone(ZoneInfo(zone)).utcoffset() or timedelta())
+
+
+# -- units -----------------------------------------------------------------------------------------------
+
+SPANS: Final = {
+    "microsecond": timedelta(microseconds=1),
+    "millisecond": _MS,
+    "second": timedelta(seconds=1),
+    "minute": timedelta(minutes=1),
+    "hour": timedelta(hours=1),
+    "day": timedelta(days=1),
+    "week": timedelta(weeks=1),
+}
+MONTHS: Final = {"month": 1, "quarter": 3, "year": 12, "decade": 120}
+UNITS: Final = (*SPANS, *MONTHS)
+_SHORT: Final = {
+    "us": "microsecond", "ms": "millisecond", "s": "second", "sec": "second", "min": "minute", "m": "minute",
+    "h": "hour", "hr": "hour", "d": "day", "w": "week", "mon": "month", "y": "year", "yr": "year",
+}  # fmt: skip
+
+PARTS: Final[dict[str, Callable[[datetime], int | float]]] = {
+    "year": lambda t: t.year,
+    "quarter": lambda t: (t.month + 2) // 3,
+    "month": lambda t: t.month,
+    "week": lambda t: t.isocalendar()[1],
+    "day": lambda t: t.day,
+    "hour": lambda t: t.hour,
+    "minute": lambda t: t.minute,
+    "second": lambda t: t.second,
+    "millisecond": lambda t: t.second * 1_000 + t.microsecond // 1_000,
+    "microsecond": lambda t: t.second * 1_000_000 + t.microsecond,
+    "dow": lambda t: t.isoweekday() % 7,
+    "dayofweek": lambda t: t.isoweekday() % 7,
+    "isodow": lambda t: t.isoweekday(),
+    "doy": lambda t: t.timetuple().tm_yday,
+    "dayofyear": lambda t: t.timetuple().tm_yday,
+    "isoyear": lambda t: t.isocalendar()[0],
+    "epoch": lambda t: (t - EPOCH).total_seconds(),
+}
+"""The fields that EXTRACT can read from a timestamp."""
+
+
+def unit_of(name: str, units: tuple[str, ...] = UNITS) -> str:
+    """Return the canonical name of a time unit, such as "hour" for HOURS, hour or h.
+
+    Raises:
+        ValueError: The unit is not in `units`. The message suggests the closest match.
+    """
+    plain = name.strip().lower()
+    for one in (plain, plain.removesuffix("s"), _SHORT.get(plain, "")):
+        if one in units:
+            return one
+    near = closest(plain, units)
+    raise ValueError(
+        f"{name!r} is no unit of time"
+        + (f"; did you mean {near}?" if near else f"; allowed: {', '.join(units)}")
+    )
+
+
+def interval_of(text: str) -> timedelta | Months:
+    """Parse the string of an INTERVAL literal, such as `2 hours` or `1 day 02:30:00`.
+
+    Raises:
+        ValueError: The string is malformed, has fractional months, or mixes months with shorter units.
+    """
+    span, months, rest = timedelta(), 0, text.strip()
+    clock = re.search(r"([+-]?)(\d+):(\d\d)(?::(\d\d(?:\.\d+)?))?$", rest)
+    if clock is not None:
+        size = timedelta(hours=int(clock[2]), minutes=int(clock[3]), seconds=float(clock[4] or 0))
+        span, rest = -size if clock[1] == "-" else size, rest[: clock.start()]
+    found = list(re.finditer(r"\s*([+-]?\d+(?:\.\d+)?)\s*([A-Za-z]+)", rest))
+    if "".join(one.group() for one in found) != rest.rstrip() or not (found or clock):
+        raise ValueError(f"{text!r} is no span of time, such as '2 hours'")
+    for one in found:
+        unit = unit_of(one[2])
+        if unit in SPANS:
+            span += float(one[1]) * SPANS[unit]
+        elif (count := float(one[1]) * MONTHS[unit]).is_integer():
+            months += int(count)
+        else:
+            raise ValueError(f"{text!r}: months are whole; half of one is 15 days")
+    if months and span:
+        raise ValueError(f"{text!r}: months and days are two spans: + INTERVAL 1 MONTH + INTERVAL 2 DAYS")
+    return Months(months) if months else span
+
+
+# -- operations ------------------------------------------------------------------------------------------
+
+
+def truncated(unit: str, value: Any) -> date:
+    """Truncate a timestamp to the start of its hour, day, month or other unit. A date remains a date."""
+    return _truncate(unit)(value)
+
+
+@lru_cache(256)
+def _truncate(unit: str) -> Callable[[Any], date]:
+    """Return a function that truncates to `unit`, so that the unit is parsed once instead of per row."""
+    unit = unit_of(unit)
+    is_short = unit in SPANS and unit != "week"
+    span = SPANS.get(unit, _MS)
+    span_ms = max(1, span // _MS)
+
+    def of_time(at: datetime) -> datetime:
+        if is_short:
+            return at - (at - EPOCH) % span
+        if unit == "week":
+            return datetime(at.year, at.month, at.day) - timedelta(days=at.weekday())
+        month = 1 if MONTHS[unit] >= 12 else at.month - (at.month - 1) % MONTHS[unit]
+        return datetime(max(1, at.year - at.year % max(1, MONTHS[unit] // 12)), month, 1)
+
+    def truncate(value: Any) -> date:
+        if is_short and type(value) is int:
+            return _of_ms(value - value % span_ms)
+        moment = to_moment(value)
+        return of_time(moment) if isinstance(moment, datetime) else of_time(to_timestamp(moment)).date()
+
+    return truncate
+
+
+@lru_cache(4096)
+def _of_ms(value: int) -> datetime:
+    return to_timestamp(value)
+
+
+def part_of(part: str, value: Any) -> int | float:
+    """Evaluate `EXTRACT(part FROM value)`."""
+    name = _part(part)
+    if isinstance(value, timedelta):
+        return value.total_seconds() if name == "epoch" else int(value // SPANS[name])
+    return PARTS[name](to_timestamp(value))
+
+
+@lru_cache(256)
+def _part(name: str) -> str:
+    return unit_of(name, tuple(PARTS))
+
+
+def between(unit: str, start: Any, end: Any) -> int:
+    """Count the unit boundaries between two timestamps. For example, 23:59 to 00:01 is one day."""
+    unit = unit_of(unit)
+    low, high = (to_timestamp(truncated(unit, one)) for one in (start, end))
+    if unit in MONTHS:
+        return ((high.year - low.year) * 12 + high.month - low.month) // MONTHS[unit]
+    return (high - low) // SPANS[unit]
+
+
+def moved(moment: Any, by: timedelta | Months, sign: int = 1) -> date:
+    """Add an interval to a date or timestamp, or subtract it if `sign` is -1.
+
+    A date remains a date if the interval is a number of full days or months.
+    """
+    found = to_moment(moment)
+    if isinstance(by, Months):
+        months = found.year * 12 + found.month - 1 + sign * by.count
+        year, month = divmod(months, 12)
+        return found.replace(year=year, month=month + 1, day=min(found.day, monthrange(year, month + 1)[1]))
+    if not isinstance(found, datetime) and by % SPANS["day"]:
+        found = to_timestamp(found)
+    return found + sign * by

@@ -1,0 +1,143 @@
+"""Extracts and validates the event times of input records, before they are merged and processed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta, timezone
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.config.durations import format_duration
+from streamlog.errors import ConfigError, InvalidTimestampError
+from streamlog.streams.rows.awaiting import resolved
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+    from streamlog.streams.rows.expressions import Column
+    from streamlog.streams.rows.formats import Format
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+LAST_MS: Final = 253_402_300_799_999
+"""The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""
+_ALLOWED: Final = "milliseconds since the epoch, an ISO 8601 string or a datetime"
+
+
+class EventTimes(NamedTuple):
+    """The event time of each record, or -1 if it has none, and the errors of those records by offset."""
+
+    times: list[int]
+    errors: dict[int, Exception]
+
+    def split(self, count: int, last_offset: int) -> tuple[EventTimes, EventTimes]:
+        """Split after the first `count` records, of which the last one has `last_offset`."""
+        first = {offset: error for offset, error in self.errors.items() if offset <= last_offset}
+        rest = {offset: error for offset, error in self.errors.items() if offset > last_offset}
+        return EventTimes(self.times[:count], first), EventTimes(self.times[count:], rest)
+
+
+class TimeRule:
+    """The `timestamp=` and `max_ahead=` options of a source."""
+
+    def __init__(self, format: Format, column: Column | None, max_ahead_ms: int | None) -> None:
+        self._format = format if column is None or not column.fields else format.only(column.fields)
+        self._column, self._max_ahead_ms = column, max_ahead_ms
+        selector = None if column is None else column.name if column.is_pure else _identity_of(column.given)
+        self._identity = format.name, selector, max_ahead_ms
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, TimeRule) and self._identity == other._identity
+
+    def extract(self, columns: Columns, wall_ms: int) -> EventTimes:
+        """Return the event times of some records."""
+        errors: dict[int, Exception] = {}
+        times: list[Any] = list(columns.timestamps or ())
+        if self._column is not None:
+            times = self._select(self._column, columns.values or [], errors)
+        last_ms = LAST_MS if self._max_ahead_ms is None else wall_ms + self._max_ahead_ms
+        if set(map(type, times)) != {int} or min(times) < 0 or max(times) > last_ms:
+            for index, time in enumerate(times):
+                try:
+                    times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), wall_ms)
+                except Exception as error:
+                    times[index], errors[index] = -1, error
+        return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
+
+    def _select(self, column: Column, stored: list[bytes | None], errors: dict[int, Exception]) -> list[Any]:
+        try:
+            values = self._format.decode(stored)
+        except Exception:
+            values = _each(self._format.fill, stored, errors)
+        if column.is_pure and not errors:
+            try:
+                return list(column.of(values))
+            except Exception:
+                pass  # the loop below finds the records that fail
+        indexes = [index for index in range(len(values)) if index not in errors]
+        failed: dict[int, Exception] = {}
+        times: list[Any] = [None] * len(values)
+        for index, time in zip(
+            indexes, _each(column.fill, [values[at] for at in indexes], failed), strict=True
+        ):
+            times[index] = time
+        errors.update({indexes[at]: error for at, error in failed.items()})
+        return times
+
+    def _checked(self, time_ms: int, wall_ms: int) -> int:
+        if time_ms < 0:
+            raise InvalidTimestampError(f"the event time {time_ms} ms is before 1970")
+        if time_ms > LAST_MS:
+            raise InvalidTimestampError(
+                f"the event time {time_ms} is after the year 9999; it must be in milliseconds since the epoch"
+            )
+        if self._max_ahead_ms is not None and time_ms > wall_ms + self._max_ahead_ms:
+            raise InvalidTimestampError(
+                f"the event time {(EPOCH + timedelta(milliseconds=time_ms)).isoformat()} is further in the "
+                f"future than max_ahead={format_duration(self._max_ahead_ms)} allows"
+            )
+        return time_ms
+
+
+def _identity_of(function: Any) -> object:
+    """Return a value that is equal for the same function, and for copies of a lambda without outer variables."""
+    if type(function) is not FunctionType or function.__closure__ or function.__defaults__:
+        return function
+    code = function.__code__
+    return code.co_code, code.co_consts, code.co_names, id(function.__globals__)
+
+
+def _each(
+    fill: Callable[[list[Any], Iterator[Any]], None], given: list[Any], errors: dict[int, Exception]
+) -> list[Any]:
+    """Compute a result for each element. Where that fails, use None and add the error by its index."""
+    results: list[Any] = []
+    rest = iter(given)
+    while True:
+        try:
+            fill(results, rest)
+            return results
+        except Exception as error:
+            errors[len(results)] = error
+            results.append(None)
+
+
+def to_ms(value: Any) -> int:
+    """Convert a number, ISO 8601 string or datetime to milliseconds since the epoch. Naive times are UTC.
+
+    Raises:
+        ConfigError: The value has another type, or is a negative number.
+        ValueError: The string is not in ISO 8601 format.
+    """
+    if isinstance(value, (int, float)) and not isinstance(value, bool) and value >= 0:
+        return int(value)
+    if isinstance(value, str):
+        value = datetime.fromisoformat(value.strip().replace("Z", "+00:00"))
+    if isinstance(value, datetime):
+        if value.tzinfo is None:
+            value = value.replace(tzinfo=timezone.utc)
+        return int((value - EPOCH) // timedelta(milliseconds=1))
+    raise ConfigError(
+        f"invalid timestamp={value!r:.80}: expected {_ALLOWED}",
+        option="timestamp",
+        value=repr(value)[:80],
+        allowed=_ALLOWED,
+    )

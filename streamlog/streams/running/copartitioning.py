@@ -1,0 +1,311 @@
+"""Bring equal keys to the same task, whichever partitioners wrote an application's inputs.
+
+For each group of topics that must be co-partitioned (see `copartition_groups`):
+
+ 1. At the start, sample the keys of the inputs.
+ 2. Repartition the inputs that do not match the others (see `input_moves`).
+ 3. Write the repartition topics with the partitioner of the remaining inputs. If the inputs do not reveal it
+    yet, choose when the first record is repartitioned.
+ 4. Keep checking a sample of the records that are read, and warn about misplaced keys.
+
+Invariants:
+ 1. State never changes partition. An origin is *pinned* once its records have reached a store. A pinned input
+    is not repartitioned, and a pinned repartition topic keeps its partitioner, by default CRC-32.
+ 2. Every choice that state or the set of topics depends on is recorded before it takes effect (see
+    `decisions`), so all processes and later runs make the same choice.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
+from streamlog.streams.rows.topology import Move, Node, changelog_topic, repartition_topic
+from streamlog.streams.running.copartition_groups import Group, copartition_groups
+from streamlog.streams.running.decisions import Decisions
+from streamlog.streams.running.input_moves import input_move_names, set_input_moves
+from streamlog.streams.running.key_placement import (
+    CRC32,
+    MURMUR2,
+    SAMPLE_OFFSETS,
+    sample_keys,
+    split_by_murmur2,
+)
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
+    from streamlog.streams.program import Program
+    from streamlog.streams.tasks.task import Send
+
+INPUTS: Final = "inputs:"
+PARTITIONER: Final = "partitioner:"
+POSTPONED: Final = "postponed:"
+"""The key prefixes of decisions: a group's `InputDecision`, a step's partitioner, or its absence."""
+CHECKED_KEYS: Final = 16
+"""The number of keys that are checked in each set of columns that the engine reads."""
+JOINING_MS: Final = 60_000
+"""The time within which a starting process is assumed to join the consumer group."""
+
+
+class InputDecision(msgspec.Struct, frozen=True):
+    """The inputs of a group that are repartitioned.
+
+    A decision to repartition is permanent. A decision not to repartition only binds other processes that
+    start before its author is visible as a member of the consumer group.
+    """
+
+    partitions: dict[str, int]
+    """The partition count of each inserted step."""
+    author: str
+    at_ms: int
+
+
+def restore_input_moves(program: Program, cluster: Cluster) -> Decisions:
+    """Insert the repartition steps that earlier runs decided on, and return all recorded decisions."""
+    decisions = Decisions(program, cluster)
+    _apply(program, decisions)
+    return decisions
+
+
+def _apply(program: Program, decisions: Decisions) -> None:
+    partitions: dict[str, int] = {}
+    for key, value in decisions.values.items():
+        if key.startswith(INPUTS):
+            partitions |= msgspec.json.decode(value, type=InputDecision).partitions
+    set_input_moves(program, partitions)
+
+
+class Copartitioning:
+    """The partitioning of one running application. Creating it may insert steps into the topology."""
+
+    def __init__(self, program: Program, cluster: Cluster) -> None:
+        self._program, self._cluster = program, cluster
+        self._samples: dict[str, list[Columns]] = {}
+        self._next_offsets: dict[TopicPartition, int] = {}
+        """The offset up to which each input partition has been sampled or checked."""
+        self._decisions = restore_input_moves(program, cluster)
+        self._topics = set(cluster.topics)
+        groups = self._find_groups()
+        if proposals := self._input_proposals(groups):
+            if cluster.consumer_group(program.name).members():  # all members must run the same topology
+                self._decisions.catch_up()
+            else:
+                self._decisions.propose(proposals)
+            _apply(program, self._decisions)
+            groups = self._find_groups()
+        self._samples.clear()
+        self._groups_of_input: dict[str, list[Group]] = {}
+        self._routes: dict[str, tuple[Move, Group]] = {}
+        self._record(groups)
+        for group in groups:
+            self._warn_if_misplaced(group)
+            for topic in group.placements:
+                self._groups_of_input.setdefault(topic, []).append(group)
+            self._routes |= {
+                repartition_topic(program.name, move.name): (move, group) for move in group.moves
+            }
+
+    def share_with(self, application: str) -> None:
+        """Also route the repartition topics of the temporary application that rebuilds a store."""
+        self._routes |= {
+            repartition_topic(application, route[0].name): route for route in self._routes.values()
+        }
+
+    def observe(self, columns: Columns) -> None:
+        """Check a sample of records that were read."""
+        for group in self._groups_of_input.get(columns.topic, ()):
+            if columns.keys and not (group.has_warned and group.partitioner):
+                stride = (len(columns) - 1) // CHECKED_KEYS + 1
+                group.add(columns.topic, columns.partition, columns.keys[::stride])
+                self._next_offsets[TopicPartition(columns.topic, columns.partition)] = columns.offsets[-1] + 1
+                self._warn_if_misplaced(group)
+
+    def route(self, send: Send) -> list[Send]:
+        """Return records for a repartition topic, with explicit partitions if CRC-32 would misplace them."""
+        if send.partition is not None or send.topic not in self._routes:
+            return [send]
+        move, group = self._routes[send.topic]
+        if group.partitioner is None:
+            self._choose_late(group)
+        if self._partitioner_of(move, group) != MURMUR2:
+            return [send]
+        return split_by_murmur2(
+            send, move.partitions, runtime_of(self._cluster).random.randrange(move.partitions)
+        )
+
+    # -- evidence --------------------------------------------------------------------------------------------
+
+    def _find_groups(self) -> list[Group]:
+        """Plan the topology, and return its groups with their samples and provisional partitioners."""
+        topology, name = self._program.topology, self._program.name
+        topics = {node.topic for node in topology.nodes if node.topic is not None}
+        topics |= self._topics.intersection(repartition_topic(name, move) for move in topology.move_names)
+        partitions = {topic: len(self._cluster.topic(topic)) for topic in sorted(topics)}
+        topology.plan(name, partitions)
+        groups = copartition_groups(topology, partitions)
+        if unsampled := sorted({topic for one in groups for topic in one.placements} - self._samples.keys()):
+            # All rows of a table matter. Of a stream's processed records, only the latest are representative.
+            tables = {spec.source_topic for spec, _ in topology.stores.values()}
+            self._next_offsets |= {
+                tp: offset - SAMPLE_OFFSETS
+                for tp, offset in self._committed.items()
+                if tp.topic not in tables
+            }
+            self._samples |= {topic: [] for topic in unsampled}
+            for columns in sample_keys(self._cluster, unsampled, self._next_offsets):
+                self._samples[columns.topic].append(columns)
+        for group in groups:
+            for topic in group.placements:
+                for columns in self._samples[topic]:
+                    group.add(topic, columns.partition, columns.keys or ())
+            group.partitioner = self._best_partitioner(group)
+        return groups
+
+    @cached_property
+    def _committed(self) -> dict[TopicPartition, int]:
+        return self._cluster.consumer_group(self._program.name).offsets()
+
+    def _is_pinned(self, origin: Node, group: Group) -> bool:
+        """Return whether records of an origin may have reached a store before this start."""
+        name = self._program.name
+        if not any(
+            spec.source_topic or changelog_topic(name, spec.name) in self._topics
+            for spec in group.stores[origin]
+        ):
+            return False
+        if not isinstance(origin, Move):
+            return any(offset for tp, offset in self._committed.items() if tp.topic == origin.topic)
+        topic = repartition_topic(name, origin.name)
+        return topic in self._topics and any(
+            partition.high_watermark for partition in self._cluster.topic(topic)
+        )
+
+    def _fixed_partitioner(self, move: Move, group: Group) -> str | None:
+        """Return the partitioner that a step with state must keep, or None if it is still free."""
+        values = self._decisions.values
+        if PARTITIONER + move.name in values:
+            return values[PARTITIONER + move.name]
+        return CRC32 if POSTPONED + move.name not in values and self._is_pinned(move, group) else None
+
+    def _best_partitioner(self, group: Group) -> str | None:
+        """Return the partitioner of the origin that is hardest to change, or None if there is no evidence."""
+        for move in group.stateful_moves:
+            if fixed := self._fixed_partitioner(move, group):
+                return fixed
+        ranked = [
+            (self._is_pinned(source, group), one.is_certain, len(group.stores[source]), one.partitioner)
+            for source, topic in group.sources.items()
+            if (one := group.placements[topic]).partitioner is not None
+        ]
+        if ranked:
+            return max(ranked, key=lambda rank: rank[:3])[3]
+        return None if group.sources else CRC32
+
+    # -- repartitioning inputs -------------------------------------------------------------------------------
+
+    def _input_proposals(self, groups: list[Group]) -> dict[str, str]:
+        """Return the `InputDecision` to propose for each group that is free to make one."""
+        names = input_move_names(self._program.topology)
+        author, now_ms = backend_of(self._cluster).own_name, runtime_of(self._cluster).clock.wall_ms()
+        proposals = {}
+        for group in groups:
+            members = [*(names[source] for source in group.sources), *(move.name for move in group.moves)]
+            key = INPUTS + ",".join(sorted(members))
+            if key in self._decisions.values:
+                earlier = msgspec.json.decode(self._decisions.values[key], type=InputDecision)
+                if earlier.partitions or (earlier.author != author and now_ms - earlier.at_ms < JOINING_MS):
+                    continue
+            partitions = {names[source]: group.partitions for source in self._sources_to_repartition(group)}
+            if partitions or (author and group.sources):  # only a connection can have concurrent processes
+                proposals[key] = msgspec.json.encode(InputDecision(partitions, author, now_ms)).decode()
+        return proposals
+
+    def _sources_to_repartition(self, group: Group) -> list[Node]:
+        """Return the inputs that do not match the group's partitioner, or that cannot be trusted to."""
+        placements = {source: group.placements[topic] for source, topic in group.sources.items()}
+        if group.partitioner is None:
+            # State is about to be placed without evidence, on a cluster that Java clients may write to.
+            is_at_risk = bool(group.stateful_moves and backend_of(self._cluster).own_name)
+        else:
+            # Another input is still empty, and streamlog's own producers would not match the Java client.
+            is_at_risk = any(one.is_certain and one.fits(MURMUR2) for one in placements.values()) and any(
+                not one.keys for one in placements.values()
+            )
+        if not is_at_risk and not group.has_misplaced_keys:
+            return []
+        partitioner, sources = group.partitioner or CRC32, []
+        for source, placement in placements.items():
+            if self._is_pinned(source, group):
+                if not placement.fits(partitioner):
+                    return []
+            elif not (placement.is_certain and placement.fits(partitioner)):
+                sources.append(source)
+        return sources
+
+    # -- routing repartition topics --------------------------------------------------------------------------
+
+    def _record(self, groups: list[Group]) -> None:
+        """Record the partitioner of each step with state, or adopt another process's earlier choice."""
+        values, proposals = self._decisions.values, {}
+        for group in groups:
+            for move in group.stateful_moves:
+                partitioner = self._fixed_partitioner(move, group) or group.partitioner
+                proposals[(PARTITIONER if partitioner else POSTPONED) + move.name] = partitioner or ""
+        self._decisions.propose({key: value for key, value in proposals.items() if key not in values})
+        for group in groups:
+            for move in group.stateful_moves[:1]:
+                group.partitioner = self._partitioner_of(move, group)
+
+    def _choose_late(self, group: Group) -> None:
+        """Sample the inputs again, including the partitions of other processes, and choose if possible.
+
+        Without evidence, a group with state falls back to CRC-32. Any other group can wait, because both
+        partitioners agree on all keys that its inputs have so far.
+        """
+        for columns in sample_keys(self._cluster, group.placements, self._next_offsets):
+            for affected in self._groups_of_input[columns.topic]:
+                affected.add(columns.topic, columns.partition, columns.keys or ())
+        group.partitioner = self._best_partitioner(group) or (CRC32 if group.stateful_moves else None)
+        try:
+            self._record([group])
+        except BaseException:
+            group.partitioner = None  # the batch is retried, and must not use an unrecorded choice
+            raise
+        self._warn_if_misplaced(group)
+
+    def _partitioner_of(self, move: Move, group: Group) -> str | None:
+        recorded = self._decisions.values.get(PARTITIONER + move.name) if group.stores[move] else None
+        return recorded or group.partitioner
+
+    def _warn_if_misplaced(self, group: Group) -> None:
+        if group.has_warned:
+            return
+        routes = {(self._partitioner_of(move, group), move.partitions) for move in group.moves}
+        if routes <= {(group.partitioner, group.partitions)} and not group.has_misplaced_keys:
+            return
+        group.has_warned = True
+        name = self._program.name
+        topics = [f"{topic!r} by {placement}" for topic, placement in group.placements.items()]
+        topics += [
+            f"{repartition_topic(name, move.name)!r} by {self._partitioner_of(move, group) or CRC32} "
+            f"over {move.partitions} partitions"
+            for move in group.moves
+        ]
+        Logger("streamlog.streams").log(
+            WARNING,
+            "application %r misses join matches or splits the state of a key, because topics that must be "
+            "co-partitioned place their keys differently: %s. Write them with the same partitioner, or add "
+            ".repartition(%d) after each input (for a table: app.stream(topic).repartition(%d).to_table()). "
+            "Alternatively, stop the application and call app.reset(); the next run then repartitions the "
+            "inputs that need it and recomputes all results",
+            name,
+            "; ".join(topics),
+            group.partitions,
+            group.partitions,
+        )

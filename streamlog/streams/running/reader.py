@@ -1,0 +1,248 @@
+"""Reads an application's input partitions into buffers."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.consumer_group import committed_with_metadata
+from streamlog.columns import Columns
+from streamlog.format.batch_columnar import HAS_VALUE
+from streamlog.record import TopicPartition
+from streamlog.streams.rows.topology import reads_values
+from streamlog.streams.tasks.intake import Buffer
+from streamlog.streams.tasks.progress import Progress, decode_progress
+from streamlog.streams.tasks.reordering import ReorderBuffer
+from streamlog.streams.tasks.trimming import AgeWatch
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+    from streamlog.streams.rows.event_time import EventTimes, TimeRule
+    from streamlog.streams.rows.timing import Timing
+
+FEW_RECORDS: Final = 100
+FEED_SECONDS: Final = 0.01
+FEED_POLLS: Final = 25
+"""`feed` gives up after this many empty polls."""
+FETCH_WAIT_MS: Final = 50
+"""On Kafka, a partition that is resumed is not read until the pending fetch for the others returns."""
+Assigned = Callable[[Mapping[TopicPartition, Progress], Mapping[TopicPartition, int]], None]
+
+
+class Reader:
+    """A member of the application's consumer group, with a buffer for each assigned partition.
+
+    Attributes:
+        buffers: The buffer of each assigned partition.
+        generation: A number that changes whenever the assignment does.
+    """
+
+    def __init__(
+        self,
+        program: Program,
+        cluster: Cluster,
+        timing: Timing,
+        on_assigned: Assigned,
+        on_read: Callable[[Columns], None],
+        extract: Callable[[TimeRule, Columns, int], EventTimes],
+        wall_ms: Callable[[], int],
+        until: Mapping[TopicPartition, int] | None = None,
+    ) -> None:
+        """Join the group.
+
+        Args:
+            program: The application.
+            cluster: The cluster to read from.
+            timing: The event-time properties of the topology.
+            on_assigned: Called after a rebalance with the committed progress of each newly assigned
+                partition, and with the first offset of the records that have already been polled.
+            on_read: Called with the records of each partition as they are read.
+            extract: Calls `TimeRule.extract`, and measures it.
+            wall_ms: Returns the wall-clock time.
+            until: Offsets at which to stop reading the input topics.
+        """
+        self._program, self._cluster, self._timing = program, cluster, timing
+        self._on_assigned, self._on_read, self._extract = on_assigned, on_read, extract
+        self._wall_ms, self._until = wall_ms, until
+        self._clock = runtime_of(cluster).clock
+        self._ages = AgeWatch(program, cluster)
+        self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
+        if not reads_values(program.topology.nodes):
+            self._fields = ("key", HAS_VALUE, "timestamp")
+        self.buffers: dict[TopicPartition, Buffer] = {}
+        self.generation = 0
+        self._revoked: set[TopicPartition] = set()
+        """Revoked partitions are read again from the committed offset, even if they are assigned back."""
+        self._is_assigning = False
+        self._uncommitted: Any = None
+        self._group = cluster.consumer_group(program.name, list(timing.readers))
+        self.consumer = self._group.consumer(
+            enable_auto_commit=False,
+            isolation_level="read_committed" if program.exactly_once else "read_uncommitted",
+            auto_offset_reset="earliest",
+            partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
+            on_revoked=self._revoked.update,
+            session_timeout_ms=program.session_timeout_ms,
+            **({"fetch_max_wait_ms": FETCH_WAIT_MS} if timing.merged else {}),  # type: ignore[arg-type]
+        )
+
+    def close(self) -> None:
+        self.consumer.close()
+        if self._uncommitted is not None:
+            self._uncommitted.close()
+
+    @property
+    def is_rebalancing(self) -> bool:
+        """Whether partitions have been revoked, and the tasks do not reflect that yet."""
+        return bool(self._revoked) or self._is_assigning
+
+    @property
+    def buffered(self) -> int:
+        """The number of records in all buffers."""
+        return sum(map(len, self.buffers.values()))
+
+    def offset(self, tp: TopicPartition) -> int:
+        """Return the offset at which to resume once the records that have been taken are committed."""
+        first = self.buffers[tp].first_offset
+        return self.consumer.position(tp) if first is None else first
+
+    def end_offsets(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return where partitions end.
+
+        For a repartition topic this is the high watermark, because a transaction's offsets can become visible
+        before its records do.
+        """
+        moves = [tp for tp in partitions if tp.topic in self._timing.moves]
+        inputs = [tp for tp in partitions if tp.topic not in self._timing.moves]
+        ends: dict[TopicPartition, int] = self.consumer.end_offsets(inputs) if inputs else {}
+        if self._until is not None:
+            ends = {tp: min(end, self._until.get(tp, 0)) for tp, end in ends.items()}
+        if moves:
+            if self._uncommitted is None:
+                self._uncommitted = self._cluster.consumer(isolation_level="read_uncommitted")
+            ends |= self._uncommitted.end_offsets(moves)
+        return ends
+
+    def unread(self, ends: Mapping[TopicPartition, int]) -> set[TopicPartition]:
+        """Return the assigned partitions that have not been read up to the given offsets."""
+        return {tp for tp, end in ends.items() if tp in self.buffers and self.consumer.position(tp) < end}
+
+    def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, tuple[int, Progress]]:
+        """Return the committed offset and progress of partitions, which need not be assigned."""
+        wanted, timing = list(partitions), self._timing
+        found = committed_with_metadata(self._group, wanted) if wanted else {}
+        result = dict.fromkeys(wanted, (0, Progress()))
+        for tp, one in found.items():
+            uses_record_time = tp.topic not in timing.rules and tp.topic not in timing.moves
+            result[tp] = one.offset, decode_progress(one.metadata, uses_record_time)
+        return result
+
+    def gather(self, timeout: float, records_max: int) -> None:
+        """Read until no more records are available, the buffers hold a batch, or the commit interval ends."""
+        buffered = self.buffered
+        if not buffered and self._timing.merged and (paused := self.consumer.paused()):
+            self.consumer.resume(*paused)
+        room = records_max - buffered
+        until_ms = self._clock.monotonic_ms() + self._program.commit_interval_ms
+        # Poll even if the buffers are full, because a rebalance may be what their records are waiting for.
+        found = self._read(0.0 if buffered else timeout, max(room, 1))
+        # After a few records, another poll would add as much latency as the first one.
+        while found >= FEW_RECORDS and (room := room - found) > 0 and self._clock.monotonic_ms() < until_ms:
+            found = self._read(0.0, room)
+
+    def feed(self, ends: Mapping[TopicPartition, int]) -> None:
+        """Read the partitions that would hold back a merge, even if the buffers hold a batch already.
+
+        Repartition topics that are sorted are read up to `ends`. Return early after a rebalance, or if the
+        records do not arrive promptly.
+        """
+        timing, buffers, generation, empty_polls = self._timing, self.buffers, self.generation, 0
+        share = max(1, self._program.commit_records // len(buffers))
+        while generation == self.generation:
+            hungry = [
+                tp
+                for tp in self.unread(ends)
+                if tp.topic in timing.ordered
+                or (2 * len(buffers[tp]) < share and timing.readers[tp.topic] in timing.merged)
+            ]
+            self._pause_full(share)
+            if not hungry or empty_polls >= FEED_POLLS:
+                return
+            if not self._read(FEED_SECONDS if empty_polls else 0.0, max(FEW_RECORDS, share * len(hungry))):
+                empty_polls += 1
+
+    def _pause_full(self, share: int) -> None:
+        """Pause the partitions with twice their share of a batch, until they have less than their share.
+
+        Pausing discards what has been prefetched, so it must not happen for every batch.
+        """
+        buffers, paused = self.buffers, self.consumer.paused()
+        if drained := [tp for tp in paused if tp in buffers and len(buffers[tp]) < share]:
+            self.consumer.resume(*drained)
+        if full := [
+            tp
+            for tp, buffer in buffers.items()
+            if len(buffer) >= 2 * share and tp not in paused and tp.topic not in self._timing.ordered
+        ]:
+            self.consumer.pause(*full)
+
+    def _read(self, timeout: float, count_max: int) -> int:
+        """Poll once, and return the number of records."""
+        found = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
+        if self._revoked or self.consumer.assignment != self.buffers.keys():
+            found = self._without_revoked(found)
+            self._reassign(found)
+        for columns in found:
+            self._add(TopicPartition(columns.topic, columns.partition), columns)
+        return sum(map(len, found))
+
+    def _without_revoked(self, polled: Sequence[Columns]) -> list[Columns]:
+        """Drop the records of revoked partitions, which may have been fetched before the rebalance."""
+        consumer, kept, rewound = self.consumer, [], set()
+        for columns in polled:
+            tp = TopicPartition(columns.topic, columns.partition)
+            if tp in consumer.assignment and tp in self._revoked:
+                rewound.add(tp)
+            elif tp in consumer.assignment:
+                kept.append(columns)
+        if rewound:
+            firsts = consumer.beginning_offsets(rewound)
+            for tp, (offset, _) in self.committed(rewound).items():
+                consumer.seek(tp, max(offset, firsts[tp]))
+        return kept
+
+    def _add(self, tp: TopicPartition, columns: Columns) -> None:
+        if self._until is not None and tp.topic not in self._timing.moves:
+            columns = columns.between(0, bisect_left(columns.offsets, self._until.get(tp, 0)))
+            if not len(columns):
+                return
+        buffer, rule = self.buffers[tp], self._timing.rules.get(tp.topic)
+        if not buffer.has_records and columns.timestamps:
+            self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
+        self._on_read(columns)
+        buffer.add(columns, None if rule is None else self._extract(rule, columns, self._wall_ms()))
+
+    def _reassign(self, polled: Iterable[Columns]) -> None:
+        assignment, timing = self.consumer.assignment, self._timing
+        self.generation += 1
+        for tp in self.buffers.keys() & (self._revoked | (self.buffers.keys() - assignment)):
+            del self.buffers[tp]
+        self._is_assigning = True
+        self._revoked.clear()  # before restoring, which can take long enough for another rebalance
+        engine_of(
+            self.consumer
+        ).commits.lost.clear()  # their records were discarded, so the next commit is safe
+        added = assignment - self.buffers.keys()
+        committed = self.committed(tp for tp in added if timing.readers[tp.topic] in timing.tracked)
+        progress = {tp: committed[tp][1] if tp in committed else Progress() for tp in added}
+        for tp in sorted(added):
+            self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else Buffer)(progress[tp])
+        first_offsets: dict[TopicPartition, int] = {}
+        for columns in polled:
+            first_offsets.setdefault(TopicPartition(columns.topic, columns.partition), columns.offsets[0])
+        self._on_assigned(progress, first_offsets)
+        self._is_assigning = False

@@ -1,0 +1,271 @@
+"""Read-only replicas of the store partitions that this process does not own.
+
+A replica is a store that is filled from its partition's log: the changelog, or a table's own topic. It has no
+thread. Each `Replicas.update` reads what has been committed since the previous one.
+
+Invariants:
+ 1. An update waits only for the brokers, never for the application's thread or an event loop.
+ 2. A replica continues only if it cannot have missed a record. It is rebuilt if its topic was recreated, if
+    unread records were deleted, or if compaction may have removed unread tombstones.
+ 3. The stores of the engine's tasks are never modified here.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
+from streamlog.record import TopicPartition
+from streamlog.streams.tasks.checkpoint import Fold
+from streamlog.streams.tasks.disk import Disks
+from streamlog.streams.tasks.progress import decode_progress
+from streamlog.streams.tasks.restoring import take_rows
+from streamlog.streams.tasks.store_signatures import check_meanings
+from streamlog.streams.tasks.stream_time import UNLIMITED
+from streamlog.streams.tasks.task import new_store
+from streamlog.streams.tasks.watermarks import clock_key
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.columns import Columns
+    from streamlog.streams.program import Program
+    from streamlog.streams.rows.topology import StoreSpec
+    from streamlog.streams.tasks.store import Store
+
+MARKER_CHECK_MS: Final = 2
+MARKER_CHECKS: Final = 50
+"""An update checks this many times whether a transaction that was open at its start has ended."""
+ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
+"""A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
+EMPTY_POLLS_MAX: Final = 30
+"""An update fails after this many consecutive polls, of one second each, that return no records."""
+
+
+class Replica(Fold):
+    """A copy of one partition of a store.
+
+    Attributes:
+        updated_ms: The wall-clock time at which the replica was last up to date.
+        stalled_offset: The start of a transaction that an earlier update has already waited for in vain.
+    """
+
+    updated_ms = 0
+    stalled_offset = -1
+
+
+class Replicas:
+    """The replicas of one store on one cluster. This class is not thread-safe."""
+
+    def __init__(self, program: Program, cluster: Cluster, spec: StoreSpec, is_global: bool) -> None:
+        self.cluster = cluster
+        self._program, self._spec, self._is_global = program, spec, is_global
+        self._runtime = runtime_of(cluster)
+        self.topic = program.log_topic(spec)
+        self._topic_id: str | None = None
+        self._tombstone_retention_ms = 0
+        self._replicas: dict[int, Replica] = {}
+        self._consumer: Consumer | None = None
+        is_on_disk = program.on_disk and not is_global
+        self._disks = Disks(cluster, program.name, program.state_dir) if is_on_disk else None
+
+    def exists(self) -> bool:
+        """Return whether any process has created this store's log or, for a table, committed an offset."""
+        if self._topic_id is not None:
+            return True
+        if self._spec.source_topic is None:
+            return self.topic in self.cluster.topics
+        return bool(self.cluster.consumer_group(self._program.name).offsets())
+
+    def update(self, local: Mapping[int, Fold], is_owner: bool) -> list[Store]:
+        """Return an up-to-date store for each partition, in partition order.
+
+        Args:
+            local: The stores of this process's tasks, by partition.
+            is_owner: Whether the process still owns those partitions. If not, a local store is used only if
+                its log shows that no other process has changed it.
+        """
+        try:
+            ends = self._look_up_ends()
+        except UnknownTopicOrPartitionError:
+            if self._spec.source_topic is not None:
+                raise
+            ends = {}  # the application is creating its topics, or it was reset
+        if not is_owner:
+            is_same_log = self._topic_id == self._program.log_ids.get(self.topic)
+            local = {
+                number: fold
+                for number, fold in local.items()
+                if is_same_log and number in ends and self._is_unchanged(fold, ends[number])
+            }
+        wanted = {number: end for number, end in ends.items() if number not in local}
+        now_ms = self._runtime.clock.wall_ms()
+        self._replicas = {number: one for number, one in self._replicas.items() if number in wanted}
+        behind = {
+            TopicPartition(self.topic, number): end
+            for number, end in wanted.items()
+            if number not in self._replicas or self._replicas[number].next_offset != end
+        }
+        try:
+            if behind:
+                self._catch_up(behind, now_ms)
+        finally:
+            self._release_disks()
+        for replica in self._replicas.values():
+            replica.updated_ms = now_ms
+        return [fold.store for _, fold in sorted({**self._replicas, **local}.items())]
+
+    def close(self) -> None:
+        """Discard the replicas and close the consumer."""
+        self._replicas = {}
+        if not self.cluster.closed:
+            self._release_disks()
+            if self._consumer is not None:
+                self._consumer.close()
+
+    def _look_up_ends(self) -> dict[int, int]:
+        """Return the offset up to which each partition of the log belongs to the store.
+
+        For a table, that is the group's committed offset. Otherwise it is the high watermark.
+        """
+        with backend_of(self.cluster).together():
+            topic = self.cluster.topic(self.topic)
+            topic_id = topic.topic_id
+            ends = {partition.number: partition.high_watermark for partition in topic}
+        if topic_id != self._topic_id:
+            if self._spec.source_topic is None and topic_id != self._program.log_ids.get(self.topic):
+                check_meanings(self._program, self.cluster)  # no engine has checked this changelog
+            self._replicas, self._topic_id, self._tombstone_retention_ms = {}, topic_id, 0
+        if self._spec.source_topic is None or self._is_global:
+            return ends
+        committed = self.cluster.consumer_group(self._program.name).offsets()
+        return {number: committed.get(TopicPartition(self.topic, number), 0) for number in ends}
+
+    def _is_unchanged(self, fold: Fold, end: int) -> bool:
+        """Return whether the log has no committed record that a task's store lacks.
+
+        The task's own commit marker may follow its last record. A transaction of another process takes at
+        least two offsets: one for a record and one for its marker.
+        """
+        markers = 1 if self._program.exactly_once and self._spec.source_topic is None else 0
+        return 0 <= end - fold.next_offset <= markers
+
+    def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:
+        """Create the missing replicas, and read the committed records before the given offsets."""
+        if self._consumer is None:
+            self._consumer = self.cluster.consumer(
+                isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
+            )
+        consumer = self._consumer
+        if not self._tombstone_retention_ms:
+            try:
+                config = self.cluster.topic(self.topic).config
+                self._tombstone_retention_ms = int(config["delete.retention.ms"])
+            except TopicAuthorizationError:
+                self._tombstone_retention_ms = ASSUMED_TOMBSTONE_RETENTION_MS
+        with backend_of(self.cluster).together():
+            firsts, stable = consumer.beginning_offsets(ends), consumer.end_offsets(ends)
+        for tp, end in ends.items():
+            replica = self._replicas.get(tp.partition)
+            if (
+                replica is None
+                or not firsts[tp] <= replica.next_offset <= max(end, firsts[tp])
+                or now_ms - replica.updated_ms > self._tombstone_retention_ms // 2
+            ):
+                replica = self._replicas[tp.partition] = self._new_replica(tp)
+                replica.next_offset, replica.updated_ms = firsts[tp], now_ms
+        stable = self._await_markers(consumer, ends, stable)
+        if self._spec.keep_ms is not None:
+            self._apply_stream_times()
+        # A changelog is read to its last stable offset, which is never inside one of its transactions.
+        is_table = self._spec.source_topic is not None and not self._is_global
+        self._read(consumer, {tp: min(stable[tp], ends[tp]) if is_table else stable[tp] for tp in ends})
+
+    def _apply_stream_times(self) -> None:
+        """Give each replica its owner's committed stream time, so that both expire the same windows.
+
+        A watermark can hold that time far behind the timestamps in the changelog.
+        """
+        times: dict[int, int] = {}
+        for tp, offset in backend_of(self.cluster).coordinator.committed(self._program.name, None).items():
+            if saved := decode_progress(offset.metadata, False).clocks.get(clock_key(self._spec.name)):
+                times[tp.partition] = max(saved.now_ms, times.get(tp.partition, -1))
+        for number, replica in self._replicas.items():
+            replica.store.limit_ms = times.get(number, UNLIMITED)
+            if number in times:
+                replica.store.pass_time(times[number])
+
+    def _new_replica(self, tp: TopicPartition) -> Replica:
+        open_disk = None if self._disks is None else self._disks.open
+        return Replica(self._spec, new_store(self._spec, open_disk), tp)
+
+    def _await_markers(
+        self, consumer: Consumer, ends: Mapping[TopicPartition, int], stable: dict[TopicPartition, int]
+    ) -> dict[TopicPartition, int]:
+        """Wait briefly for open transactions to end, and return the last stable offsets.
+
+        A transaction's output and offsets can become visible just before its marker reaches this log. One
+        that stays open, such as that of a killed process, is not committed and must not block readers.
+        """
+        waiter = self._runtime.waiter()
+        for _ in range(MARKER_CHECKS):
+            pending = [
+                tp
+                for tp, end in ends.items()
+                if stable[tp] < end and stable[tp] != self._replicas[tp.partition].stalled_offset
+            ]
+            if not pending:
+                return stable
+            waiter.wait(MARKER_CHECK_MS)
+            stable |= consumer.end_offsets(pending)
+        for tp in pending:
+            self._replicas[tp.partition].stalled_offset = stable[tp]
+        return stable
+
+    def _read(self, consumer: Consumer, ends: Mapping[TopicPartition, int]) -> None:
+        """Apply the records before the given offsets to the replicas."""
+        unread = {tp: end for tp, end in ends.items() if self._replicas[tp.partition].next_offset < end}
+        if not unread:
+            return
+        try:
+            consumer.assign(unread)
+            for tp in unread:
+                consumer.seek(tp, self._replicas[tp.partition].next_offset)
+            empty_polls = 0
+            while unread:
+                found = consumer.poll_columns(1.0)
+                for columns in found:
+                    self._apply(columns, ends[TopicPartition(columns.topic, columns.partition)])
+                for tp in [tp for tp, end in unread.items() if consumer.position(tp) >= end]:
+                    self._replicas[tp.partition].next_offset = unread.pop(tp)
+                    consumer.pause(tp)
+                empty_polls = 0 if found else empty_polls + 1
+                if unread and empty_polls >= EMPTY_POLLS_MAX:
+                    raise StreamlogTimeoutError(
+                        f"store {self._spec.name!r} could not be brought up to date: no records arrived from "
+                        f"{min(unread)} for {EMPTY_POLLS_MAX} seconds"
+                    )
+        except BaseException:
+            for tp in unread:
+                del self._replicas[tp.partition]  # some of its records may have been applied
+            raise
+        finally:
+            if not self.cluster.closed:
+                consumer.unsubscribe()
+
+    def _apply(self, columns: Columns, end: int) -> None:
+        replica = self._replicas[columns.partition]
+        if columns.offsets[-1] >= end:
+            columns = columns.between(0, bisect_left(columns.offsets, end))
+        if self._spec.source_topic is not None:
+            take_rows(replica.store, columns)
+        else:
+            replica.restore(columns)
+
+    def _release_disks(self) -> None:
+        if self._disks is not None:
+            self._disks.keep(getattr(one.store, "disk", None) for one in self._replicas.values())

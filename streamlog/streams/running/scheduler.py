@@ -1,0 +1,268 @@
+"""Chooses the records of each batch, and the watermarks that apply to it.
+
+Before each batch, the scheduler takes a snapshot of all partitions that event time depends on. It first reads
+the progress that other processes have committed, and then the end offsets. Everything that those processes had
+written to a repartition topic is therefore below its end offset.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from streamlog.record import TopicPartition
+from streamlog.streams.tasks.input_delay import InputDelay
+from streamlog.streams.tasks.intake import Buffer, Frontier, Taken, take_all, take_in_order
+from streamlog.streams.tasks.progress import Progress, SavedTime
+from streamlog.streams.tasks.reordering import ReorderBuffer
+from streamlog.streams.tasks.stream_time import UNLIMITED
+from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+    from streamlog.streams.rows.timing import Timing
+    from streamlog.streams.rows.topology import Subtopology
+    from streamlog.streams.running.reader import Reader
+    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.tasks.task_time import IdleTimeouts
+
+Tasks = Mapping[tuple[int, int], "Task"]
+REPLAY_GAP_MS: Final = 86_400_000
+"""A table is a reference table for a replay only if its first row is this much later than the events."""
+
+
+class Scheduler:
+    """The event-time logic of one process.
+
+    Attributes:
+        is_shared: Whether other processes own partitions that this one's progress matters to.
+    """
+
+    def __init__(
+        self,
+        timing: Timing,
+        reader: Reader,
+        partitions_of: Callable[[Iterable[str]], list[TopicPartition]],
+        program: Program,
+    ) -> None:
+        self._timing, self._reader = timing, reader
+        self._batch_records = program.commit_records
+        self._delay = InputDelay(program.input_delay_ms) if program.input_delay_ms else None
+        self._partitions_of = partitions_of
+        self._tracked: set[TopicPartition] = set()
+        self._generation = -1
+        """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""
+        self._watermarks: dict[str, Watermark] = {}
+        self._marks: dict[TopicPartition, tuple[int, int]] = {}
+        """An end offset that has not been reached yet, and the watermark that applies from there."""
+        self._ends: dict[TopicPartition, int] = {}
+        self._states: dict[TopicPartition, PartitionState] = {}
+        self.is_shared = False
+
+    def take(
+        self, tasks: Tasks, limit: int, wall_ms: int, timeouts: IdleTimeouts
+    ) -> dict[TopicPartition, Taken] | None:
+        """Take up to `limit` records for each subtopology, and set the watermarks of the tasks.
+
+        Return None if a rebalance interrupted this, in which case the caller should try again.
+        """
+        timing, buffers = self._timing, self._reader.buffers
+        if self._reader.is_rebalancing:
+            return None
+        if not buffers:
+            return {}
+        if not timing.tracked and len(timing.plans) == 1:
+            return take_all(buffers, limit)
+        if not self._snapshot(tasks):
+            return None
+        upstream, unread = Upstream(timing, self._states), self._reader.unread(self._ends)
+        bounds = self._admit(upstream, unread)
+        watermarks = {
+            topic: self._advance(topic, upstream, wall_ms, timeouts) for topic in timing.watermarked
+        }
+        taken: dict[TopicPartition, Taken] = {}
+        for plan in timing.plans:
+            if plan in timing.merged:
+                taken |= self._take_merged(plan, unread, bounds, limit, wall_ms)
+            else:
+                taken |= take_all({tp: one for tp, one in buffers.items() if tp.topic in plan.sources}, limit)
+        for tp in taken:
+            buffers[tp].active_ms = wall_ms
+        for task in tasks.values():
+            if task.plan in timing.tracked:
+                inputs = {}
+                for tp in self.partitions_of(task):
+                    if tp.topic in watermarks:
+                        self._pass_mark(tp, watermarks[tp.topic])
+                    task.time.input_ms[tp.topic] = buffers[tp].time_ms
+                    inputs[tp.topic] = upstream.input(tp.topic, self._state(tp, {}))
+                task.time.prepare(inputs, wall_ms, timeouts)
+        return taken
+
+    def partitions_of(self, task: Task) -> list[TopicPartition]:
+        """Return a task's input partitions."""
+        partitions = [TopicPartition(topic, task.partition) for topic in task.plan.sources]
+        return [tp for tp in partitions if tp in self._reader.buffers]
+
+    def progress(self, tasks: Tasks) -> dict[TopicPartition, Progress]:
+        """Return the progress to commit for each assigned partition that is tracked."""
+        found: dict[TopicPartition, Progress] = {}
+        for task in tasks.values():
+            if task.plan in self._timing.tracked:
+                clocks = task.time.saved()
+                found |= {tp: self._progress(tp, clocks) for tp in self.partitions_of(task)}
+        return found
+
+    def _progress(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> Progress:
+        buffer = self._reader.buffers[tp]
+        # Out of order, the timestamps in a repartition topic say nothing about the records that follow.
+        is_unsorted = tp.topic in self._timing.moves and tp.topic not in self._timing.ordered
+        bound_ms = -1 if is_unsorted else buffer.bound_ms
+        done, passed = buffer.done, 0
+        if done:
+            passed = max(0, self._reader.consumer.position(tp) - self._reader.offset(tp) - len(buffer))
+        return Progress(buffer.time_ms, bound_ms, buffer.active_ms, buffer.watermark_ms, done, clocks, passed)
+
+    def _state(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> PartitionState:
+        reader = self._reader
+        lag = len(reader.buffers[tp]) + max(0, self._ends[tp] - reader.consumer.position(tp))
+        return PartitionState(self._progress(tp, clocks), lag)
+
+    def _snapshot(self, tasks: Tasks) -> bool:
+        """Update the end offsets and states, and read what the next batch needs. Return False after a rebalance."""
+        timing, reader = self._timing, self._reader
+        buffers, generation = reader.buffers, reader.generation
+        if generation != self._generation:
+            topics = {topic for plan in timing.tracked for topic in plan.sources}
+            self._tracked = {*self._partitions_of(topics), *(tp for tp in buffers if tp.topic in topics)}
+            self._generation = generation
+        remote = reader.committed(self._tracked - buffers.keys() if timing.watched else ())
+        self.is_shared = bool(remote)
+        self._ends = ends = reader.end_offsets([*remote, *(self._tracked & buffers.keys())])
+        if timing.merged:
+            reader.feed(ends)
+        if reader.generation != generation or reader.is_rebalancing:
+            return False
+        self._states = {
+            tp: PartitionState(progress, max(0, ends[tp] - offset - progress.passed))
+            for tp, (offset, progress) in remote.items()
+        }
+        if timing.watched:
+            for task in tasks.values():
+                if task.plan in timing.tracked:
+                    clocks = task.time.saved()
+                    self._states |= {tp: self._state(tp, clocks) for tp in self.partitions_of(task)}
+        return True
+
+    def _admit(self, upstream: Upstream, unread: set[TopicPartition]) -> dict[TopicPartition, int]:
+        """Admit the records that the snapshot covers, and return up to which time each partition has all."""
+        timing, bounds = self._timing, {}
+        for topic in timing.senders:  # a topic's bound depends on those of earlier topics
+            for tp, buffer in self._reader.buffers.items():
+                if tp.topic != topic or not isinstance(buffer, ReorderBuffer):
+                    continue
+                if topic not in timing.awaited:
+                    bounds[tp] = UNLIMITED
+                    buffer.admit(UNLIMITED, UNLIMITED)
+                elif tp in unread:
+                    bounds[tp] = -1
+                else:
+                    bounds[tp] = upstream.bound(topic)
+                    buffer.admit(self._ends[tp], bounds[tp])
+                if tp in self._states:
+                    self._states[tp] = self._state(tp, self._states[tp].progress.clocks)
+        return bounds
+
+    def _advance(self, topic: str, upstream: Upstream, wall_ms: int, timeouts: IdleTimeouts) -> int:
+        """Return the watermark that applies from a repartition topic's end offsets on."""
+        channels = upstream.channels(topic)
+        if topic not in self._watermarks:
+            self._watermarks[topic] = Watermark()
+            self._watermarks[topic].recall(channels)
+        idle_ms = timeouts.of(self._timing.moves[topic] in self._timing.holding)
+        return self._watermarks[topic].advance(channels, wall_ms, idle_ms)
+
+    def _pass_mark(self, tp: TopicPartition, watermark_ms: int) -> None:
+        """Advance a partition's watermark as far as the records that have been taken allow."""
+        buffer, offset = self._reader.buffers[tp], self._reader.offset(tp)
+        current = self._ends[tp], watermark_ms
+        for end_offset, time_ms in (self._marks.pop(tp, current), current):
+            if offset < end_offset:
+                self._marks[tp] = end_offset, time_ms
+                return
+            buffer.watermark_ms = max(buffer.watermark_ms, time_ms)
+
+    def _take_merged(
+        self,
+        plan: Subtopology,
+        unread: set[TopicPartition],
+        bounds: Mapping[TopicPartition, int],
+        limit: int,
+        wall_ms: int,
+    ) -> dict[TopicPartition, Taken]:
+        ranks, paused = self._timing.ranks, self._paused_tasks(plan)
+        buffers = {
+            tp: buffer
+            for tp, buffer in self._reader.buffers.items()
+            if tp.topic in plan.sources and tp.partition not in paused
+        }
+        if (loading := self._take_reference_rows(buffers, unread, limit, wall_ms)) is not None:
+            return loading
+        times = {tp: buffer.times(limit) for tp, buffer in buffers.items()}
+        frontiers: list[Frontier] = []
+        for tp, buffer in buffers.items():
+            if tp in bounds:
+                frontiers.append((bounds[tp], ranks[tp.topic]))
+            elif tp in unread:
+                frontiers.append((times[tp][-1] if times[tp] else buffer.time_ms, ranks[tp.topic]))
+            if self._delay is not None and buffer.columns is not None and tp.topic not in self._timing.moves:
+                count = bisect_left(
+                    buffer.columns.offsets, self._delay.released_offset(tp, self._ends[tp], wall_ms)
+                )
+                if count < len(times[tp]):
+                    frontiers.append((times[tp][count], ranks[tp.topic]))
+                    del times[tp][count:]
+        return take_in_order(buffers, times, min(frontiers, default=None), ranks, limit)
+
+    def _take_reference_rows(
+        self, buffers: Mapping[TopicPartition, Buffer], unread: set[TopicPartition], limit: int, wall_ms: int
+    ) -> dict[TopicPartition, Taken] | None:
+        """Take the rows of tables that were loaded for a replay of old events, or return None if there are none.
+
+        By event time, such rows would follow all events and match none. They are ordered by the time at which
+        the events were written instead.
+        """
+        for tp, table in buffers.items():
+            stream = buffers.get(TopicPartition(self._timing.replayed.get(tp.topic, ""), tp.partition))
+            if stream is None or stream.columns is None or not stream.columns.timestamps:
+                continue
+            event_ms, written_ms = stream.bound_ms, stream.columns.timestamps[0]
+            if stream.columns.topic in self._timing.moves:  # its timestamps have been replaced
+                written_ms = wall_ms
+            table_ms = table.bound_ms if table.time_ms < 0 else table.time_ms
+            if event_ms >= 0 and table_ms - event_ms > max(REPLAY_GAP_MS, written_ms - table_ms):
+                if count := bisect_right(table.times(limit), written_ms):
+                    return {tp: table.take(range(count))}
+                if not len(table) and tp in unread:
+                    return {}
+        return None
+
+    def _paused_tasks(self, plan: Subtopology) -> set[int]:
+        """Return the tasks that must wait, because readers hold their records in memory until others catch up.
+
+        A task that a reader is waiting for is never paused, because it is not ahead of that reader.
+        """
+        slowest_ms = UNLIMITED
+        # Each process may be one batch ahead, so that they can work in parallel.
+        processes = -(-len(self._states) // len(self._reader.buffers))
+        backlog_max = (max(1, processes) + 1) * self._batch_records
+        for topic in self._timing.awaited.intersection(plan.sends.values()):
+            lagging = [state for tp, state in self._states.items() if tp.topic == topic and state.lag]
+            if sum(state.lag for state in lagging) > backlog_max:
+                slowest_ms = min(slowest_ms, *(state.progress.bound_ms for state in lagging))
+        next_ms: dict[int, int] = {}
+        for tp, state in self._states.items():
+            if tp.topic in plan.sources and state.lag:
+                next_ms[tp.partition] = min(next_ms.get(tp.partition, UNLIMITED), state.progress.bound_ms)
+        return {partition for partition, time_ms in next_ms.items() if time_ms > slowest_ms}

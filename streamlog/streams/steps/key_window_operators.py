@@ -1,0 +1,267 @@
+"""The operators that aggregate session and sliding windows, and that emit their final results.
+
+A record reads and writes only the entries near its timestamp. An update has the highest timestamp in its
+window, as in Kafka Streams.
+
+Invariant: the last update of each window does not depend on how the records are split into batches.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import heappop, heappush
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+
+from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.topology import EACH, Node
+from streamlog.streams.steps.aggregating import Single, Spec, report_late
+from streamlog.streams.steps.sessions import KeyWindows, Span, span_key
+from streamlog.streams.tasks.stream_time import UNLIMITED
+
+if TYPE_CHECKING:
+    from streamlog.streams.steps.aggregates import Aggregates
+    from streamlog.streams.tasks.key_window_store import Entry, KeyWindowStore
+    from streamlog.streams.tasks.task import Task
+
+Update = tuple[bytes, Span, Any, Any, int, int]
+"""A window's key and span, its new and old state, the update's timestamp, and its position in the batch."""
+
+
+def aggregate_by_key(spec: Spec, task: Task, node: Node) -> AggregateByKey:
+    """Return the operator for an aggregation over session or sliding windows."""
+    assert isinstance(spec.windows, KeyWindows)
+    return (AggregateSliding if spec.windows.overlap else AggregateSessions)(spec, task, node)
+
+
+class AggregateByKey:
+    """The base class of the operators that add records to a `KeyWindowStore` and emit the changed windows."""
+
+    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
+        assert isinstance(spec.windows, KeyWindows)
+        self._spec, self._task, self._windows, self._aggregates = spec, task, spec.windows, spec.aggregates
+        self._store: KeyWindowStore = task.store(spec.store)
+        self._emits_each = EACH in node.wanted
+        self._updates: list[Update] = []
+
+    def __call__(self, singles: Sequence[Single]) -> Rows | None:
+        late = [
+            single.read or (single.key, None, single.timestamp)
+            for single in singles
+            if not self._add(single, self._store.observe(single.timestamp))
+        ]
+        self._finish()
+        self._store.write()
+        if late:
+            report_late(self._task, self._spec, late)
+        updates, self._updates = self._updates, []
+        updates = [one for one in (updates if self._emits_each else _net(updates)) if _is_change(one)]
+        if not updates:
+            return None
+        keys, spans, states, olds, timestamps, order = (list(column) for column in zip(*updates, strict=True))
+        results = self._aggregates.results
+        return Rows(list(map(span_key, keys, spans)), results(states), None, timestamps, order, results(olds))
+
+    def _add(self, single: Single, now_ms: int) -> bool:
+        """Add a record at the given stream time. Return False if it is too late for all of its windows."""
+        raise NotImplementedError
+
+    def _finish(self) -> None:
+        """Complete the work that `_add` has deferred."""
+
+
+class AggregateSessions(AggregateByKey):
+    """The operator for sessions. When sessions merge or grow, the old ones are deleted from the table.
+
+    Adding to a state such as a list copies it. Unless every update is needed, such a state is therefore
+    updated once for a whole run of records that extend the same session.
+    """
+
+    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
+        super().__init__(spec, task, node)
+        self._defers = self._aggregates.has_lists and not self._emits_each
+        self._deferred: dict[bytes, tuple[Entry, list[Any], int]] = {}
+        """By key: a stored session, the partials that its state still lacks, and the last one's position."""
+
+    def _add(self, single: Single, now_ms: int) -> bool:
+        store, windows, key = self._store, self._windows, single.key
+        # Open sessions are more than a gap apart, so a record connects to at most two of them.
+        first_end_ms = max(single.timestamp, now_ms - windows.grace_ms) - windows.size_ms
+        nearest = store.between(key, first_end_ms, UNLIMITED, 2)
+        olds = [old for old in nearest if old[0] <= single.timestamp + windows.size_ms]
+        if key in self._deferred and [old[:2] for old in olds] != [self._deferred[key][0][:2]]:
+            self._apply(key)
+            return self._add(single, now_ms)
+        partial = None if self._defers else single.added
+        added = windows.add(olds, single.timestamp, partial, self._aggregates, now_ms)
+        if added is None:
+            return False
+        [merged] = added
+        self._replace(key, olds, merged, single.order)
+        if self._defers:
+            partials = self._deferred[key][1] if key in self._deferred else []
+            if single.added is not None:
+                partials.append(single.added)
+            self._deferred[key] = merged, partials, single.order
+        return True
+
+    def _finish(self) -> None:
+        for key in list(self._deferred):
+            self._apply(key)
+
+    def _apply(self, key: bytes) -> None:
+        """Add a key's deferred partials to the state of their session."""
+        old, partials, position = self._deferred.pop(key)
+        if partials:
+            [state] = self._aggregates.join([old[2]], [self._aggregates.all_combined(partials)])
+            self._replace(key, [old], [old[0], old[1], state], position)
+
+    def _replace(self, key: bytes, olds: list[Entry], merged: Entry, position: int) -> None:
+        start, end, state = merged
+        previous = None
+        for old in olds:
+            if old[0] == start and old[1] == end:
+                previous = old[2]
+            else:
+                self._store.delete(key, old)
+                self._updates.append((key, (old[0], old[1]), None, old[2], end, position))
+        self._store.put(key, merged)
+        self._updates.append((key, (start, end), state, previous, end, position))
+
+
+class AggregateSliding(AggregateByKey):
+    """The operator for sliding windows.
+
+    A record is in many windows, so their states are computed once for all of a key's records in a batch. A
+    record is handled separately only if every update is needed, or if one of its windows has closed.
+    """
+
+    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
+        super().__init__(spec, task, node)
+        self._deferred: dict[bytes, dict[int, Entry]] = {}
+        """The changed entries that are not in the store yet, by key and timestamp."""
+        self._positions: dict[bytes, int] = {}
+        """The position of the last record of each key in `_deferred`."""
+
+    def _add(self, single: Single, now_ms: int) -> bool:
+        windows, key, timestamp = self._windows, single.key, single.timestamp
+        has_closed_window = windows.closes_ms(timestamp) <= now_ms
+        old = self._deferred[key].get(timestamp) if key in self._deferred else None
+        olds = self._store.between(key, timestamp, timestamp) if old is None else [old]
+        added = windows.add(olds, timestamp, single.added, self._aggregates, now_ms)
+        if added is None:
+            return False
+        if has_closed_window and key in self._deferred:
+            self._apply(key, 0)
+        self._deferred.setdefault(key, {})[timestamp] = added[0]
+        self._positions[key] = single.order
+        if has_closed_window or self._emits_each:
+            self._apply(key, now_ms - windows.grace_ms - windows.size_ms)
+        return True
+
+    def _finish(self) -> None:
+        for key in list(self._deferred):
+            self._apply(key, 0)
+
+    def _apply(self, key: bytes, open_ms: int) -> None:
+        """Store a key's deferred entries, and update the affected windows that start from `open_ms` on."""
+        store, windows, size_ms = self._store, self._windows, self._windows.size_ms
+        entries, position = self._deferred.pop(key), self._positions.pop(key)
+        for run in _runs(sorted(entries), size_ms + 1):
+            first_ms, last_ms = max(run[0] - size_ms, open_ms), run[-1] + 1  # the starts of these windows
+            kept = store.between(key, first_ms - 1, last_ms + size_ms)
+            olds = windows.starting(kept, self._aggregates, first_ms, last_ms) if kept else {}
+            by_time = {entry[0]: entry for entry in kept}
+            for timestamp in run:
+                by_time[timestamp] = entries[timestamp]
+                store.put(key, entries[timestamp])
+            kept = sorted(by_time.values(), key=itemgetter(0))
+            for span, (state, newest_ms) in windows.starting(
+                kept, self._aggregates, first_ms, last_ms
+            ).items():
+                self._updates.append(
+                    (key, span, state, olds[span][0] if span in olds else None, newest_ms, position)
+                )
+
+
+def _runs(times: list[int], gap_ms: int) -> Iterator[list[int]]:
+    """Split sorted timestamps wherever two are more than `gap_ms` apart."""
+    start = 0
+    for index in range(1, len(times)):
+        if times[index] - times[index - 1] > gap_ms:
+            yield times[start:index]
+            start = index
+    yield times[start:]
+
+
+def _is_change(update: Update) -> bool:
+    state, old = update[2:4]
+    try:
+        return bool(state != old)
+    except ValueError:  # a NumPy array has no truth value
+        return True
+
+
+def _net(updates: Iterable[Update]) -> list[Update]:
+    """Combine the updates of each window into one, and return these in the order of their positions."""
+    latest: dict[tuple[bytes, Span], Update] = {}
+    for update in updates:
+        earlier = latest.pop(update[:2], None)
+        latest[update[:2]] = update if earlier is None else (*update[:3], earlier[3], *update[4:])
+    return sorted(latest.values(), key=itemgetter(5))
+
+
+class ClosingByKey:
+    """The final results of session or sliding windows, which are tracked from the aggregation's updates."""
+
+    def __init__(self, store: KeyWindowStore, windows: KeyWindows, aggregates: Aggregates) -> None:
+        self._store, self._windows, self._aggregates = store, windows, aggregates
+        self._open: dict[bytes, Any] = {}
+        """The latest result of each open window, by its output key."""
+        self._closing: list[tuple[int, bytes]] = []
+        """A heap of the end and output key of each window. It may include sessions that have been merged."""
+        self._last_end_ms = -1
+        self._restore_count = 0
+
+    def __call__(self, rows: Rows | None) -> Iterable[tuple[bytes, Any, int]]:
+        """Apply the batch's updates, and yield the key, result and end of each window that has closed."""
+        self._load_restored()
+        for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):
+            assert key is not None
+            self._update(key, result)
+        while self._closing and self._windows.closes_ms(self._closing[0][0]) <= self._store.next_now_ms:
+            end_ms, key = heappop(self._closing)
+            if key in self._open:
+                yield key, self._open.pop(key), end_ms
+
+    def last_close_ms(self) -> int:
+        """Return the stream time at which the last open window closes, or -1 if none is open."""
+        self._load_restored()
+        return self._windows.closes_ms(self._last_end_ms) if self._open else -1
+
+    def _update(self, key: bytes, result: Any) -> None:
+        if result is None:  # the session has become part of another, which ends no earlier
+            self._open.pop(key, None)
+            return
+        if key not in self._open:
+            end_ms = int(key.rpartition(b"-")[2])
+            heappush(self._closing, (end_ms, key))
+            self._last_end_ms = max(self._last_end_ms, end_ms)
+        self._open[key] = result
+
+    def _load_restored(self) -> None:
+        """Load the windows that were open before this batch, if the store has been restored again."""
+        store, windows = self._store, self._windows
+        if self._restore_count == store.restore_count:
+            return
+        self._restore_count, self._open, self._closing, self._last_end_ms = store.restore_count, {}, [], -1
+        oldest_ms = store.now_ms - windows.grace_ms - windows.size_ms  # an open window has no earlier entries
+        first_ms = oldest_ms if windows.overlap else 0
+        states = {}
+        for key in store.indexed_keys():
+            if kept := store.committed_between(key, oldest_ms - 1, UNLIMITED):
+                for span, (state, _) in windows.starting(kept, self._aggregates, first_ms, UNLIMITED).items():
+                    if windows.closes_ms(span[1]) > store.now_ms:
+                        states[span_key(key, span)] = state
+        for key, result in zip(states, self._aggregates.results(list(states.values())), strict=True):
+            self._update(key, result)

@@ -1,0 +1,295 @@
+"""The store of session and sliding windows, which holds a sequence of entries for each key.
+
+    session entry    [start, end, state]     one for each session
+    sliding entry    [timestamp, state]      one for each timestamp at which the key has records
+
+Each entry is a separate value in an ordinary store, and so a separate changelog record. An index in memory
+orders the entries of each key by time. The cost of a record therefore does not depend on the key's history.
+
+    changelog key      <key><ENTRY_MARK><first timestamp>-<last timestamp>
+    changelog value    [<state>], or [] if the state is None
+
+Expired entries get no tombstones, because the changelog is trimmed by stream time (see `trimming.py`).
+
+Earlier releases wrote one JSON list of all entries under the plain key. These legacy records are still
+restored. The next batch rewrites their entries in the current layout, and then deletes them.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import msgspec
+
+from streamlog.client.serde import Serde
+from streamlog.runtime import new_reentrant_lock
+from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.tasks.expiry import ExpiryIndex
+from streamlog.streams.tasks.store import Change, Store
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
+
+if TYPE_CHECKING:
+    from streamlog.client.state_store import StateStore
+    from streamlog.streams.rows.topology import StoreSpec
+    from streamlog.streams.steps.sessions import KeyWindows
+
+ENTRY_MARK: Final = b"\xff\x00\xfe@"
+"""Distinguishes the keys of entries from legacy keys. It cannot occur in UTF-8."""
+_ENTRY_KEY: Final = re.compile(b"(.*)" + re.escape(ENTRY_MARK) + rb"(\d+)-(\d+)", re.DOTALL)
+_decode_legacy: Final = msgspec.json.Decoder(list[list[msgspec.Raw]]).decode
+
+Entry = list[Any]
+Slot = tuple[int, int, bytes]
+"""An entry in the index: its last timestamp, its first timestamp and its changelog key."""
+
+
+class Retained(list[Entry]):
+    """The unexpired entries of a key. Windows that start before `complete_ms` may have lost entries."""
+
+    complete_ms = 0
+
+
+class KeyWindowStore(StreamTime):
+    """The entries of one session or sliding window aggregation in one task.
+
+    Attributes:
+        entries: Has the committed entries of each key as `entries.committed`, like a store without windows.
+        restore_count: The number of calls to `restore`. State derived from the store is stale if it changes.
+    """
+
+    def __init__(self, spec: StoreSpec, disk: StateStore | None = None) -> None:
+        """Create an empty store. With `disk`, the states are kept there and only the index is in memory."""
+        windows = cast("KeyWindows", spec.windows)
+        super().__init__()
+        self.name, self.disk = spec.name, disk
+        self.entries = _CommittedEntries(self)
+        self._has_spans, self._keep_ms = not windows.overlap, windows.keep_ms
+        self._states = Store(spec.name, _Boxed(spec.format.exact), None, disk)
+        self._index: dict[bytes, list[Slot]] = {}
+        self._expiry = ExpiryIndex(self._keep_ms)
+        self._unwritten: dict[bytes, tuple[list[Any] | None, int]] = {}
+        """The boxed state and the timestamp of each changed entry, until `write` is called."""
+        self._removed: dict[bytes, list[Slot]] = {}
+        """The slots that the current batch has removed from the index, which readers must still see."""
+        self._legacy: dict[bytes, set[bytes]] = {}
+        """For each key with a legacy record, the entries that exist only in that record."""
+        self._lock = new_reentrant_lock()  # protects the index and the committed states from readers
+        self.restore_count = 0
+
+    def __len__(self) -> int:
+        return len(self._states)
+
+    # -- the current batch -----------------------------------------------------------------------------------
+
+    def between(self, key: bytes, first_ms: int, last_ms: int, count_max: int = UNLIMITED) -> list[Entry]:
+        """Return the entries whose last timestamp is from `first_ms` to `last_ms`, including pending ones."""
+        slots = self._index.get(key)
+        if not slots:
+            return []
+        start = bisect_left(slots, (first_ms,))
+        end = min(bisect_left(slots, (last_ms + 1,), start), start + count_max)
+        unwritten, get = self._unwritten, self._states.entries.get
+        return [
+            self._entry(slot, unwritten[slot[2]][0] if slot[2] in unwritten else get(slot[2]))
+            for slot in slots[start:end]
+        ]
+
+    def put(self, key: bytes, entry: Entry) -> None:
+        """Add an entry, or replace the one with the same timestamps."""
+        slot = _slot(key, entry[0], entry[-2])
+        with self._lock:
+            self._add_slot(key, slot)
+        self._unwritten[slot[2]] = [entry[-1]], slot[0]
+
+    def delete(self, key: bytes, entry: Entry) -> None:
+        """Delete an entry."""
+        slot = _slot(key, entry[0], entry[-2])
+        with self._lock:
+            self._remove_slot(key, slot)
+            if self._states.entries.get(slot[2]) is None:  # it was added in this batch
+                del self._unwritten[slot[2]]
+            else:
+                self._unwritten[slot[2]] = None, slot[0]
+                self._removed.setdefault(key, []).append(slot)
+
+    def write(self) -> None:
+        """Serialize the changes for the changelog. Call this once, after the batch's last change."""
+        changed, self._unwritten = self._unwritten, {}
+        for key in self._legacy:
+            for last_ms, _, stored_key in self._index.get(key, ()):
+                if stored_key not in changed:
+                    changed[stored_key] = self._states.entries.get(stored_key), last_ms
+        # These tombstones come last, so that nothing is lost if a write without a transaction is interrupted.
+        changed |= dict.fromkeys(self._legacy, (None, max(self.next_now_ms, 0)))
+        self._legacy = {}
+        if changed:
+            boxes, timestamps = (list(column) for column in zip(*changed.values(), strict=True))
+            self._states.put(None, list(changed), boxes, timestamps)
+
+    def _entry(self, slot: Slot, box: Any) -> Entry:
+        return [slot[1], slot[0], box[0]] if self._has_spans else [slot[0], box[0]]
+
+    def _add_slot(self, key: bytes, slot: Slot) -> None:
+        slots = self._index.setdefault(key, [])
+        index = bisect_left(slots, slot) if slots and slots[-1] >= slot else len(slots)
+        if index == len(slots) or slots[index] != slot:
+            slots.insert(index, slot)
+            self._expiry.add(key, slot[0])
+
+    def _remove_slot(self, key: bytes, slot: Slot) -> None:
+        """Remove a slot if it is in the index. A key without slots is removed when its period expires."""
+        slots = self._index.get(key, [])
+        index = bisect_left(slots, slot)
+        if index < len(slots) and slots[index] == slot:
+            del slots[index]
+
+    # -- committed state, for any thread ---------------------------------------------------------------------
+
+    def indexed_keys(self) -> list[bytes]:
+        """Return the keys that may have entries."""
+        return list(self._index)
+
+    def committed_between(self, key: bytes, first_ms: int, last_ms: int) -> Retained:
+        """Return the committed, unexpired entries whose last timestamp is from `first_ms` to `last_ms`."""
+        with self._lock:
+            oldest_ms = self.now_ms - self._keep_ms
+            low, high = (max(first_ms, oldest_ms),), (last_ms + 1,)
+            index = self._index.get(key, [])
+            slots = index[bisect_left(index, low) : bisect_left(index, high)]
+            if key in self._removed:
+                slots = sorted({*slots, *(slot for slot in self._removed[key] if low <= slot < high)})
+            get = self._states.entries.committed.get
+            found = Retained(self._entry(slot, box) for slot in slots if (box := get(slot[2])) is not None)
+        found.complete_ms = oldest_ms + 1
+        return found
+
+    # -- the store interface ---------------------------------------------------------------------------------
+
+    def changes(self) -> list[Change]:
+        """Return the changelog records of the current batch."""
+        return self._states.changes()
+
+    def commit(self) -> None:
+        """Make the current batch's changes visible to readers, and remove expired entries."""
+        with self._lock:
+            self._states.commit()
+            self._removed = {}
+            self.commit_time()
+            self._evict()
+
+    def records(self, count: int) -> Iterator[Change]:
+        """Yield all committed entries for a checkpoint, at most `count` at a time."""
+        if self._legacy:  # the changelog still has these records, so they must still be rewritten
+            yield Change(list(self._legacy), [b"[]"] * len(self._legacy), max(self.now_ms, 0))
+        yield from self._states.records(count)
+
+    def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
+        """Apply records from the changelog or a checkpoint, in their order."""
+        self.restore_count += 1
+        records = zip([_ENTRY_KEY.fullmatch(key or b"") for key in keys], keys, values, strict=True)
+        with self._lock:
+            for is_legacy, run in groupby(records, lambda record: record[0] is None):
+                if is_legacy:
+                    self._restore_legacy({key or b"": value for _, key, value in run})
+                    continue
+                entries = [
+                    (match[1], (int(match[3]), int(match[2]), match[0]), value)
+                    for match, _, value in run
+                    if match is not None
+                ]
+                for key, slot, _ in entries if self._legacy else ():
+                    self._legacy.get(key, set()).discard(slot[2])
+                self._apply(entries)
+            self.pass_time(max(timestamps))
+            self._evict()
+
+    def _restore_legacy(self, latest: Mapping[bytes, bytes | None]) -> None:
+        entries: list[tuple[bytes, Slot, bytes | None]] = []
+        for key, value in latest.items():
+            for stored_key in self._legacy.pop(key, ()):
+                first, _, last = stored_key.rpartition(b"@")[2].partition(b"-")
+                entries.append((key, (int(last), int(first), stored_key), None))
+            if value is not None:
+                stored_keys = self._legacy[key] = set()
+                for *times, state in _decode_legacy(value):
+                    slot = _slot(key, int(bytes(times[0])), int(bytes(times[-1])))
+                    stored_keys.add(slot[2])
+                    entries.append((key, slot, b"[]" if bytes(state) == b"null" else b"[%b]" % bytes(state)))
+        self._apply(entries)
+
+    def _apply(self, entries: Sequence[tuple[bytes, Slot, bytes | None]]) -> None:
+        """Apply encoded entries and tombstones to the committed state."""
+        for key, slot, value in entries:
+            if value is None:
+                self._remove_slot(key, slot)
+            else:
+                self._add_slot(key, slot)
+        if entries:
+            stored_keys = [slot[2] for _, slot, _ in entries]
+            self._states.restore(stored_keys, [value for _, _, value in entries], [0] * len(entries))
+
+    def _evict(self) -> None:
+        oldest_ms = self.now_ms - self._keep_ms
+        expired: list[bytes] = []
+        for key in self._expiry.pop(oldest_ms):
+            slots = self._index.get(key, [])
+            count = bisect_left(slots, (oldest_ms,))
+            expired += [slot[2] for slot in slots[:count]]
+            del slots[:count]
+            if not slots:
+                self._index.pop(key, None)
+        if expired:
+            self._states.restore(expired, [None] * len(expired), [0] * len(expired))
+
+
+class _CommittedEntries(Mapping[bytes, Retained]):
+    """A read-only mapping from each key of a store to its committed, unexpired entries."""
+
+    def __init__(self, store: KeyWindowStore) -> None:
+        self._store = store
+        self.committed = self
+
+    def __getitem__(self, key: bytes) -> Retained:
+        found = self._store.committed_between(key, 0, UNLIMITED)
+        if not found:
+            raise KeyError(key)
+        return found
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (key for key, _ in self.items())
+
+    def __len__(self) -> int:
+        return len(self.items())
+
+    def items(self) -> Any:
+        """Return a list, which cannot fail if a key expires while it is being read."""
+        pairs = (
+            (key, self._store.committed_between(key, 0, UNLIMITED)) for key in self._store.indexed_keys()
+        )
+        return [(key, entries) for key, entries in pairs if entries]
+
+
+class _Boxed(Format):
+    """The format of a state in a list of one, which distinguishes a state of None from a deleted entry."""
+
+    def __init__(self, format: Format) -> None:
+        super().__init__(
+            format.name, Serde(lambda box: self.encode([box])[0], lambda data: self.decode([data])[0])
+        )
+        self._format = format
+
+    def encode(self, column: list[Any]) -> Bytes:
+        states = iter(self._format.encode([box[0] for box in column if box is not None]))
+        return [None if box is None else b"[%b]" % (next(states) or b"") for box in column]
+
+    def decode(self, column: Bytes) -> list[Any]:
+        states = iter(self._format.decode([data[1:-1] or None for data in column if data is not None]))
+        return [None if data is None else [next(states)] for data in column]
+
+
+def _slot(key: bytes, first_ms: int, last_ms: int) -> Slot:
+    return last_ms, first_ms, b"%b%b%d-%d" % (key, ENTRY_MARK, first_ms, last_ms)

@@ -1,0 +1,62 @@
+"""Stream time: the event time up to which a stateful step considers its input complete.
+
+A step that reads a single input partition uses the highest timestamp that it has seen. A step whose input
+comes from several partitions must not run ahead of the slowest one, so the engine limits its stream time to
+a watermark (see `watermarks.py`).
+
+Invariant: stream time never decreases.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+UNLIMITED: Final = 2**63 - 1
+
+
+class StreamTime:
+    """The stream time of one step in one task. This is the base class of all stores.
+
+    Attributes:
+        now_ms: The committed stream time.
+        next_now_ms: The stream time within the current batch.
+        newest_ms: The highest timestamp seen. It is ahead of stream time while a watermark holds that back.
+        limit_ms: The watermark that applies while the batch's records are processed.
+        end_limit_ms: The watermark that applies after the batch's last record.
+        reached_ms: A time that the input is known to have reached, even if no record with it arrives here.
+    """
+
+    def __init__(self) -> None:
+        self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
+        self.limit_ms = self.end_limit_ms = UNLIMITED
+
+    def observe(self, timestamp: int) -> int:
+        """Account for a record's timestamp, and return the stream time at which the record is processed."""
+        if timestamp > self.newest_ms:
+            self.newest_ms = timestamp
+        if timestamp > self.next_now_ms:
+            self.next_now_ms = max(self.next_now_ms, min(timestamp, self.limit_ms))
+        return self.next_now_ms
+
+    def catch_up(self) -> int:
+        """Advance to the watermark that follows the batch's last record, and return the stream time."""
+        self.next_now_ms = self._end_ms
+        return self.next_now_ms
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the next batch advances stream time, even if it has no records."""
+        return self._end_ms > self.now_ms
+
+    @property
+    def _end_ms(self) -> int:
+        return max(self.next_now_ms, min(max(self.newest_ms, self.reached_ms), self.end_limit_ms))
+
+    def pass_time(self, timestamp: int) -> None:
+        """Account for a restored record's timestamp. Call this only between batches."""
+        self.observe(timestamp)
+        self.commit_time()
+
+    def commit_time(self) -> None:
+        """Make the current batch's stream time the committed one."""
+        self.now_ms = self.next_now_ms

@@ -1,0 +1,157 @@
+"""The stream times of one task: their watermarks, and the form in which they are committed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from streamlog.streams.rows.timing import Lineage
+from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
+from streamlog.streams.tasks.watermarks import Input, Watermark, clock_key
+
+
+class IdleTimeouts(NamedTuple):
+    """The idle timeouts of watermarks in general, and of those that hold results back."""
+
+    default_ms: int
+    holding_ms: int
+
+    def of(self, is_holding: bool) -> int:
+        return self.holding_ms if is_holding else self.default_ms
+
+
+class Closer(NamedTuple):
+    """The rule of `emit("final", idle=...)`: the timeout, and when the last open window would close."""
+
+    idle_ms: int
+    last_close_ms: Callable[[], int]
+
+
+class Tracked:
+    """A stream time that cannot be derived from a changelog, and so is committed with the offsets."""
+
+    def __init__(self, time: StreamTime, lineage: Lineage, is_holding: bool) -> None:
+        self.time, self.lineage, self.is_holding = time, lineage, is_holding
+        self.watermark = Watermark()
+        self.closers: list[Closer] = []
+        self.active_ms = NEVER
+        self.ceiling_ms = UNLIMITED
+
+    def prepare(self, inputs: list[Input], wall_ms: int, timeouts: IdleTimeouts) -> None:
+        """Set the limits for the next batch. `inputs` describes the inputs after that batch."""
+        time, lineage = self.time, self.lineage
+        if lineage.has_watermark:
+            watermark_ms = self.watermark.advance(inputs, wall_ms, timeouts.of(self.is_holding))
+            limit_ms = max(time.end_limit_ms, watermark_ms - lineage.delay_ms)
+            # Inputs that are merged by time cannot overtake one another within a batch. Other records can.
+            time.limit_ms = time.end_limit_ms if lineage.moves or lineage.delay_ms else limit_ms
+            time.end_limit_ms = limit_ms
+            self.ceiling_ms = limit_ms if any(one.time_ms > watermark_ms for one in inputs) else UNLIMITED
+
+    def close_if_idle(self, inputs: list[Input], wall_ms: int) -> None:
+        """Close all windows if the inputs have been idle for long enough."""
+        for idle_ms, last_close_ms in self.closers:
+            if all(not one.is_lagging and one.is_idle(wall_ms, idle_ms) for one in inputs):
+                self.time.next_now_ms = max(self.time.next_now_ms, last_close_ms())
+
+
+class TaskTime:
+    """The tracked stream times of one task, and how far its input partitions have advanced.
+
+    Attributes:
+        input_ms: The highest event time of each input topic, including the current batch.
+        committed_input_ms: The same before the current batch.
+    """
+
+    def __init__(self) -> None:
+        self._tracked: dict[str, Tracked] = {}
+        self.input_ms: dict[str, int] = {}
+        self.committed_input_ms: dict[str, int] = {}
+
+    def track(self, name: str, time: StreamTime, lineage: Lineage, is_holding: bool) -> Tracked:
+        """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
+        return self._tracked.setdefault(clock_key(name), Tracked(time, lineage, is_holding))
+
+    def before_restoring(self, inputs: Iterable[Progress]) -> None:
+        """Keep the timestamps in the changelogs from advancing any store past its committed stream time."""
+        saved = _saved_times(inputs)
+        for key, tracked in self._tracked.items():
+            tracked.time.limit_ms = saved[key].now_ms if key in saved else UNLIMITED
+
+    def after_restoring(self, inputs: Mapping[str, Progress]) -> None:
+        """Resume from the committed progress of each input topic."""
+        self.input_ms = {topic: progress.time_ms for topic, progress in inputs.items()}
+        self.committed_input_ms = dict(self.input_ms)
+        saved = _saved_times(inputs.values())
+        for key, tracked in self._tracked.items():
+            time, lineage, found = tracked.time, tracked.lineage, saved.get(key, SavedTime(-1))
+            time.next_now_ms = max(time.next_now_ms, found.now_ms)
+            time.newest_ms = max(time.newest_ms, found.newest_ms)
+            time.commit_time()
+            time.limit_ms = time.end_limit_ms = time.now_ms if lineage.has_watermark else UNLIMITED
+            tracked.active_ms, tracked.ceiling_ms = found.active_ms, found.ceiling_ms
+            tracked.watermark.recall(
+                [
+                    Input(one.watermark_ms if topic in lineage.moves else one.time_ms, one.active_ms)
+                    for topic, one in inputs.items()
+                    if topic in lineage.topics
+                ]
+            )
+
+    def prepare(self, inputs: Mapping[str, Input], wall_ms: int, timeouts: IdleTimeouts) -> None:
+        """Set the watermarks for the next batch. `inputs` describes each input topic after that batch."""
+        for tracked in self._tracked.values():
+            lineage = tracked.lineage
+            own = [inputs[topic] for topic in lineage.topics if topic in inputs]
+            if own:
+                tracked.prepare(own, wall_ms, timeouts)
+                if tracked.closers and not self._awaits_windows(tracked, is_committed=True):
+                    tracked.close_if_idle(own, wall_ms)
+            if lineage.has_watermark and not lineage.is_retimed:
+                times = [inputs[topic].time_ms for topic in lineage.moves if topic in inputs]
+                tracked.time.reached_ms = max(times, default=-1)
+
+    def _awaits_windows(self, tracked: Tracked, is_committed: bool) -> bool:
+        """Return whether an earlier step of this task has windows that it will emit once it is idle."""
+        return any(
+            last_close_ms() > (other.time.now_ms if is_committed else other.time.next_now_ms)
+            for other in self._tracked.values()
+            if other.lineage.delay_ms < tracked.lineage.delay_ms
+            and other.lineage.topics <= tracked.lineage.topics
+            for _, last_close_ms in other.closers
+        )
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a stream time advances in the next batch even if that has no records."""
+        return any(tracked.time.is_behind for tracked in self._tracked.values())
+
+    def catch_up(self) -> None:
+        """Advance all stream times to the watermarks that follow the batch."""
+        for tracked in self._tracked.values():
+            tracked.time.catch_up()
+
+    def saved(self) -> dict[str, SavedTime]:
+        """Return the stream times as the current batch leaves them."""
+        saved = {}
+        for key, one in self._tracked.items():
+            time = one.time
+            if type(time) is StreamTime:  # a store restores the rest from its changelog
+                is_waiting = self._awaits_windows(one, is_committed=False)
+                saved[key] = SavedTime(
+                    time.next_now_ms, time.newest_ms, one.active_ms, one.ceiling_ms, is_waiting
+                )
+            else:
+                saved[key] = SavedTime(time.next_now_ms)
+        return saved
+
+    def commit(self) -> None:
+        self.committed_input_ms = dict(self.input_ms)
+        for tracked in self._tracked.values():
+            tracked.time.commit_time()
+
+
+def _saved_times(inputs: Iterable[Progress]) -> dict[str, SavedTime]:
+    pairs = [pair for progress in inputs for pair in progress.clocks.items()]
+    return dict(sorted(pairs, key=lambda pair: pair[1].now_ms))

@@ -1,0 +1,176 @@
+"""Watermarks: how far all inputs of a step have advanced in event time. This module does no I/O.
+
+    input partitions --> task 0 --\\                      A channel is what one task writes to a repartition
+    input partitions --> task 1 ---> repartition topic    topic. Its time is the stream time of that writer.
+
+A watermark is the minimum over its inputs' times. An input is idle if it has had no record for the idle
+timeout. An idle input follows the highest time that any input had one idle timeout ago, so it delays results
+by at most that timeout. An input with a backlog is never skipped past its next record.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from streamlog.record import TopicPartition
+from streamlog.streams.rows.timing import Timing
+from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
+from streamlog.streams.tasks.stream_time import UNLIMITED
+
+HISTORY_STEPS: Final = 16
+"""The resolution of a watermark's history, in steps per idle timeout."""
+DEFAULT_IDLE_MS: Final = 5_000
+
+
+class Input(NamedTuple):
+    """One input of a watermark.
+
+    Attributes:
+        time_ms: The event time that it has reached.
+        active_ms: The wall-clock time of its last record.
+        ceiling_ms: How far it can be skipped if it is idle.
+        is_lagging: Whether it has unprocessed records, or windows that will close when idle, here or upstream.
+    """
+
+    time_ms: int
+    active_ms: int
+    ceiling_ms: int = UNLIMITED
+    is_lagging: bool = False
+
+    def is_idle(self, wall_ms: int, idle_ms: int) -> bool:
+        """Return whether the input has had no record for `idle_ms`."""
+        return self.active_ms == NEVER or not idle_ms or wall_ms - self.active_ms >= idle_ms
+
+
+class Watermark:
+    """A watermark, which never decreases."""
+
+    def __init__(self) -> None:
+        self._value_ms = -1
+        self._history: deque[tuple[int, int]] = deque()
+        """Wall-clock times within the idle timeout, and the highest event time at each."""
+        self._aged_ms = -1
+        """The highest event time one idle timeout ago."""
+
+    def recall(self, inputs: Sequence[Input]) -> None:
+        """Rebuild the history from the inputs' committed progress, after a restart."""
+        self._history.clear()
+        for one in sorted(inputs, key=lambda one: one.active_ms):
+            if one.time_ms > self._highest_ms:
+                self._history.append((one.active_ms, one.time_ms))
+
+    def advance(self, inputs: Sequence[Input], wall_ms: int, idle_ms: int) -> int:
+        """Return the watermark for the inputs' current state."""
+        history = self._history
+        highest_ms = max(one.time_ms for one in inputs)
+        if highest_ms > self._highest_ms:
+            if len(history) > 1 and wall_ms - history[-2][0] < idle_ms // HISTORY_STEPS:
+                history.pop()
+            history.append((wall_ms, highest_ms))
+        while history and (not idle_ms or wall_ms - history[0][0] >= idle_ms):
+            self._aged_ms = history.popleft()[1]
+        lowest_ms = min(
+            max(one.time_ms, min(self._aged_ms, one.ceiling_ms))
+            if one.is_idle(wall_ms, idle_ms)
+            else one.time_ms
+            for one in inputs
+        )
+        self._value_ms = max(self._value_ms, lowest_ms)
+        return self._value_ms
+
+    @property
+    def _highest_ms(self) -> int:
+        return self._history[-1][1] if self._history else self._aged_ms
+
+
+class PartitionState(NamedTuple):
+    """The progress of an input partition, and how many of its offsets are unprocessed."""
+
+    progress: Progress
+    lag: int
+
+
+def clock_key(name: str) -> str:
+    """Return the key of a step's stream time in `Progress.clocks`. Offset metadata has little space."""
+    return f"{crc32(name.encode()):x}"
+
+
+class Upstream:
+    """The progress of each repartition topic's writers, derived from a snapshot of all input partitions.
+
+    The answers for a topic hold for the records after the end offset that it had when the snapshot was
+    complete, because the writers had committed all earlier records together with their progress.
+    """
+
+    def __init__(self, timing: Timing, states: Mapping[TopicPartition, PartitionState]) -> None:
+        self._timing, self._states = timing, states
+        self._bounds: dict[str, int] = {}
+        self._channels: dict[str, list[Input]] = {}
+
+    def bound(self, topic: str) -> int:
+        """Return a time before which the existing input will add no record to a repartition topic."""
+        if topic not in self._bounds:
+            self._bounds[topic] = min(
+                max(
+                    max(state.progress.time_ms for _, state in inputs),
+                    min(self._partition_bound(name, state) for name, state in inputs),
+                )
+                for inputs in self._writers(topic)
+            )
+        return self._bounds[topic]
+
+    def channels(self, topic: str) -> list[Input]:
+        """Return the inputs of a repartition topic's watermark, one for each task that writes to it."""
+        if topic not in self._channels:
+            self._channels[topic] = [self._channel(topic, inputs) for inputs in self._writers(topic)]
+        return self._channels[topic]
+
+    def input(self, topic: str, state: PartitionState) -> Input:
+        """Return one partition as an input of its task's watermarks."""
+        progress, is_lagging = state.progress, state.lag > 0
+        if topic not in self._timing.watermarked:
+            ceiling_ms = progress.bound_ms if is_lagging else UNLIMITED
+            return Input(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
+        channels = self.channels(topic)
+        is_current = not is_lagging and all(one.time_ms <= progress.watermark_ms for one in channels)
+        return Input(
+            progress.watermark_ms,
+            max(one.active_ms for one in channels),
+            min(one.ceiling_ms for one in channels) if is_current else -1,
+            is_lagging or any(one.is_lagging for one in channels),
+        )
+
+    def _writers(self, topic: str) -> list[list[tuple[str, PartitionState]]]:
+        """Return, for each task that writes to a topic, the input partitions that its records come from."""
+        lineage, _ = self._timing.senders[topic]
+        tasks: dict[int, list[tuple[str, PartitionState]]] = {}
+        for tp, state in self._states.items():
+            if tp.topic in lineage.topics:
+                tasks.setdefault(tp.partition, []).append((tp.topic, state))
+        return list(tasks.values())
+
+    def _partition_bound(self, topic: str, state: PartitionState) -> int:
+        if state.lag > 0:
+            return state.progress.bound_ms
+        return self.bound(topic) if topic in self._timing.senders else UNLIMITED
+
+    def _channel(self, topic: str, partitions: Sequence[tuple[str, PartitionState]]) -> Input:
+        lineage, _ = self._timing.senders[topic]
+        key = clock_key(topic)
+        saved = max(
+            (state.progress.clocks.get(key, SavedTime(-1)) for _, state in partitions),
+            key=lambda saved: saved.now_ms,
+        )
+        inputs = [self.input(name, state) for name, state in partitions]
+        ceiling_ms = min(one.ceiling_ms for one in inputs)
+        if ceiling_ms < UNLIMITED:
+            ceiling_ms = -1 if lineage.is_retimed or lineage.is_foreign else ceiling_ms - lineage.delay_ms
+        return Input(
+            saved.now_ms,
+            saved.active_ms,
+            min(ceiling_ms, saved.ceiling_ms),
+            saved.has_open_windows or any(one.is_lagging for one in inputs),
+        )

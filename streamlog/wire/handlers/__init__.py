@@ -1,0 +1,1 @@
+"""The handlers of Kafka requests, and the dispatcher that authorizes and runs them."""

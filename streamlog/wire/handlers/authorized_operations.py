@@ -1,0 +1,34 @@
+"""The bit field of operations that a client may perform on a topic, a group or the cluster (KIP-430).
+
+Sources: Kafka AuthHelper, AclEntry.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.cluster.remote_clients.access_control import CLUSTER_NAME, Operation, ResourceType
+
+if TYPE_CHECKING:
+    from streamlog.wire.handlers.exchange import Exchange
+
+OPERATIONS_OMITTED: Final = -2_147_483_648
+READ, DELETE, DESCRIBE = Operation.READ, Operation.DELETE, Operation.DESCRIBE
+CHANGES: Final = (Operation.CREATE, Operation.ALTER, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
+OPERATIONS: Final = {
+    ResourceType.TOPIC: (READ, Operation.WRITE, DELETE, DESCRIBE, *CHANGES),
+    ResourceType.GROUP: (READ, DELETE, DESCRIBE),
+    ResourceType.CLUSTER: (DESCRIBE, *CHANGES, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE),
+}
+"""All operations of each resource type. Without authentication, every client may perform them."""
+
+
+def authorized_operations(exchange: Exchange, kind: ResourceType, name: str = CLUSTER_NAME) -> int:
+    """Return the client's permitted operations as a bit field, or 0 for a cluster it may not describe."""
+    authorizer, client = exchange.listener.security.authorizer, exchange.connection
+    found = sum(
+        1 << operation
+        for operation in OPERATIONS[kind]
+        if authorizer is None or authorizer.allows(client.principal, client.host, operation, kind, name)
+    )
+    return 0 if kind is ResourceType.CLUSTER and not found & 1 << DESCRIBE else found

@@ -1,0 +1,78 @@
+"""Handlers for DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
+
+These APIs manage the users that are stored in the cluster's metadata. Every SASL listener accepts them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.cluster.remote_clients.access_control import (
+    ScramCredential,
+    alter_credentials,
+    describe_credentials,
+)
+from streamlog.errors import ResourceNotFoundError, SecurityDisabledError, StreamlogError
+from streamlog.wire.protocol.codec import Message
+from streamlog.wire.security.scram import HASHES, keys_of
+
+if TYPE_CHECKING:
+    from streamlog.wire.handlers.exchange import Exchange
+
+MECHANISMS: Final = dict(enumerate(HASHES, 1))
+NUMBERS: Final = {name: number for number, name in MECHANISMS.items()}
+
+
+def describe_user_scram_credentials(exchange: Exchange) -> Message:
+    """Handle DescribeUserScramCredentials v0. Returns mechanisms and iterations, but never keys."""
+    requested = [one["name"] for one in exchange.message["users"] or ()]
+    results = []
+    for user, found in describe_credentials(exchange.cluster, requested).items():
+        if isinstance(found, StreamlogError):
+            results.append(_outcome(user, found))
+            if isinstance(found, ResourceNotFoundError):
+                results[-1]["error_message"] = (
+                    f"Attempt to describe a user credential that does not exist: {user}"
+                )
+            continue
+        infos = [{"mechanism": NUMBERS[one.mechanism], "iterations": one.iterations} for one in found]
+        results.append({"user": user, "credential_infos": infos})
+    return {"results": results}
+
+
+def alter_user_scram_credentials(exchange: Exchange) -> Message:
+    """Handle AlterUserScramCredentials v0.
+
+    The changes for each user are atomic. A listener without authentication rejects the request. Otherwise an
+    anonymous local client could create a user that outlives this listener and is accepted by other listeners.
+    """
+    request = exchange.message
+    if exchange.listener.security.authorizer is None:
+        error = SecurityDisabledError(
+            "cannot alter credentials because this listener has no users; use a listener that has users"
+        )
+        names = (one["name"] for one in (*request["deletions"], *request["upsertions"]))
+        return {"results": [_outcome(user, error) for user in dict.fromkeys(names)]}
+    upserted = [_credential(one) for one in request["upsertions"]]
+    deleted = [(one["name"], _mechanism(one)) for one in request["deletions"]]
+    errors = alter_credentials(exchange.cluster, upserted, deleted)
+    return {"results": [_outcome(user, error) for user, error in errors.items()]}
+
+
+def _mechanism(one: Message) -> str:
+    """Return the mechanism's name. An unknown one gets a placeholder that later validation rejects."""
+    return MECHANISMS.get(one["mechanism"], f"mechanism {one['mechanism']}")
+
+
+def _credential(one: Message) -> ScramCredential:
+    mechanism, secret = _mechanism(one), bytes(one["salted_password"])
+    keys = keys_of(secret, mechanism) if mechanism in HASHES else (b"", b"")
+    return ScramCredential(one["name"], mechanism, one["iterations"], bytes(one["salt"]), *keys)
+
+
+def _outcome(user: str, error: StreamlogError | None) -> Message:
+    return {
+        "user": user,
+        "error_code": 0 if error is None else error.code,
+        "error_message": None if error is None else str(error),
+    }

@@ -1,0 +1,68 @@
+"""The FindCoordinator handler, which locates the coordinator of a group or transactional ID."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.broker.coordinators.host import COORDINATORS
+from streamlog.broker.requests.api import CoordinatorRequest, GroupRequest, TransactionRequest
+from streamlog.broker.requests.coordinator_api import coordinator_partition
+from streamlog.cluster.coordinator_client import ensure_topic
+from streamlog.errors import CoordinatorNotAvailableError, InvalidRequestError, StreamlogError
+from streamlog.wire.handlers.exchange import Exchange
+from streamlog.wire.protocol.codec import Message
+
+if TYPE_CHECKING:
+    from streamlog.wire.server.endpoint import Endpoint
+
+KINDS: Final[dict[int, type[CoordinatorRequest]]] = {0: GroupRequest, 1: TransactionRequest}
+"""The request class for each of Kafka's coordinator key types."""
+
+
+def find_coordinator(exchange: Exchange) -> Message:
+    """Handle FindCoordinator v0-6.
+
+    The coordinator is the leader of the internal partition that the key hashes to. The first request creates
+    the internal topic.
+
+    Versions: v1 adds transactional IDs, v3 is flexible, v4 takes several keys (KIP-699), and v5 adds
+    TRANSACTION_ABORTABLE. v6 adds share coordinators (KIP-932), which are rejected.
+    """
+    request = exchange.message
+    kind = request["key_type"]
+    if exchange.version >= 4:
+        return {
+            "coordinators": [
+                {"key": key, **_coordinator(exchange, kind, key)} for key in request["coordinator_keys"]
+            ]
+        }
+    return _coordinator(exchange, kind, request["key"])
+
+
+def _coordinator(exchange: Exchange, kind: int, key: str) -> Message:
+    try:
+        endpoint = _endpoint(exchange, kind, key)
+    except StreamlogError as error:
+        return {"error_code": error.code, "error_message": str(error), "node_id": -1, "host": "", "port": -1}
+    return {
+        "error_code": 0,
+        "error_message": "NONE" if exchange.version < 4 else "",  # the same strings that Kafka sends
+        "node_id": endpoint.broker_id,
+        "host": endpoint.host_for(exchange.connection),
+        "port": endpoint.port,
+    }
+
+
+def _endpoint(exchange: Exchange, kind: int, key: str) -> Endpoint:
+    cluster = exchange.cluster
+    if kind not in KINDS:
+        raise InvalidRequestError(
+            f"unsupported coordinator type {kind}: expected 0 (group) or 1 (transaction)"
+        )
+    ensure_topic(cluster, KINDS[kind])
+    image = cluster.topic(COORDINATORS[KINDS[kind]].topic)
+    leader = image.partitions[coordinator_partition(key, len(image.partitions))].leader
+    endpoint = exchange.listener.endpoints.get(leader)
+    if endpoint is None or endpoint.broker() is None:
+        raise CoordinatorNotAvailableError(f"no coordinator is currently available for {key!r}", group_id=key)
+    return endpoint

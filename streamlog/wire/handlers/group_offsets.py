@@ -1,0 +1,162 @@
+"""Handlers for OffsetCommit and OffsetFetch."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.broker.requests.coordinator_api import OffsetCommit, OffsetCommitReply
+from streamlog.errors import StreamlogError, UnknownTopicIdError, UnstableOffsetCommitError
+from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.wire.handlers.exchange import Exchange
+from streamlog.wire.handlers.membership import submit_group_event
+from streamlog.wire.handlers.topic_ids import UNKNOWN
+from streamlog.wire.protocol.codec import Message
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+NO_OFFSET: Final = -1
+
+
+def offset_commit(exchange: Exchange) -> None:
+    """Handle OffsetCommit v2-10.
+
+    Members of the current generation may commit. While the group has no members, any client may.
+
+    Versions: v5 removes the retention time, v6 adds leader epochs, v7 adds static members, v8 is flexible, v9
+    returns GROUP_ID_NOT_FOUND for a missing group, and v10 uses topic IDs.
+    """
+    request = exchange.message
+    exchange.listener.topic_ids.name(request["topics"])
+    offsets = offsets_of(request)
+    event = OffsetCommit(
+        token=0,
+        offsets=offsets,
+        member_id=request["member_id"],
+        generation=request["generation_id_or_member_epoch"],
+        group_instance_id=request["group_instance_id"],
+        reports_missing_group=exchange.version >= 9,
+    )
+
+    def done(reply: OffsetCommitReply) -> Message:
+        return committed(request, reply.errors)
+
+    def failed(error: StreamlogError) -> Message:
+        return committed(request, dict.fromkeys(offsets, error))
+
+    # Clients older than Kafka 2.2 that have no group ID commit for the group "".
+    submit_group_event(exchange, request["group_id"], event, done, failed, allow_empty_id=True)
+
+
+def offsets_of(request: Message) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Extract the offsets from an OffsetCommit or TxnOffsetCommit request."""
+    return {
+        TopicPartition(topic["name"], partition["partition_index"]): OffsetAndMetadata(
+            partition["committed_offset"],
+            partition["committed_metadata"] or "",
+            partition["committed_leader_epoch"],
+        )
+        for topic in request["topics"]
+        for partition in topic["partitions"]
+    }
+
+
+def committed(request: Message, errors: Mapping[TopicPartition, StreamlogError | None]) -> Message:
+    """Build an OffsetCommit or TxnOffsetCommit response from the result of each partition."""
+
+    def code(topic: str, index: int) -> int:
+        error = errors.get(TopicPartition(topic, index))
+        if error is not None and topic.startswith(UNKNOWN):
+            return UnknownTopicIdError.code
+        return 0 if error is None else error.code
+
+    return {
+        "topics": [
+            {
+                **{field: topic[field] for field in ("name", "topic_id") if field in topic},
+                "partitions": [
+                    {
+                        "partition_index": partition["partition_index"],
+                        "error_code": code(topic["name"], partition["partition_index"]),
+                    }
+                    for partition in topic["partitions"]
+                ],
+            }
+            for topic in request["topics"]
+        ]
+    }
+
+
+def offset_fetch(exchange: Exchange) -> Message:
+    """Handle OffsetFetch v1-10.
+
+    Returns the committed offsets of the requested partitions, or all of them if the topic list is null. A
+    partition without a committed offset gets -1.
+
+    Versions: v2 can request all partitions, v5 adds leader epochs, and v6 is flexible. v7 adds
+    `require_stable`, which returns UNSTABLE_OFFSET_COMMIT while a transactional commit is pending (KIP-447).
+    v8 takes several groups, v9 adds member epochs (ignored), and v10 uses topic IDs.
+    """
+    request = exchange.message
+    exchange.cluster.ensure_offsets_topic()
+    if exchange.version >= 8:
+        return {
+            "groups": [_group(exchange, group["group_id"], group["topics"]) for group in request["groups"]]
+        }
+    found = _group(exchange, request["group_id"], request["topics"])
+    del found["group_id"]
+    if found["error_code"] and exchange.version == 1:  # v1 only has per-partition error codes
+        found["topics"] = [
+            {
+                "name": topic["name"],
+                "partitions": [
+                    {
+                        "partition_index": index,
+                        "committed_offset": NO_OFFSET,
+                        "metadata": "",
+                        "error_code": found["error_code"],
+                    }
+                    for index in topic["partition_indexes"]
+                ],
+            }
+            for topic in request["topics"]
+        ]
+    return found
+
+
+def _group(exchange: Exchange, group_id: str, topics: list[Message] | None) -> Message:
+    topic_ids = exchange.listener.topic_ids
+    coordinator = exchange.broker.coordinators.groups
+    try:
+        found = coordinator.committed(group_id, None)
+        group = coordinator.group(group_id)
+    except StreamlogError as error:
+        return {"group_id": group_id, "topics": [], "error_code": error.code}
+    if topics is None:
+        wanted = sorted(found)
+    else:
+        named = [(topic["name"], topic["partition_indexes"]) for topic in topic_ids.name(topics)]
+        wanted = [TopicPartition(name, index) for name, indexes in named for index in indexes]
+    by_topic: dict[str, list[Message]] = {}
+    for key in wanted:
+        code = 0
+        if key.topic.startswith(UNKNOWN):
+            code = UnknownTopicIdError.code
+        elif exchange.message["require_stable"] and group is not None and not group.machine.is_stable(*key):
+            code = UnstableOffsetCommitError.code
+        committed = None if code else found.get(key)
+        by_topic.setdefault(key.topic, []).append(
+            {
+                "partition_index": key.partition,
+                "committed_offset": NO_OFFSET if committed is None else committed.offset,
+                "committed_leader_epoch": -1 if committed is None else committed.leader_epoch,
+                "metadata": "" if committed is None else committed.metadata,
+                "error_code": code,
+            }
+        )
+    responses: list[Message] = [{"name": name, "partitions": found} for name, found in by_topic.items()]
+    if exchange.version >= 10:
+        requested_ids = {topic["name"]: topic["topic_id"] for topic in topics or ()}
+        for response in responses:
+            response["topic_id"] = requested_ids.get(response["name"]) or topic_ids.of(response["name"])
+    return {"group_id": group_id, "topics": responses, "error_code": 0}

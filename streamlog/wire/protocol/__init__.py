@@ -1,0 +1,1 @@
+"""The message schemas of the Kafka protocol, and their encoders and decoders."""

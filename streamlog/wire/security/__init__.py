@@ -1,0 +1,1 @@
+"""Authentication and encryption for the listener: SASL, SCRAM and TLS."""

@@ -1,0 +1,1 @@
+"""The network side of the listener: sockets, connections, memory limits and throttling."""

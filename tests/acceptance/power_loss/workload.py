@@ -1,0 +1,119 @@
+"""The program whose file operations are recorded: sends, transactions, offset commits, topic changes and streams.
+
+It writes each acknowledgement to an events file, so the journal shows what had been promised at any point.
+"""
+
+import json
+import os
+import random
+import sys
+from contextlib import suppress
+
+import streamlog
+
+EVENTS_FILE = "EVENTS"
+LAYOUTS = {"one": (1, 0), "three": (3, 0), "grown": (1, 2)}
+"""The number of brokers at creation, and the number added with `add_broker`."""
+OPTIONS = {"offsets_topic_num_partitions": 3, "transaction_state_log_num_partitions": 3}
+TOPICS = ["replicated", "unreplicated"]
+PARTITIONS = [(topic, number) for topic in TOPICS for number in range(3)]
+RECORDS_PER_TRANSACTION = 3
+
+
+def word_count(cluster):
+    app = streamlog.Streams(cluster, "count")
+    app.stream("words").group_by_key().count("n").to("counts")
+    return app
+
+
+class Abort(Exception):
+    pass
+
+
+class Workload:
+    def __init__(self, root, seed):
+        self.rng = random.Random(seed)
+        self.events = os.open(os.path.join(root, EVENTS_FILE), os.O_WRONLY | os.O_CREAT)
+        self.step_number = 0
+
+    def report(self, *event):
+        os.write(self.events, json.dumps(event).encode())
+
+    def create_topic(self, cluster, name, partitions=1, replicas=None):
+        cluster.create_topic(name, partitions=partitions, replication_factor=replicas or len(cluster.brokers))
+        self.report("created", name)
+
+    def run_steps(self, cluster):
+        steps = [self.send] * 12 + [self.transact] * 8 + [self.commit_offsets] * 5
+        steps += [self.create_and_delete_topic] * 2 + [self.count_words, cluster.clean]
+        self.rng.shuffle(steps)
+        self.cluster = cluster
+        with (
+            cluster.producer() as self.producer,
+            cluster.producer(transactional_id="t") as self.transactional,
+            cluster.consumer_group("g", TOPICS, enable_auto_commit=False).consumer() as self.consumer,
+        ):
+            for step in steps:
+                self.step_number += 1
+                step()
+
+    def send(self):
+        (topic, partition), name = self.rng.choice(PARTITIONS), f"p{self.step_number}"
+        value = name.ljust(self.rng.choice([10, 900, 20_000]), ".").encode()
+        offset = self.producer.send(topic, value, partition=partition).result().offset
+        self.report("sent", topic, partition, offset, name)
+
+    def transact(self):
+        name, commits = f"t{self.step_number}", self.rng.random() < 0.7
+        self.report("begun", name, commits)
+        with suppress(Abort):
+            with self.transactional.transaction():
+                for topic, partition in self.rng.sample(PARTITIONS, RECORDS_PER_TRANSACTION):
+                    self.transactional.send(topic, name.encode(), partition=partition)
+                self.transactional.flush()
+                self.report("ending")
+                if not commits:
+                    raise Abort
+            self.report("committed", name)
+        self.report("ended")
+
+    def commit_offsets(self):
+        offsets = {(record.topic, record.partition): record.offset + 1 for record in self.consumer.poll(0.2)}
+        if offsets:
+            self.consumer.commit(offsets)
+            for (topic, partition), offset in offsets.items():
+                self.report("offset", topic, partition, offset)
+
+    def create_and_delete_topic(self):
+        name = f"temporary{self.step_number}"
+        self.create_topic(self.cluster, name)
+        self.producer.send(name, b"x").result()
+        self.report("deleting", name)
+        self.cluster.delete_topic(name)
+        self.report("deleted", name)
+
+    def count_words(self):
+        words = [
+            (b"w%d" % self.rng.randrange(3000), b"") for _ in range(2000)
+        ]  # enough keys for a checkpoint
+        self.producer.send_many("words", words).result()
+        word_count(self.cluster).run(stop_at_end=True)
+
+
+def main(root, sync, layout, seed):
+    workload, path = Workload(root, int(seed)), os.path.join(root, "data")
+    initial_brokers, added_brokers = LAYOUTS[layout]
+    with streamlog.open(path, sync=sync, brokers=initial_brokers, **OPTIONS) as cluster:
+        for _ in range(added_brokers):
+            cluster.add_broker()
+        workload.report("opened")
+        workload.create_topic(cluster, "replicated", partitions=3)
+        workload.create_topic(cluster, "unreplicated", partitions=3, replicas=1)
+        workload.create_topic(cluster, "words")
+        workload.run_steps(cluster)
+    with streamlog.open(path, sync=sync, **OPTIONS) as cluster:
+        workload.run_steps(cluster)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,206 @@
+"""`streamlog connect`."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sqlite3
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests import waiting
+from tests.connectors.http_server import serving
+
+pytest.importorskip("sqlalchemy")
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "logs").mkdir()
+    (tmp_path / "logs" / "a.log").write_bytes(b"one\ntwo\nthr")
+    return tmp_path
+
+
+def test_log_files_are_copied_into_a_database(cli: Any, folder: Path) -> None:
+    first = cli("connect", "logs/*.log", "lines")
+    assert first.text == "copied 2 records from logs/*.log to lines\n"
+    assert "the end of logs/a.log was left for the next run" in first.err
+    assert (
+        cli("connect", "lines", "sqlite:///logs.db").text
+        == "copied 2 records from lines to sqlite:///logs.db\n"
+    )
+    with (folder / "logs" / "a.log").open("a") as file:
+        file.write("ee\n")
+    both = cli("connect", "logs/*.log", "lines", "sqlite:///logs.db", "--json").json
+    assert [(one["from"], one["to"], one["records"], one["state"]) for one in both] == [
+        ("logs/*.log", "lines", 1, "FINISHED"),
+        ("lines", "sqlite:///logs.db", 1, "FINISHED"),
+    ]
+    rows = sqlite3.connect("logs.db").execute("SELECT file, value FROM lines")
+    assert rows.fetchall() == [("logs/a.log", "one"), ("logs/a.log", "two"), ("logs/a.log", "three")]
+
+
+def test_connectors_resume_under_their_legacy_short_names(cli: Any, folder: Path) -> None:
+    """A connector that has already run under the short form of its name keeps its position."""
+    path = str(folder).strip("/").replace("/", "-")
+    steps = {
+        f"{path}-logs-.log-to-lines": {"from": "logs/*.log", "to": "lines"},
+        "lines-to-sqlite-logs.db": {"from": "lines", "to": "sqlite:///logs.db"},
+        f"lines-to-{path}-o-u.csv": {"from": "lines", "to": "./o-u.csv"},
+    }
+    for name, step in steps.items():
+        Path("step.json").write_text(json.dumps({name: step}))
+        assert cli("connect", "run", "step.json", "--json").json[0]["records"] == 2
+    for step in steps.values():
+        assert cli("connect", step["from"], step["to"], "--json").json[0]["records"] == 0
+    (folder / "o").mkdir()
+    other = cli("connect", "lines", "./o/u.csv", "--json").json[0]
+    assert other["records"] == 2, "it would have had the same name, and has not run"
+
+
+def test_endpoints_that_shared_a_short_name_get_separate_positions(cli: Any, folder: Path) -> None:
+    """Endpoints that differ only in punctuation have the same short name."""
+    (folder / "a").mkdir()
+    databases = ["a-b.db", "a/b.db"]
+
+    def add(name: str, *numbers: int) -> None:
+        with sqlite3.connect(name) as connection:
+            connection.execute("CREATE TABLE IF NOT EXISTS rows (id INTEGER PRIMARY KEY)")
+            connection.executemany("INSERT INTO rows VALUES (?)", [(number,) for number in numbers])
+
+    for name in databases:
+        add(name, 1, 2)
+    Path("step.json").write_text(
+        json.dumps({"sqlite-a-b.db-to-rows": {"from": "sqlite:///a-b.db", "to": "rows"}})
+    )
+    assert cli("connect", "run", "step.json", "--json").json[0]["records"] == 2
+    for name in databases:
+        add(name, 3)
+    for name in databases:
+        found = [cli("connect", f"sqlite:///{name}", "rows", "--json").json[0]["records"] for _ in range(2)]
+        assert found == [1, 0], "what is new in the one is not what is new in the other"
+
+
+def test_json_is_copied_to_parquet(cli: Any, folder: Path) -> None:
+    parquet = pytest.importorskip("pyarrow.parquet")
+    Path("rows.json").write_text('[{"n": 1},\n {"n": 2}]')
+    assert cli("connect", "./rows.json", "rows", "lake/", "--format", "json").code == 0
+    [path] = Path("lake").glob("*.parquet")
+    assert parquet.read_table(path)["n"].to_pylist() == [1, 2]
+
+
+def test_csv_is_parsed_into_columns(cli: Any, folder: Path) -> None:
+    Path("orders.csv").write_bytes("Menge;Ort\r\n2;Köln\r\n3;Köln\r\n".encode("utf-16"))
+    assert cli("connect", "./orders.csv", "orders", "--format", "csv").code == 0
+    found = cli("sql", "SELECT Ort, SUM(CAST(Menge AS INT)) AS n FROM orders GROUP BY Ort", "--json")
+    assert found.json == [{"Ort": "Köln", "n": 5}]
+
+
+def test_run_executes_a_config_file(cli: Any, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = {
+        "logs": {"from": "logs", "to": "topic:run", "complete": True},
+        "csv": {"from": "topic:run", "to": "./${env:REPORT}.csv"},
+    }
+    Path("steps.json").write_text(json.dumps(steps))
+    cli("connect", "run", "steps.json").failed(2, "${env:REPORT} is not there")
+    monkeypatch.setenv("REPORT", "out")
+    assert cli("connect", "run", "steps.json", "--quiet").code == 0
+    assert Path("out.csv").read_text().split() == ["value", "one", "two", "thr"]
+    monkeypatch.setenv("REPORT", "no/such/folder")
+    monkeypatch.setattr("streamlog.cli.commands.connect.RETRY_TIMEOUT_MS", 100)
+    failed = cli("connect", "run", "steps.json", "--debug")
+    assert failed.code == 1 and "${env:REPORT}" in failed.err and "no/such" not in failed.err.splitlines()[-1]
+    if sys.version_info >= (3, 11):
+        Path("steps.toml").write_text(
+            "[again]\nfrom = 'topic:run'\nto = './again.jsonl'\nmax_poll_records = 1\n"
+        )
+        cli("connect", "run", "steps.toml")
+        assert Path("again.jsonl").read_text() == '"one"\n"two"\n"thr"\n'
+    Path("steps.json").write_text('{"logs": {"from": "logs", "to": "t", "first_lines": "x"}}')
+    cli("connect", "run", "steps.json").failed(2, "no option 'first_lines'; did you mean 'first_line'?")
+    Path("steps.json").write_text('{"logs": {"from": "logs"}}')
+    cli("connect", "run", "steps.json").failed(2, 'logs needs from = "..." and to = "..."')
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_stops_connectors_cleanly(process: Any, folder: Path, number: int) -> None:
+    running = process("connect", "logs/a.log", "lines", "./out.jsonl", "--follow", cwd=folder)
+    out = folder / "out.jsonl"
+    waiting.until(lambda: out.exists() and out.read_text() == '"one"\n"two"\n', seconds=30)
+    running.send_signal(number)
+    printed, errors = running.communicate(timeout=60)
+    assert running.returncode == 128 + number
+    assert printed.splitlines()[1] == b"copied 2 records from lines to ./out.jsonl"
+    assert b"Traceback" not in errors
+
+
+def test_second_signal_exits_without_waiting(cli: Any, process: Any, folder: Path) -> None:
+    pytest.importorskip("urllib3")
+    cli("connect", "logs/a.log", "lines")
+    may_respond = threading.Event()
+    with serving(lambda request: may_respond.wait() and (200, {}, b"")) as server:
+        try:
+            running = process("connect", "lines", f"webhook+{server.url}/", "--follow", cwd=folder)
+            waiting.until(lambda: server.requests, seconds=30)  # otherwise the first signal would stop it
+            for note in (b"waiting for new data", b"press Ctrl-C again"):
+                assert any(note in line for line in running.stderr)
+                running.send_signal(signal.SIGINT)
+            assert running.wait(120) == 130
+        finally:
+            may_respond.set()
+    assert b"does not come back" not in running.stderr.read()
+
+
+def test_failed_connector_can_be_restarted_while_another_keeps_running(
+    cli: Any, process: Any, folder: Path
+) -> None:
+    """The failure is reported immediately, and a restart succeeds once the cause is fixed."""
+    (folder / "out.csv").write_text("other\n")
+    running = process("connect", "logs/a.log", "lines", "./out.csv", "--follow", cwd=folder)
+    stderr = b""
+    while b"has failed" not in stderr:
+        stderr = running.stderr.readline()
+        assert stderr
+    name = stderr.split(b"connect restart ")[1].split(b"`")[0].decode()
+    assert b"has no column" in stderr
+    (folder / "out.csv").write_text("file,value\n")
+    assert cli("connect", "restart", name).text == f"{name}: RUNNING\n"
+    waiting.until(lambda: b"two" in (folder / "out.csv").read_bytes(), seconds=30)
+    running.terminate()
+    assert running.wait(60) == 143
+
+
+def test_invalid_arguments_are_reported(cli: Any, store: str) -> None:
+    cli("connect", "lines").failed(2, "missing destination after 'lines'")
+    cli("connect", "statsu").failed(2, "did you mean `streamlog connect status`?")
+    cli("connect", "a", "b").failed(2, "both topics", "./NAME")
+    cli("connect", "./a", "./b").failed(1, "no such file: ./a")
+    cli("connect", "logs/a.log", "./b").failed(2, "neither a topic")
+    cli("connect", "logs/a.log", "lines", "--first-line", "(").failed(2, "no regular expression")
+    assert not os.path.exists(store)
+    cli("connect", "lines", "./b").failed(1, "does not exist; create it with")
+    cli("connect", "logs/a.log", "lines")
+    cli("connect", "line", "./b").failed(1, "reads line; there are", "lines")
+    cli("connect", "lines", "redis://ann:geheim@127.0.0.1/x").failed(2, "ann:***@127.0.0.1")
+
+
+def test_http_endpoints(cli: Any) -> None:
+    pytest.importorskip("urllib3")
+    cli("connect", "logs/a.log", "lines")
+    with serving(lambda request: (200, {}, b'{"errors":false}')) as server:
+        url = server.url.replace("//", "//ann:geheim@")
+        assert cli("connect", "lines", f"{url}/logs").text.endswith(
+            f"{server.url[:7]}***@{server.url[7:]}/logs\n"
+        )
+        assert server.requests[0].body.count(b'"_index":"logs"') == 2
+        result = cli("connect", "lines", f"webhook+{server.url}/T0/geheim", "--json")
+        assert server.bodies[1:] == [b'"one"', b'"two"']
+        assert result.json[0]["records"] == 2 and "geheim" not in result.text + result.err
+        server.answer = lambda request: (200, {}, b'["x"]')
+        assert cli("connect", f"{server.url}/items", "items").text.startswith("copied 1 record from")

@@ -1,0 +1,93 @@
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import streamlog
+from tests.wire.wire_client import WireClient, batch, produce
+
+
+@pytest.mark.parametrize(("signum", "option"), [(signal.SIGINT, ["--dir"]), (signal.SIGTERM, [])])
+def test_directory_is_served_until_a_signal(
+    tmp_path: Path, signum: signal.Signals, option: list[str]
+) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "streamlog",
+        "serve",
+        *option,
+        str(tmp_path / "data"),
+        "--json",
+        "--port",
+        "0",
+    ]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as server:
+        assert server.stdout is not None and server.stderr is not None
+        with WireClient(json.loads(server.stdout.readline())["bootstrap_servers"]) as client:
+            client.call("Metadata", 12, topics=[{"name": "orders"}])
+            assert produce(client, "orders", batch(b"kept"))["error_code"] == 0
+        server.send_signal(signum)
+        assert (server.wait(60), server.stderr.read()) == (0, "")
+    with streamlog.open(tmp_path / "data") as cluster:
+        assert [record.value for record in cluster.topic("orders")[0].read()] == [b"kept"]
+
+
+def test_cluster_options_apply_to_clients(tmp_path: Path) -> None:
+    options = ["num.partitions=4", "auto.create.topics.enable=true", "message.max.bytes=5000"]
+    command = [sys.executable, "-m", "streamlog", "serve", str(tmp_path / "data"), "--json", "--port", "0"]
+    with subprocess.Popen(
+        [*command, *(word for option in options for word in ("--config", option))],
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as server:
+        assert server.stdout is not None
+        with WireClient(json.loads(server.stdout.readline())["bootstrap_servers"]) as client:
+            (topic,) = client.call("Metadata", 12, topics=[{"name": "orders"}])["topics"]
+            assert len(topic["partitions"]) == 4
+            assert produce(client, "orders", batch(b"x" * 6_000))["error_code"] == 10
+        server.terminate()
+
+
+def test_option_disables_topic_auto_creation(tmp_path: Path) -> None:
+    option = "auto.create.topics.enable=false"
+    command = [sys.executable, "-m", "streamlog", "serve", str(tmp_path / "data"), "--json", "--port", "0"]
+    with subprocess.Popen([*command, "-c", option], stdout=subprocess.PIPE, text=True) as server:
+        assert server.stdout is not None
+        with WireClient(json.loads(server.stdout.readline())["bootstrap_servers"]) as client:
+            assert client.call("Metadata", 12, topics=[{"name": "orders"}])["topics"][0]["error_code"] == 3
+        server.terminate()
+
+
+def test_unknown_option_is_rejected(cli: Any, tmp_path: Path) -> None:
+    cli("serve", "--config", "num.partition=4").failed(2, "did you mean 'num.partitions'?")
+    cli("serve", "--config", "num.partitions").failed(2, "NAME=VALUE")
+    assert not list(tmp_path.iterdir())
+
+
+def test_non_loopback_host_requires_a_private_users_file(tmp_path: Path) -> None:
+    users = tmp_path / "users"
+    users.write_text("alice:secret")
+    users.chmod(0o644)
+
+    def served(*arguments: str) -> str:
+        command = [sys.executable, "-m", "streamlog", "--dir", str(tmp_path / "data"), "serve", *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+        assert done.returncode != 0
+        return done.stderr
+
+    assert "--insecure" in served("--host", "0.0.0.0")
+    assert "chmod 600" in served("--host", "0.0.0.0", "--users", str(users))
+
+
+def test_two_different_directories_are_rejected(cli: Any, tmp_path: Path) -> None:
+    cli("serve", str(tmp_path / "one"), "--dir", str(tmp_path / "other")).failed(
+        2, "the directory was given twice"
+    )
+    assert not list(tmp_path.iterdir())

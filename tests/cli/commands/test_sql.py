@@ -1,0 +1,119 @@
+"""`streamlog sql`."""
+
+from __future__ import annotations
+
+import csv
+import io
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+
+@pytest.fixture
+def logs(cli: Any) -> Any:
+    lines = b"2026-01-05 10:00:01 %s %s\n"
+    entries = [(b"INFO", b"up"), (b"ERROR", b"=1+1"), (b"INFO", b'\x1b]0;red, "or not"')]
+    assert cli("produce", "logs", "--create", stdin=b"".join(lines % one for one in entries)).code == 0
+    return cli
+
+
+def test_result_is_printed_as_a_table(logs: Any) -> None:
+    done = logs("sql", "SELECT level, COUNT(*) FROM logs GROUP BY level")
+    assert done.text == "level  count\nINFO       2\nERROR      1\n"
+    assert "\x1b" not in logs("sql", "SELECT message FROM logs").text
+
+
+def test_json_output_and_query_parameters(logs: Any) -> None:
+    assert logs(
+        "sql", "SELECT level, COUNT(*) n FROM logs WHERE level = ? GROUP BY level", "INFO", "--json"
+    ).json == [{"level": "INFO", "n": 2}]
+    assert logs("sql", "SELECT rowoffset FROM logs WHERE rowoffset > ?", "1", "--format", "json").json == [
+        {"rowoffset": 2}
+    ]
+
+
+@pytest.mark.parametrize("key", ["42", "007", "nan", "inf", "5.5", "true"])
+def test_parameter_keeps_the_string_as_typed(cli: Any, key: str) -> None:
+    cli("produce", "named", "--create", "--key", key, stdin=b"mine\n")
+    cli("produce", "named", "--key", "other", stdin=b"theirs\n")
+    for test in ("key = ?", "key IN (?, 'x')", "NOT (key <> ?)"):
+        assert cli("sql", f"SELECT value FROM named WHERE {test}", key, "--json").json == [{"value": "mine"}]
+
+
+def test_statements_are_read_from_stdin(logs: Any) -> None:
+    assert logs("sql", "--json", stdin=b"-- how many\nSELECT COUNT(*) AS n FROM logs;\n").json == [{"n": 3}]
+
+
+def test_statements_are_read_from_a_file(logs: Any, tmp_path: Path) -> None:
+    file = tmp_path / "how-many.sql"
+    file.write_text("SELECT level FROM logs;\nSELECT COUNT(*) AS n FROM logs;\n")
+    assert logs("sql", str(file), "--json").json == [{"n": 3}]
+    logs("sql", "missing.sql").failed(1, "missing.sql")
+
+
+def test_csv_output_escapes_spreadsheet_formulas(logs: Any) -> None:
+    done = logs("sql", "SELECT message, -rowoffset AS back FROM logs", "--format", "csv")
+    rows = list(csv.reader(io.StringIO(done.text)))
+    assert rows == [["message", "back"], ["up", "0"], ["'=1+1", "-1"], ['\x1b]0;red, "or not"', "-2"]]
+    result = logs(
+        "sql", "SELECT 'a;=1+1' AS \"=2+2\", TIMESTAMP '2026-01-05 10:00:01.5', NULL, TRUE", "--format", "csv"
+    )
+    assert result.text == '\'=2+2,column_2,column_3,column_4\n"a;=1+1",2026-01-05 10:00:01.5,,true\n'
+
+
+def test_oversized_and_deeply_nested_statements_are_rejected(logs: Any, tmp_path: Path) -> None:
+    (tmp_path / "large.sql").write_text("SELECT 1;" + " " * 1_000_000)
+    logs("sql", str(tmp_path / "large.sql")).failed(1, "allowed: 500,000")
+    nested = logs("sql", stdin=b"SELECT " + b"(" * 1_000 + b"1" + b")" * 1_000)
+    assert nested.code == 1 and "nested too deep" in nested.err
+
+
+def test_errors_show_the_position(logs: Any) -> None:
+    done = logs("sql", "SELECT levl FROM logs")
+    assert done.code == 1 and "did you mean level?" in done.err
+    assert done.err.splitlines()[1:] == ["  SELECT levl FROM logs", "         ^^^^"]
+
+
+def test_tables_are_created_and_followed(cli: Any) -> None:
+    result = cli(
+        "sql", "CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/'), ('/cart'), ('/')"
+    )
+    assert (result.code, result.text, result.err) == (0, "", "wrote 3 records\n")
+    cli("sql", "CREATE TABLE pages AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
+    assert cli("sql", "SELECT * FROM pages ORDER BY n", "--format", "csv").text == "page,n\n/cart,1\n/,2\n"
+    assert cli("sql", "SELECT page FROM clicks EMIT CHANGES LIMIT 2", "--json").json_lines == [
+        {"page": "/"},
+        {"page": "/cart"},
+    ]
+
+
+def test_push_query_output_has_a_header(cli: Any) -> None:
+    cli(
+        "sql", "CREATE STREAM clicks (page STRING, ms INT); INSERT INTO clicks VALUES ('/', 12), ('/cart', 5)"
+    )
+    follow = "SELECT page, ms FROM clicks EMIT CHANGES LIMIT 2"
+    assert cli("sql", follow).text == "page  ms\n/     12\n/cart  5\n"
+    assert cli("sql", follow, "--format", "csv").text == "page,ms\n/,12\n/cart,5\n"
+
+
+@pytest.mark.integration
+def test_push_query_counts_a_growing_log(process: Any, cli: Any) -> None:
+    """As in the SQL guide, one process produces log lines while another counts them."""
+    cli("produce", "logs", "--create", stdin=b"2026-01-05 10:00:01 INFO up\n")
+    producing = process("produce", "logs")
+    counting = process("sql", "SELECT level, COUNT(*) FROM logs GROUP BY level EMIT CHANGES")
+
+    def write(level: str) -> None:
+        producing.stdin.write(f"2026-01-05 10:00:01 {level} text\n".encode())
+        producing.stdin.flush()
+
+    seen = [counting.stdout.readline().split() for _ in range(2)]
+    for level in ("ERROR", "INFO"):
+        write(level)
+        seen.append(counting.stdout.readline().split())
+    assert seen == [[b"level", b"count"], [b"INFO", b"1"], [b"ERROR", b"1"], [b"INFO", b"2"]]
+    counting.send_signal(signal.SIGINT)
+    _, err = counting.communicate(timeout=30)
+    assert counting.returncode == 130 and b"Traceback" not in err

@@ -1,0 +1,32 @@
+"""CSV that spreadsheets show and never compute."""
+
+from __future__ import annotations
+
+import csv
+import io
+
+import pytest
+
+from streamlog.files.csv_cells import csv_row
+
+
+@pytest.mark.parametrize(
+    ("value", "cell"),
+    [
+        (None, ""), (True, "true"), (-5, "-5"), (1.5, "1.5"), ({"a": [1]}, '{"a":[1]}'), ("plain", "plain"),
+        ("=1+1", "'=1+1"), ("+1+1", "'+1+1"), ("@SUM(1)", "'@SUM(1)"), ("\t=1", "'\t=1"), ("\n=1", "'\n=1"),
+        ("-5", "-5"), ("-inf", "'-inf"), ("+4.5e3", "+4.5e3"), ("-5 or less", "'-5 or less"),
+        ('say "a", b\nc', 'say "a", b\nc'), (" =1", " =1"),
+    ],
+)  # fmt: skip
+def test_a_cell_comes_back_as_it_is_shown(value, cell):
+    assert next(csv.reader(io.StringIO(csv_row([value, "end"]), newline=""))) == [cell, "end"]
+
+
+def test_other_delimiters_are_none_in_a_text():
+    """Where `;` or a tab is the delimiter, a cell stays one cell: it is in quotes."""
+    assert csv_row(["x;=1+1", "y\t=1", "z"]) == '"x;=1+1","y\t=1",z\r\n'
+
+
+def test_a_row_of_nothing_is_a_row():
+    assert csv_row([None]) == '""\r\n'

@@ -1,0 +1,58 @@
+"""JSON documents are parsed regardless of line breaks, and a malformed one does not affect the others."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from streamlog.files.documents import Documents, Entries
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text(max_size=6),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=4), inner, max_size=3),
+    max_leaves=8,
+)
+
+
+def found(data: bytes) -> list[tuple[object, bytes]]:
+    """Feed the data line by line and return the location and text of each document."""
+    documents = Documents()
+    taken = [documents.take(Entries([n], [line])) for n, line in enumerate(data.split(b"\n"), 1)]
+    return [pair for some in (*taken, documents.end()) for pair in zip(some.places, some.texts, strict=True)]
+
+
+@pytest.mark.parametrize(
+    ("data", "expected"),
+    [
+        (b'{"a":1}\r\n\n  \n {"b": 2} \n', [(1, b'{"a":1}'), (4, b'{"b": 2}')]),
+        (b'{\n  "a": 1.50,\n  "b": "x  }"\n}\n7\n', [(1, b'{"a":1.50,"b":"x  }"}'), (5, b"7")]),
+        (b'[{"a":1},\n{"b":2}]\n', [("1 (element 1)", b'{"a":1}'), ("1 (element 2)", b'{"b":2}')]),
+        (b'["]",[1, 2]]', [("1 (element 1)", b'"]"'), ("1 (element 2)", b"[1, 2]")]),
+        (b"[]\n[\n]\n", []),
+        (b'{"a":\n{"b":2}\n', [(1, b'{"a":'), (2, b'{"b":2}')]),
+        (b"[info] started\n7\n", [(1, b"[info] started"), (2, b"7")]),
+        (b'7\n[1,\n"two', [(1, b"7"), (2, b'[1,\n"two')]),
+    ],
+    ids=["lines", "indented", "array", "nested", "empty", "broken line", "log line", "cut off"],
+)
+def test_input_is_split_into_documents(data: bytes, expected: list[tuple[object, bytes]]) -> None:
+    assert found(data) == expected
+
+
+@given(st.lists(JSON, max_size=5), st.sampled_from([None, 0, 2]))
+def test_array_yields_its_elements_regardless_of_indentation(
+    elements: list[object], indent: int | None
+) -> None:
+    data = json.dumps(elements, indent=indent).encode()
+    assert [json.loads(text) for _, text in found(data)] == elements
+
+
+@given(st.lists(st.dictionaries(st.text(max_size=4), JSON, min_size=1, max_size=3), max_size=5))
+def test_consecutive_indented_objects_become_one_line_each(objects: list[object]) -> None:
+    data = "\n".join(json.dumps(one, indent=2, ensure_ascii=False) for one in objects).encode()
+    texts = [text for _, text in found(data)]
+    assert [json.loads(text) for text in texts] == objects
+    assert not any(b"\n" in text for text in texts), "a record is one line"

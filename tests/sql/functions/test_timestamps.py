@@ -1,0 +1,115 @@
+"""Moments and spans of time: how they are written, and what is done with them."""
+
+from __future__ import annotations
+
+from datetime import date, datetime, timedelta
+
+import pytest
+
+from streamlog.sql.functions.timestamps import (
+    Months,
+    between,
+    interval_of,
+    moved,
+    part_of,
+    to_moment,
+    to_ms,
+    truncated,
+)
+
+
+@pytest.mark.parametrize(
+    ("text", "moment"),
+    [
+        ("2026-01-05", date(2026, 1, 5)), ("2026/1/5", datetime(2026, 1, 5)),
+        ("2026-01-05 10:00", datetime(2026, 1, 5, 10)),
+        ("2026-01-05T10:00:01.5", datetime(2026, 1, 5, 10, 0, 1, 500_000)),
+        ("2026-01-05 10:00:01,747", datetime(2026, 1, 5, 10, 0, 1, 747_000)),
+        ("2026-01-05T10:00:01.123456789Z", datetime(2026, 1, 5, 10, 0, 1, 123_456)),
+        ("2026-01-05T10:00:01+02:00", datetime(2026, 1, 5, 8, 0, 1)),
+        ("2026-01-05 10:00:01 -0530", datetime(2026, 1, 5, 15, 30, 1)),
+        (1_767_607_201_500, datetime(2026, 1, 5, 10, 0, 1, 500_000)),
+    ],
+)  # fmt: skip
+def test_moments_are_written_so(text, moment):
+    assert to_moment(text) == moment and type(to_moment(text)) is type(moment)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "today", "2026-W01-1", "20260105", "2026-13-01", "2026-01-05 25:00", "2026-01-05 10"]
+)
+def test_other_texts_are_none(text):
+    with pytest.raises(ValueError):
+        to_moment(text)
+
+
+@pytest.mark.parametrize(
+    ("unit", "start"),
+    [
+        ("second", "2026-05-20 10:11:12"), ("minutes", "2026-05-20 10:11:00"), ("h", "2026-05-20 10:00:00"),
+        ("day", "2026-05-20 00:00:00"), ("week", "2026-05-18 00:00:00"), ("month", "2026-05-01 00:00:00"),
+        ("quarter", "2026-04-01 00:00:00"), ("YEAR", "2026-01-01 00:00:00"), ("decade", "2020-01-01 00:00:00"),
+    ],
+)  # fmt: skip
+def test_units_begin(unit, start):
+    moment = "2026-05-20 10:11:12.5"
+    assert str(truncated(unit, moment)) == str(truncated(unit, to_ms(moment))) == start
+    assert str(truncated(unit, "2026-05-20")) == start[:10]
+
+
+def test_before_the_epoch_time_goes_on():
+    assert (
+        str(truncated("hour", "1969-12-31 23:30:00"))
+        == str(truncated("hour", -1_800_000))
+        == "1969-12-31 23:00:00"
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "span"),
+    [
+        ("2 hours", timedelta(hours=2)), ("1 day 02:30:00", timedelta(days=1, hours=2, minutes=30)),
+        ("-5 min", timedelta(minutes=-5)),
+        ("1.5 h", timedelta(minutes=90)), ("1 year 2 months", Months(14)),
+        ("1.5 years", Months(18)), ("2 quarters", Months(6)),
+    ],
+)  # fmt: skip
+def test_spans_are_written_so(text, span):
+    assert interval_of(text) == span
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        ("2 hors", "did you mean hour"),
+        ("1.5 months", "months are whole"),
+        ("soon", "such as '2 hours'"),
+        ("1 month 1 day", "two spans"),
+    ],
+)
+def test_what_is_no_span_is_told(text, told):
+    with pytest.raises(ValueError, match=told):
+        interval_of(text)
+
+
+def test_months_are_those_of_calendars():
+    assert moved("2024-01-31", Months(1)) == date(2024, 2, 29)
+    assert moved("2024-03-31", Months(13), -1) == date(2023, 2, 28)
+    assert moved("2024-01-31", timedelta(days=1)) == date(2024, 2, 1)
+    assert moved("2024-01-31", timedelta(hours=1)) == datetime(2024, 1, 31, 1)
+
+
+def test_parts_and_distances():
+    moment = "2026-01-04 23:59:58.25"  # a Sunday
+    found = {
+        part: part_of(part, moment) for part in ("dow", "isodow", "week", "doy", "isoyear", "millisecond")
+    }
+    assert found == {"dow": 0, "isodow": 7, "week": 1, "doy": 4, "isoyear": 2026, "millisecond": 58_250}
+    assert part_of("epoch", timedelta(minutes=1)) == 60
+    assert [between(unit, moment, "2026-01-05 00:00:01") for unit in ("day", "hour", "month", "week")] == [
+        1,
+        1,
+        0,
+        1,
+    ]
+    assert between("year", "2027-01-01", "2025-12-31") == -2
