@@ -1,9 +1,9 @@
-"""Writes the parts of the documentation that are the code's to say: options, errors, a group's states, what is awaited.
+"""Generate parts of the documentation from the code: options, errors, state diagrams and reference tables.
 
-    python docs/reference.py            bring them up to date
-    python docs/reference.py --check    only say whether they are (tests/docs/test_reference.py does, too)
+    python docs/reference.py            update them
+    python docs/reference.py --check    only check that they are up to date, as the tests do
 
-Such a part stands between `<!-- generated: NAME -->` and `<!-- end: NAME -->`; everything around it is prose.
+Each generated part is between `<!-- generated: NAME -->` and `<!-- end: NAME -->`. Other text is left alone.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from itertools import pairwise
 from pathlib import Path
 
 from streamlog import config, errors
-from streamlog.broker.controller.dynamic_config import DYNAMIC_OPTIONS
+from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
+from streamlog.config.option_rules import INT32_MAX, INT64_MAX
 from streamlog.core.group.group_state import VALID_PREVIOUS, State
-from streamlog.options.option_rules import INT32_MAX, INT64_MAX
 
 DOCS = Path(__file__).resolve().parent
 PACKAGE = DOCS.parent / "streamlog"
@@ -37,9 +37,9 @@ KAFKA_DEFAULTS: dict[str, object] = {
     "group_initial_rebalance_delay_ms": 3_000,
     "replica_high_watermark_checkpoint_interval_ms": 5_000,
 }
-"""Kafka's default where ours differs; docs/differences-from-kafka.md gives the reasons."""
+"""Kafka's defaults, where streamlog's differ. docs/differences-from-kafka.md gives the reasons."""
 
-OWN = {
+STREAMLOG_ONLY = {
     "cluster": {
         "disk_bytes_max",
         "map_bytes",
@@ -55,71 +55,70 @@ OWN = {
 """Options Kafka does not have."""
 
 NOT_ENFORCED: set[str] = set()
-"""Options something reads (a metric, a listing), without doing what they promise."""
+"""Options that are read, for example for a metric or a listing, but not enforced."""
 
 READ_ELSEWHERE = {"cleanup_policy"}
 """Options read through a property of their config."""
 
-CONFIG_FILES = {"config.py", "cluster_config.py", "options.py"}
-
 
 @cache
 def attributes_read() -> set[str]:
-    """Every attribute name the library reads outside the option tables."""
+    """Return every attribute name that the library reads outside the option tables."""
     return {
         node.attr
         for path in PACKAGE.rglob("*.py")
-        if path.name not in CONFIG_FILES
+        if path.parent.name != "config" and path.name != "options.py"
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute)
     } - NOT_ENFORCED | READ_ELSEWHERE
 
 
 def without_effect(role: str) -> set[str]:
-    """Options that are parsed and checked, and that nothing reads yet."""
-    from streamlog.options.cluster_config import TOPIC_DEFAULTS
+    """Return the options that are parsed and validated but never read."""
+    from streamlog.config.cluster_config import TOPIC_DEFAULTS
 
     read = attributes_read()
-    idle = {option.name for option in config.describe(role) if option.name not in read}
+    unused = {option.name for option in config.describe(role) if option.name not in read}
     if role == "cluster":
         source = {cluster: topic for topic, cluster in TOPIC_DEFAULTS.items()}
-        idle = {name for name in idle if name not in source or source[name] not in read}
-    return idle
+        unused = {name for name in unused if name not in source or source[name] not in read}
+    return unused
 
 
 def options_table(role: str) -> Iterator[str]:
-    idle = without_effect(role)
-    yield "| option | Kafka's name | default | allowed | meaning |"
+    unused = without_effect(role)
+    yield "| Option | Kafka name | Default | Valid values | Description |"
     yield "|---|---|---|---|---|"
     for option in config.describe(role):
-        marks = ("°" if option.name in OWN[role] else "") + ("†" if option.name in idle else "")
+        marks = ("°" if option.name in STREAMLOG_ONLY[role] else "") + ("†" if option.name in unused else "")
         marks += "‡" if role == "cluster" and option.name in DYNAMIC_OPTIONS else ""
-        default = f"`{shown(option.default)}`"
+        default = f"`{format_default(option.default)}`"
         if option.name in KAFKA_DEFAULTS:
             default = f"**{default}**"
-        dotted = "" if option.name in OWN[role] else f"`{option.dotted}`"
+        dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
         yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(option.allowed))} | {cell(option.doc)} |"
 
 
-SHORTER = {
+ABBREVIATIONS = {
     str(INT32_MAX): "2³¹-1",
-    ' (or the text "true", "false")': "",
-    "a whole number from ": "",
-    "a whole number >=": "≥",
+    ' (or the string "true" or "false")': "",
+    "an integer from ": "",
+    "an integer >=": "≥",
+    "an integer (negative for no limit)": "integer; negative for no limit",
     "a number from ": "",
-    "text of 1 to 32_767 bytes": "text",
+    "a string of 1 to 32_767 bytes": "string",
     "one of ": "",
 }
-"""What docs/options.md says once above its tables, and error messages in each place."""
+"""Abbreviations for the tables. docs/options.md explains them once, whereas error messages spell them out."""
 
 
 def brief(allowed: str) -> str:
-    for words, fewer in SHORTER.items():
-        allowed = allowed.replace(words, fewer)
+    for phrase, abbreviation in ABBREVIATIONS.items():
+        allowed = allowed.replace(phrase, abbreviation)
     return allowed
 
 
-def shown(value: object) -> str:
+def format_default(value: object) -> str:
     if isinstance(value, tuple):
         return "[" + ", ".join(f'"{word}"' for word in value) + "]"
     if isinstance(value, str):
@@ -141,15 +140,15 @@ def cell(text: str) -> str:
 
 # -- errors ------------------------------------------------------------------------------------------------
 
-ERROR_FILES = {"errors.py", "protocol_errors.py", "security_errors.py"}
+ERROR_FILES = {PACKAGE / "errors" / name for name in ("__init__.py", "protocol.py", "security.py")}
 
 
 @cache
 def names_used() -> set[str]:
-    """Error names the library uses for more than catching them."""
+    """Return the names that the library uses outside `except` clauses and `case` patterns."""
     used: set[str] = set()
     for path in PACKAGE.rglob("*.py"):
-        if path.name in ERROR_FILES:
+        if path in ERROR_FILES:
             continue
         tree = ast.parse(path.read_text())
         caught: set[int] = set()
@@ -168,7 +167,7 @@ def names_used() -> set[str]:
 
 
 def classes() -> list[type[errors.StreamlogError]]:
-    """Every error class once, Kafka's by number first, then ours by name."""
+    """Return all error classes: Kafka's in order of error code, then streamlog's own by name."""
     found = {
         value
         for name in errors.__all__
@@ -178,14 +177,14 @@ def classes() -> list[type[errors.StreamlogError]]:
 
 
 def errors_table() -> Iterator[str]:
-    yield "| error | also a | code | flags | when | what to do |"
+    yield "| Error | Base classes | Code | Flags | Cause | What to do |"
     yield "|---|---|---|---|---|---|"
     for error in filter(reaches_users, classes()):
         flags = [flag for flag in ("retriable", "fatal", "indefinite") if getattr(error, flag)]
         code = str(error.code) if error.code >= 0 else ""
         doc = " ".join((error.__doc__ or "").split())
         yield (
-            f'| <a id="{error.__name__}"></a>`{error.__name__}` | {", ".join(kin(error))} | {code}'
+            f'| <a id="{error.__name__}"></a>`{error.__name__}` | {", ".join(base_classes(error))} | {code}'
             f" | {', '.join(flags)} | {cell(doc)} | {cell(ADVICE.get(error.__name__, ''))} |"
         )
 
@@ -195,143 +194,167 @@ def reaches_users(error: type[errors.StreamlogError]) -> bool:
 
 
 def error_names(wanted: Callable[[type[errors.StreamlogError]], bool]) -> Iterator[str]:
-    """Only names and numbers: the docstrings say the rest."""
+    """List the matching errors by name and code only, since their docstrings describe them."""
     yield ", ".join(
         f'<a id="{error.__name__}"></a>`{error.__name__}` ({error.code})'
         for error in filter(wanted, classes())
     )
 
 
-def kin(error: type[errors.StreamlogError]) -> list[str]:
-    """The classes worth catching it by, except the root."""
+def base_classes(error: type[errors.StreamlogError]) -> list[str]:
+    """Return the error's direct base classes, except StreamlogError and Exception."""
     direct = [base.__name__ for base in error.__bases__ if base not in (errors.StreamlogError, Exception)]
     return [f"`{name}`" for name in direct]
 
 
 def is_raised(error: type[errors.StreamlogError]) -> bool:
-    return error.__name__ in names_used()
+    """Return whether the library raises the error or one of its subclasses."""
+    return any(issubclass(other, error) and other.__name__ in names_used() for other in classes())
 
 
 ADVICE = {
-    "AuthenticationError": "Check `ssl.ca.location`, and that `security.protocol` is the listener's.",
-    "BrokerNotAvailableError": "Check host and port in the URL; start a broker.",
+    "AuthenticationError": "Check `ssl.ca.location`, and that `security.protocol` matches the listener.",
+    "AuthorizationError": (
+        "Catch it to handle any of its subclasses, which name the resource that needs an ACL."
+    ),
+    "BrokerNotAvailableError": "Check the host and port in the URL, or start a broker.",
     "SaslAuthenticationError": "Check `sasl.mechanism`, `sasl.username` and `sasl.password`.",
-    "UnknownServerError": "See the Kafka broker's log.",
-    "BrokerIdNotRegisteredError": "`cluster.brokers` lists what there is.",
-    "BufferExhaustedError": "Wait and send again, raise `buffer_memory` or `max_block_ms`, or send less.",
-    "ClosedError": "Open or make another. A handle is not used after its `with`.",
-    "ClusterLockedError": "Stop the process in `.pid`, read beside it, or [share the log](processes.md).",
-    "CommitFailedError": "Poll again; the records come again, here or elsewhere. Process less a poll.",
-    "ConfigError": "The message names what is allowed and what was probably meant.",
-    "ConnectorError": "The message says why; mend it, then `worker.restart(name)`.",
-    "CoordinatorLoadInProgressError": "Call again; consumers and groups do so themselves.",
-    "CoordinatorNotAvailableError": "Call again.",
-    "CorruptRecordError": "`streamlog verify` tells how much; seek behind `.offset`, or restore a backup.",
-    "CorruptStoreError": "`streamlog verify`; restore a backup.",
-    "DeliveryError": "Look at `__cause__` and `.failed`, mend, send those again.",
-    "InvalidRequiredAcksError": "0, 1 or all (-1).",
-    "UnsupportedVersionError": "Upgrade the client, or this library.",
-    "ListenerError": "Take another port, or 0 for any that is free; or say who may connect.",
-    "ClusterAuthorizationError": "Have an ACL allow it, or ask an administrator to do it.",
-    "GroupAuthorizationError": "Have an ACL allow READ on the group.",
-    "IllegalSaslStateError": "Authenticate once, at the beginning of a connection.",
-    "SecurityDisabledError": "Give the listener `users`.",
-    "DuplicateResourceError": "Name each once.",
-    "UnacceptableCredentialError": "The message says what is allowed.",
-    "TopicAuthorizationError": "Have an ACL allow it on the topic.",
-    "TransactionalIdNotFoundError": "ListTransactions tells which ids there are.",
-    "InvalidRegularExpressionError": "ListTransactions takes the syntax of RE2, without flags and classes by name.",
-    "TransactionalIdAuthorizationError": "Have an ACL allow WRITE on the transactional id.",
-    "UnsupportedSaslMechanismError": "The message says which mechanisms are offered.",
-    "DamagedFileError": "Fetch or copy the file again; what stands before the damage was read.",
-    "DeserializationError": "Mend the deserializer, or seek to `.next_offset`.",
-    "DiskFullError": "Make room; the same call works again then.",
-    "ElectionNotNeededError": "Nothing: it is as you want it.",
+    "UnknownServerError": "See `__cause__` or the Kafka broker's log.",
+    "BrokerIdNotRegisteredError": "Use an id from `cluster.brokers`.",
+    "BufferExhaustedError": "Retry later, send more slowly, or increase `buffer_memory` or `max_block_ms`.",
+    "ClosedError": "Open or create a new object. Do not use an object after its `with` block.",
+    "ClusterLockedError": (
+        'Stop that process (`.pid`), open with `mode="r"`, or [share the cluster](processes.md) with '
+        "`streamlog serve`."
+    ),
+    "CommitFailedError": (
+        "Poll to rejoin; uncommitted records are redelivered to their new owner. Process fewer records per "
+        "poll."
+    ),
+    "ConfigError": "The message lists the valid values and suggests a likely correction.",
+    "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
+    "CoordinatorLoadInProgressError": "Retry. Consumers and groups retry automatically.",
+    "CoordinatorNotAvailableError": "Retry.",
+    "CorruptRecordError": "Run `streamlog verify` to find the extent. Seek past `.offset`, or restore a backup.",
+    "CorruptStoreError": "Run `streamlog verify`, and restore a backup.",
+    "DeliveryError": "Fix the problem in `__cause__`, then resend the records in `.failed`.",
+    "InvalidRequiredAcksError": 'Use 0, 1 or `"all"` (-1).',
+    "UnsupportedVersionError": "Upgrade the client or streamlog.",
+    "ListenerError": "Use another port (0 picks a free one), or configure authentication.",
+    "ClusterAuthorizationError": "Add an ACL that allows the operation, or ask an administrator to perform it.",
+    "GroupAuthorizationError": "Add an ACL that allows READ on the group.",
+    "IllegalSaslStateError": "Authenticate once, at the start of the connection.",
+    "SecurityDisabledError": "Start the listener with `users`.",
+    "DuplicateResourceError": "List each credential or user only once.",
+    "UnacceptableCredentialError": "The message lists the requirements.",
+    "TopicAuthorizationError": "Add an ACL that allows the operation on the topic.",
+    "TransactionalIdNotFoundError": "Use ListTransactions to find the existing ids.",
+    "InvalidRegularExpressionError": "Use RE2 syntax in ListTransactions, without flags or named character classes.",
+    "TransactionalIdAuthorizationError": "Add an ACL that allows WRITE on the transactional id.",
+    "UnsupportedSaslMechanismError": "Use one of the mechanisms listed in the message.",
+    "DamagedFileError": "Download or copy the file again. The data before the corruption has been read.",
+    "DeserializationError": "Fix the deserializer, or seek to `.next_offset` to skip the record.",
+    "DiskFullError": "Free some disk space, then retry.",
+    "ElectionNotNeededError": "No action is needed.",
     "EligibleLeadersNotAvailableError": "Start one of the partition's brokers.",
-    "FencedInstanceIdError": "Give each member a `group_instance_id` of its own.",
-    "FencedLeaderEpochError": "Call again.",
+    "FencedInstanceIdError": "Give each member a unique `group_instance_id`.",
+    "FencedLeaderEpochError": "Refresh the metadata, then retry.",
     "ForeignThreadError": "Start the thread with `simulation.spawn`.",
-    "FetchSessionIdNotFoundError": "Clients fetch without a session themselves.",
-    "GroupIdNotFoundError": "`cluster.groups` lists what there is.",
-    "GroupMaxSizeReachedError": "Fewer members, or raise `group_max_size`.",
-    "GroupSubscribedToTopicError": "Close the members that read the topic first.",
-    "IllegalGenerationError": "As CommitFailedError, whose cause it is.",
-    "IllegalStateError": "The message says which call has to come before, or is in the way.",
+    "FetchSessionIdNotFoundError": "Internal: the client falls back to fetching without a session.",
+    "GroupIdNotFoundError": "Use a name from `cluster.groups`.",
+    "GroupMaxSizeReachedError": "Use fewer members, or increase `group_max_size`.",
+    "GroupSubscribedToTopicError": "First close the members that are subscribed to the topic.",
+    "IllegalGenerationError": "Rejoin the group. See `CommitFailedError`, which this error causes.",
+    "IllegalStateError": "The message names the call that must come first, or the one that conflicts.",
     "InconsistentGroupProtocolError": "Give all members a common `partition_assignment_strategy`.",
-    "IneligibleReplicaError": "Internal: the leader proposes another in-sync set.",
+    "IneligibleReplicaError": "Internal: the leader proposes a different ISR.",
     "InvalidGroupIdError": 'Use `cluster.consumer_group("name", ...)`.',
-    "InvalidPartitionsError": "Partitions can only be added; more than there are.",
-    "ConcurrentTransactionsError": "Call again.",
-    "InvalidProducerIdMappingError": "Close this producer, make another.",
-    "InvalidTransactionTimeoutError": "A shorter `transaction_timeout_ms`, or raise `transaction.max.timeout.ms`.",
-    "ProducerFencedError": "Close this producer; whoever has its `transactional_id` now goes on.",
-    "TopologyChangedError": "The message says what differs; a new name for the store, or `app.reset(name)`.",
-    "TransactionAbortableError": "The transaction is aborted: begin another, with records that can be written.",
-    "InvalidProducerEpochError": "Close this producer; a newer one has its id.",
-    "UnstableOffsetCommitError": "Call again; a consumer does so itself.",
-    "InvalidRecordError": "Give the record a key; if another record of its batch was at fault, send it again.",
-    "InvalidReplicaAssignmentError": "The message names what is wrong with it and what is allowed.",
-    "InvalidReplicationFactorError": "At most the number of live brokers; `cluster.add_broker()` adds one.",
-    "InvalidRequestError": "A bug of the client: report it.",
-    "InvalidSessionTimeoutError": "Stay within the bounds, or change them at `open`.",
-    "InvalidTimestampError": "Mend the timestamp (it is in ms), or the topic's bounds.",
-    "InvalidTopicError": "1 to 249 of `a-z A-Z 0-9 . _ -`.",
-    "InvalidTxnStateError": "A bug of the client: report it.",
-    "InvalidUpdateVersionError": "Internal: the leader looks again and proposes anew.",
-    "LeaderNotAvailableError": "Nothing, if you send or poll: it is tried again. Else start a broker of `.isr`.",
-    "LogTruncationError": "Seek to `.next_offset`, or where you want to go on; what was read behind it is gone.",
-    "MemberIdRequiredError": "Nothing: clients do it themselves.",
-    "NetworkError": "Nothing, if you send or poll: it is tried again. `cluster.brokers` tells who is down.",
-    "NetworkFileSystemError": "A local directory.",
+    "InvalidPartitionsError": "Use at least 1. When adding partitions, use more than the current number.",
+    "ConcurrentTransactionsError": "Retry.",
+    "InvalidProducerIdMappingError": "Close this producer and create a new one.",
+    "InvalidTransactionTimeoutError": "Reduce `transaction_timeout_ms`, or increase `transaction.max.timeout.ms`.",
+    "ProducerFencedError": "Close this producer.",
+    "TopologyChangedError": (
+        "The message describes the change. Rename the store, or rebuild it with `app.reset(name)`."
+    ),
+    "TransactionAbortableError": (
+        "Retry in a new transaction. A failed `commit()` has already aborted this one, as has leaving the "
+        "`with` block with an exception. Otherwise call `abort()` first."
+    ),
+    "InvalidProducerEpochError": (
+        "Abort the transaction and begin a new one. If that raises `ProducerFencedError`, close the producer."
+    ),
+    "UnstableOffsetCommitError": "Retry. Consumers retry automatically.",
+    "InvalidRecordError": "Give the record a key. If another record in its batch caused the error, resend it.",
+    "InvalidReplicaAssignmentError": "The message describes the problem and the valid assignments.",
+    "InvalidReplicationFactorError": "Use at most the number of live brokers, or call `cluster.add_broker()`.",
+    "InvalidRequestError": "This is a bug in the client. Please report it.",
+    "InvalidSessionTimeoutError": "Use a value within the limits, or change the limits in `open`.",
+    "InvalidTimestampError": "Fix the timestamp, which is in milliseconds, or change the topic's limits.",
+    "InvalidTopicError": "Use 1 to 249 characters from `a-z A-Z 0-9 . _ -`.",
+    "InvalidTxnStateError": "This is a bug in the client. Please report it.",
+    "InvalidUpdateVersionError": "Internal: the leader refreshes its state and proposes the change again.",
+    "LeaderNotAvailableError": "`send` and `poll` retry automatically. Otherwise, start one of the brokers in `.isr`.",
+    "LogTruncationError": "Seek to `.next_offset` or another offset. Records that were read from there on are lost.",
+    "MemberIdRequiredError": "Internal: the client rejoins with the member id that it was given.",
+    "NetworkError": "`send` and `poll` retry automatically. `cluster.brokers` shows which brokers are down.",
+    "NetworkFileSystemError": "Use a local directory, or set `allow_network_fs` at your own risk.",
     "NewLeaderElectedError": "Internal: the former leader becomes a follower.",
-    "NoOffsetForPartitionError": "`seek`, or another `auto_offset_reset`.",
-    "NoReassignmentInProgressError": "Nothing: it is through, or was never begun.",
-    "NonEmptyGroupError": "Close its members first.",
-    "NotAStreamlogDirectoryError": "An empty or a new directory.",
-    "NotControllerError": "Call again.",
-    "NotCoordinatorError": "Call again.",
-    "NotEnoughReplicasAfterAppendError": "They are written, on too few; start brokers before you send again.",
-    "NotEnoughReplicasError": "Start brokers until `min.insync.replicas` are in sync, or lower it.",
-    "NotLeaderOrFollowerError": "Call again; if the topic was deleted, stop.",
-    "OffsetMetadataTooLargeError": "A shorter text.",
-    "OffsetNotAvailableError": "Call again, in a moment.",
-    "OffsetOutOfRangeError": "The message says which offsets there are.",
-    "OutOfOrderSequenceError": "Nothing, if you send: a new epoch begins, and it is tried again.",
-    "PolicyViolationError": "`cleanup.policy` must contain `delete` for that.",
+    "NoOffsetForPartitionError": 'Call `seek`, or set `auto_offset_reset` to `"earliest"` or `"latest"`.',
+    "NoReassignmentInProgressError": "No action is needed. The reassignment has finished or was never started.",
+    "NonEmptyGroupError": "Close the group's members first.",
+    "NotAStreamlogDirectoryError": "Use an empty or new directory.",
+    "NotControllerError": "Retry.",
+    "NotCoordinatorError": "Look up the coordinator again, then retry.",
+    "NotEnoughReplicasAfterAppendError": "Start more brokers. Resending the records can duplicate them.",
+    "NotEnoughReplicasError": "Start brokers until enough replicas are in sync, or lower `min.insync.replicas`.",
+    "NotLeaderOrFollowerError": "Refresh the metadata and retry, unless the topic was deleted.",
+    "OffsetMetadataTooLargeError": "Use shorter metadata.",
+    "OffsetNotAvailableError": "Retry after a short delay.",
+    "OffsetOutOfRangeError": "Use an offset in the range given in the message, or set `auto_offset_reset`.",
+    "OutOfOrderSequenceError": "No action is needed after `send`. The producer starts a new epoch and retries.",
+    "PolicyViolationError": "To delete records, include `delete` in `cleanup.policy`.",
     "PreferredLeaderNotAvailableError": "Start that broker, and wait until it is in sync.",
-    "ReadOnlyError": "Do it in the owner's process, or open to write.",
-    "ReadersFullError": "Fewer readers at once, or raise `max_readers`.",
-    "RebalanceInProgressError": "Poll, then call again. `commit()` does so itself.",
-    "RecordTooLargeError": "A smaller record, or raise `max_request_size` and `max.message.bytes`.",
-    "ReentrantCallError": "Only `send` there, without waiting; wait outside.",
-    "ReplicaNotAvailableError": "Internal: a follower asks again.",
+    "ReadOnlyError": "Make the change in the process that owns the directory, or open it for writing.",
+    "ReadersFullError": "Use fewer concurrent readers, or increase `max_readers`.",
+    "RebalanceInProgressError": "Poll to rejoin, then retry. `commit()` does this automatically.",
+    "RecordTooLargeError": "Send a smaller record, or increase `max_request_size` and `max.message.bytes`.",
+    "ReentrantCallError": "In a handler, only call `send`. Wait for its result outside the handler.",
+    "ReplicaNotAvailableError": "Internal: the follower retries.",
     "ResourceNotFoundError": "Check the name.",
-    "SerializationError": "The message names the serializer that fits.",
-    "SimulationStalledError": "The message says who waits for what; give the waits a timeout, or let somebody act.",
-    "SqlError": "The message shows the place, and what is possible there.",
+    "SerializationError": "Use the serializer that the message suggests.",
+    "SimulationStalledError": "Add timeouts to the waits, or add an actor that does what they are waiting for.",
+    "SqlError": "The message shows where the error is and what is valid there.",
     "StaleBrokerEpochError": "Internal: the broker registers again.",
-    "StorageError": "See its cause; close, mend the disk, open again.",
-    "StoreForkedError": "Open after the fork.",
-    "StoreFullError": "Retention, `delete_records`, a higher `disk_bytes_max`; or end the reader that it names.",
-    "StreamProcessingError": "The message names the record and the step; mend either, or say `on_error`.",
-    "StreamlogError": "The root: never raised itself.",
-    "StreamlogTimeoutError": "Look whether it was written before you write again.",
-    "TopicAlreadyExistsError": "`exist_ok=True`, or another name.",
-    "TransactionCoordinatorFencedError": "Internal: the coordinator that took over writes it.",
+    "StorageError": "Check the error's cause. Close the cluster, fix the disk and reopen it.",
+    "StoreForkedError": 'Open the cluster after the fork, or use the `"spawn"` start method.',
+    "StoreFullError": (
+        "Shorten retention, call `delete_records`, increase `disk_bytes_max`, or stop the reader named in the message."
+    ),
+    "StreamProcessingError": "Fix the record or the step named in the message, or set `on_error`.",
+    "StreamlogError": "Catch it to handle any error. It is never raised directly.",
+    "StreamlogTimeoutError": "Check whether the write succeeded before you retry it.",
+    "TopicAlreadyExistsError": (
+        "Use another name, or pass `exist_ok=True` to accept a topic with matching partitions, replication "
+        "factor and options."
+    ),
+    "TransactionCoordinatorFencedError": "Internal: the new coordinator writes the marker.",
     "TopicDeletionDisabledError": "Open the cluster with `delete_topic_enable=True`.",
-    "UnknownLeaderEpochError": "Internal: a follower asks again.",
-    "UnknownMemberIdError": "As CommitFailedError, whose cause it is.",
-    "UnknownNameError": "The message says what it is called here.",
-    "UnknownTopicIdError": "Call again; if the topic was deleted, stop.",
-    "UnknownTopicOrPartitionError": "`cluster.topics` lists what there is.",
-    "UnsupportedCompressionTypeError": '`"zstd"` is always there.',
+    "UnknownLeaderEpochError": "Internal: the follower retries.",
+    "UnknownMemberIdError": "Rejoin without a member id. See `CommitFailedError`, which this error causes.",
+    "UnknownNameError": "Use the name that the message suggests.",
+    "UnknownTopicIdError": "Retry, unless the topic was deleted.",
+    "UnknownTopicOrPartitionError": (
+        "Use a name from `cluster.topics`, create the topic, or open with `auto_create_topics=True`."
+    ),
+    "UnsupportedCompressionTypeError": 'Use `"zstd"`, which is always available.',
     "UnsupportedFormatError": "Upgrade streamlog.",
-    "UnsupportedOperationError": "The message says what can.",
+    "UnsupportedOperationError": "Use the alternative that the message suggests.",
 }
-"""What to do, for every error this version raises."""
+"""Advice for every error that this version raises. The error's docstring gives the cause."""
 
-HANDLED = ("Internal:", "Nothing: clients", "Clients fetch")
-"""How the advice begins where the library's own clients and brokers do it."""
+HANDLED = "Internal:"
+"""The prefix of the advice for errors that the library's own clients and brokers handle."""
 
 
 # -- groups ------------------------------------------------------------------------------------------------
@@ -349,7 +372,7 @@ def states_diagram() -> Iterator[str]:
 
 
 def transactions_diagram() -> Iterator[str]:
-    """How a transactional id goes on."""
+    """Draw the state diagram of a transactional ID."""
     from streamlog.core.transaction import transaction
 
     yield "```mermaid"
@@ -363,7 +386,7 @@ def transactions_diagram() -> Iterator[str]:
 
 def states_table() -> Iterator[str]:
     docs = state_docs()
-    yield "| state | what it is | what it answers | how it ends |"
+    yield "| State | Description | Request handling | Transitions |"
     yield "|---|---|---|---|"
     for state in State:
         what, action, transition = docs[state.name]
@@ -371,7 +394,7 @@ def states_table() -> Iterator[str]:
 
 
 def state_docs() -> dict[str, tuple[str, str, str]]:
-    """The text below each member of State: purpose, action, transition."""
+    """Return the purpose, action and transition from the docstring of each member of State."""
     tree = ast.parse((PACKAGE / "core" / "group" / "group_state.py").read_text())
     body = next(
         node.body for node in ast.walk(tree) if isinstance(node, ast.ClassDef) and node.name == "State"
@@ -393,12 +416,12 @@ def state_docs() -> dict[str, tuple[str, str, str]]:
 
 
 # -- replication -------------------------------------------------------------------------------------------
-# The pictures are not drawn by hand and not from a second table: the controller's decisions are taken, from every
-# state that can be reached, and what they lead to is written down.
+# The diagrams are derived from the controller's code, by applying each of its decisions to every reachable
+# state and recording the result.
 
 
-class Taken:
-    """A cluster image that decisions have led to, and how to get there again."""
+class ClusterState:
+    """A cluster image, with the metadata records that produced it."""
 
     def __init__(self, records: tuple[object, ...] = ()) -> None:
         from streamlog.core.cluster.cluster_image import ClusterImage
@@ -408,14 +431,16 @@ class Taken:
         for record in records:
             self.image.apply(record)  # type: ignore[arg-type]
 
-    def then(self, records: Iterable[object]) -> Taken:
-        return Taken((*self.records, *records))
+    def then(self, records: Iterable[object]) -> ClusterState:
+        return ClusterState((*self.records, *records))
 
 
-def reached(
-    first: Taken, decisions: Callable[[Taken], Iterator[tuple[str, Taken]]], key: Callable[[Taken], object]
-) -> Iterator[tuple[Taken, str, Taken]]:
-    """Every step from every state that can be reached."""
+def transitions(
+    first: ClusterState,
+    decisions: Callable[[ClusterState], Iterator[tuple[str, ClusterState]]],
+    key: Callable[[ClusterState], object],
+) -> Iterator[tuple[ClusterState, str, ClusterState]]:
+    """Yield every transition from every reachable state."""
     seen, waiting = {key(first)}, [first]
     while waiting:
         before = waiting.pop(0)
@@ -426,30 +451,32 @@ def reached(
                 waiting.append(after)
 
 
-def broker_state(taken: Taken, broker_id: int) -> str:
-    broker = taken.image.brokers.get(broker_id)
+def broker_state(cluster: ClusterState, broker_id: int) -> str:
+    broker = cluster.image.brokers.get(broker_id)
     if broker is None:
         return "Unknown"
     return "Fenced" if broker.fenced else "ShuttingDown" if broker.shutting_down else "Active"
 
 
-def broker_decisions(before: Taken) -> Iterator[tuple[str, Taken]]:
+def broker_decisions(before: ClusterState) -> Iterator[tuple[str, ClusterState]]:
     from streamlog.core.cluster import broker_states as rules
 
     image = before.image
-    if 1 not in image.brokers or image.brokers[1].broker_epoch < 3:  # three lives show everything
-        yield "it registers", before.then(rules.register(image, 1, "incarnation"))
+    if 1 not in image.brokers or image.brokers[1].broker_epoch < 3:  # three epochs cover all transitions
+        yield "registration", before.then(rules.register(image, 1, "incarnation"))
     if 1 in image.brokers:
         yield "first lease", before.then(rules.unfence(image, [1]))
-        yield "session over, or connection broken", before.then(rules.fence(image, [1]))
+        yield "session expired or connection lost", before.then(rules.fence(image, [1]))
         if not image.brokers[1].fenced:
-            yield "it asks to stop", before.then(rules.controlled_shutdown(image, 1).records)
+            yield "controlled shutdown", before.then(rules.controlled_shutdown(image, 1).records)
 
 
 def broker_steps() -> dict[tuple[str, str], list[str]]:
-    """(state, next state) -> what leads there."""
-    steps = reached(
-        Taken(), broker_decisions, lambda taken: (broker_state(taken, 1), tuple(taken.image.brokers.items()))
+    """Map each (state, next state) of a broker to the events that cause the transition."""
+    steps = transitions(
+        ClusterState(),
+        broker_decisions,
+        lambda cluster: (broker_state(cluster, 1), tuple(cluster.image.brokers.items())),
     )
     return merged((broker_state(a, 1), event, broker_state(b, 1)) for a, event, b in steps)
 
@@ -479,31 +506,31 @@ def brokers_diagram() -> Iterator[str]:
 REPLICAS = (0, 1, 2)
 
 
-def partition_state(taken: Taken) -> str:
-    partition = taken.image.partition("t", 0)
+def partition_state(cluster: ClusterState) -> str:
+    partition = cluster.image.partition("t", 0)
     if partition.leader < 0:
         return "Offline"
     return "InSync" if set(partition.isr) == set(partition.replicas) else "UnderReplicated"
 
 
-def partition_key(taken: Taken) -> object:
-    partition = taken.image.partition("t", 0)
-    fenced = tuple(broker for broker in REPLICAS if not taken.image.is_active(broker))
+def partition_key(cluster: ClusterState) -> object:
+    partition = cluster.image.partition("t", 0)
+    fenced = tuple(broker for broker in REPLICAS if not cluster.image.is_active(broker))
     return partition.leader, partition.isr, fenced, partition.is_recovering
 
 
-def first_partition() -> Taken:
+def first_partition() -> ClusterState:
     from streamlog.core.cluster import broker_states as rules
     from streamlog.core.cluster.topic_changes import decide_create_topic
 
-    taken = Taken()
+    cluster = ClusterState()
     for broker in REPLICAS:
-        taken = taken.then(rules.register(taken.image, broker, "incarnation"))
-        taken = taken.then(rules.unfence(taken.image, [broker]))
-    return taken.then([decide_create_topic(taken.image, "t", "id", 1, 3, {})])
+        cluster = cluster.then(rules.register(cluster.image, broker, "incarnation"))
+        cluster = cluster.then(rules.unfence(cluster.image, [broker]))
+    return cluster.then([decide_create_topic(cluster.image, "t", "id", 1, 3, {})])
 
 
-def partition_decisions(before: Taken) -> Iterator[tuple[str, Taken]]:
+def partition_decisions(before: ClusterState) -> Iterator[tuple[str, ClusterState]]:
     from streamlog.core.cluster import broker_states as rules
     from streamlog.core.cluster import elections, isr_changes
 
@@ -511,15 +538,17 @@ def partition_decisions(before: Taken) -> Iterator[tuple[str, Taken]]:
     for broker in REPLICAS:
         if image.is_active(broker):
             role = (
-                "the leader is lost"
+                "leader fails"
                 if broker == partition.leader
-                else "a follower is lost"
+                else "in-sync follower fails"
                 if broker in partition.isr
-                else "one not in sync is lost"
+                else "out-of-sync follower fails"
             )
             yield role, before.then(rules.fence(image, [broker]))
         else:
-            role = "the last in sync is back" if broker in partition.isr else "another is back"
+            role = (
+                "last in-sync replica returns" if broker in partition.isr else "out-of-sync replica returns"
+            )
             yield role, before.then(rules.unfence(image, [broker]))
     if partition.leader >= 0:
         leader = partition.leader
@@ -537,7 +566,7 @@ def partition_decisions(before: Taken) -> Iterator[tuple[str, Taken]]:
                 partition.partition_epoch,
                 isr,
             )
-            event = "the leader finds one too slow" if is_member else "one has caught up"
+            event = "follower lags" if is_member else "follower catches up"
             yield event, before.then(isr_changes.alter_partition(image, proposal).records)
     unclean = elections.elect_leaders(image, [("t", 0)], "unclean")
     if unclean.records:
@@ -545,8 +574,8 @@ def partition_decisions(before: Taken) -> Iterator[tuple[str, Taken]]:
 
 
 @cache
-def partition_steps() -> list[tuple[Taken, str, Taken]]:
-    return list(reached(first_partition(), partition_decisions, partition_key))
+def partition_steps() -> list[tuple[ClusterState, str, ClusterState]]:
+    return list(transitions(first_partition(), partition_decisions, partition_key))
 
 
 def partitions_diagram() -> Iterator[str]:
@@ -555,33 +584,35 @@ def partitions_diagram() -> Iterator[str]:
 
 
 def partition_events_table() -> Iterator[str]:
-    """What each event does, in all states it can come in."""
+    """Tabulate the effects of each event across all states in which it can occur."""
     found: dict[str, dict[str, set[str]]] = {}
     for before, event, after in partition_steps():
         old, new = before.image.partition("t", 0), after.image.partition("t", 0)
-        does = found.setdefault(event, {"in sync": set(), "leader": set(), "epoch": set()})
-        grows = len(new.isr) - len(old.isr)
+        effects = found.setdefault(event, {"in sync": set(), "leader": set(), "epoch": set()})
+        growth = len(new.isr) - len(old.isr)
         changed = (
-            "stays"
+            "unchanged"
             if new.isr == old.isr
             else "grows"
-            if grows > 0
+            if growth > 0
             else "shrinks"
-            if grows < 0
-            else "is another"
+            if growth < 0
+            else "replaced"
         )
-        does["in sync"].add(changed)
-        does["leader"].add("stays" if new.leader == old.leader else "none" if new.leader < 0 else "another")
-        does["epoch"].add("rises" if new.leader_epoch > old.leader_epoch else "stays")
-    yield "| what happens | the in-sync set | the leader | the leader epoch |"
+        effects["in sync"].add(changed)
+        effects["leader"].add(
+            "unchanged" if new.leader == old.leader else "no leader" if new.leader < 0 else "new leader"
+        )
+        effects["epoch"].add("increases" if new.leader_epoch > old.leader_epoch else "unchanged")
+    yield "| Event | ISR | Leader | Leader epoch |"
     yield "|---|---|---|---|"
-    for event, does in found.items():
-        cells = [" or ".join(sorted(does[name])) for name in ("in sync", "leader", "epoch")]
+    for event, effects in found.items():
+        cells = [" or ".join(sorted(effects[name])) for name in ("in sync", "leader", "epoch")]
         yield f"| {event} | {' | '.join(cells)} |"
 
 
 ELECTIONS = (
-    # leader before, replicas, in sync, alive, election
+    # previous leader, replicas, ISR, live brokers, election type
     (0, (0, 1, 2), (0, 1, 2), (0, 1, 2), "ONLINE"),
     (0, (0, 1, 2), (1, 2), (1, 2), "ONLINE"),
     (0, (2, 0, 1), (0, 1, 2), (1, 2), "ONLINE"),
@@ -594,28 +625,30 @@ ELECTIONS = (
 
 
 def elections_table() -> Iterator[str]:
-    """Who leads, as `choose_leader` says."""
+    """Tabulate the leader that `choose_leader` elects in each example."""
     from streamlog.core.cluster.partition_changes import Election, choose_leader
 
-    yield "| leader before | replicas | in sync | alive | election | leader |"
+    yield "| Previous leader | Replicas | In-sync replicas | Running brokers | Election type | New leader |"
     yield "|---|---|---|---|---|---|"
     for leader, replicas, isr, alive, election in ELECTIONS:
         chosen, is_unclean = choose_leader(leader, replicas, isr, alive.__contains__, Election[election])
-        told = "none" if chosen < 0 else f"{chosen}, in sync alone" if is_unclean else str(chosen)
+        new_leader = (
+            "none" if chosen < 0 else f"{chosen} (and the ISR shrinks to it)" if is_unclean else str(chosen)
+        )
         cells = [
             leader,
-            *(" ".join(map(str, some)) for some in (replicas, isr, alive)),
+            *(" ".join(map(str, brokers)) for brokers in (replicas, isr, alive)),
             election.lower(),
-            told,
+            new_leader,
         ]
         yield f"| {' | '.join(map(str, cells))} |"
 
 
 def checkers_table() -> Iterator[str]:
-    """What the simulation's checkers look for."""
+    """Tabulate the invariants that the simulation's checkers verify."""
     from streamlog.testing.checks import CHECKERS
 
-    yield "| checker | what it holds the cluster to |"
+    yield "| Checker | Invariant |"
     yield "|---|---|"
     for checker in CHECKERS:
         yield f"| `{checker.__name__}` | {cell(' '.join((checker.__doc__ or '').split()))} |"
@@ -625,8 +658,8 @@ def checkers_table() -> Iterator[str]:
 
 
 SHARED_BY_ALL = {"help", "dir", "json", "quiet", "debug"}
-SHARED = 3
-"""An option with the same words in so many commands stands above them, once."""
+SHARED_COMMANDS_MIN = 3
+"""An option with identical help in at least this many commands is documented once, above them."""
 
 
 @cache
@@ -642,19 +675,19 @@ def all_commands() -> dict[str, argparse.ArgumentParser]:
 
 @cache
 def shared_options() -> dict[str, list[str]]:
-    """The row of each option that several commands have -> their names."""
+    """Map the table row of each shared option to the names of the commands that have it."""
     found: dict[str, list[str]] = {}
     for name, parser in all_commands().items():
         for action in parser._actions:
             if action.option_strings and action.dest not in SHARED_BY_ALL:
                 found.setdefault(row(action), []).append(name)
-    return {option: names for option, names in found.items() if len(names) >= SHARED}
+    return {option: names for option, names in found.items() if len(names) >= SHARED_COMMANDS_MIN}
 
 
 def commands() -> Iterator[str]:
-    yield "### Options of several commands"
+    yield "### Shared options"
     yield ""
-    yield "| option | | of |"
+    yield "| Option | Description | Commands |"
     yield "|---|---|---|"
     for option, names in shared_options().items():
         yield f"{option} {', '.join(f'`{name}`' for name in names)} |"
@@ -690,22 +723,22 @@ def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
     yield " ".join(usage)
     yield "```"
     yield ""
-    yield (parser.description or "").partition("\n\n")[0]  # the rest, and examples, stand in --help
+    yield (parser.description or "").partition("\n\n")[0]  # --help has the rest and the examples
     shared = shared_options()
     options = [row(one) for one in own if (one.option_strings or one.help) and row(one) not in shared]
     if options:
         yield ""
-        yield "| option | |"
+        yield "| Option | Description |"
         yield "|---|---|"
         yield from options
     yield ""
 
 
 def row(action: argparse.Action) -> str:
-    return f"| {spelled(action)} | {cell((action.help or '').strip())} |"
+    return f"| {option_syntax(action)} | {cell((action.help or '').strip())} |"
 
 
-def spelled(action: argparse.Action) -> str:
+def option_syntax(action: argparse.Action) -> str:
     if not action.option_strings:
         return f"`{action.metavar or action.dest}`"
     value = (
@@ -722,34 +755,39 @@ def spelled(action: argparse.Action) -> str:
 # -- asyncio -----------------------------------------------------------------------------------------------
 
 FORMS: dict[str, tuple[str, str]] = {
-    "entered": ("`with x as y:`", "`async with x as y:`"),
-    "iterated": ("`for record in x:`", "`async for record in x:`"),
+    "context manager": ("`with x as y:`", "`async with x as y:`"),
+    "iterable": ("`for record in x:`", "`async for record in x:`"),
     "property, now awaited": ("**a property:** `x.name`", "**a method to await:** `await x.name()`"),
     "awaited": ("`x.name(...)`", "`await x.name(...)`"),
-    "awaitable": ("`x.name(...).result()`", "`await x.name(...)`; without `await` it is sent all the same"),
-    "asked": ("`for row in x.name(...)`", "`await x.name(...)` for all rows, `async for row in x.name(...)`"),
-    "method": ("`x.name(...)`", "`x.name(...)`, as it is: nothing to await"),
-    "property": ("`x.name`", "`x.name`, as it is: nothing to await"),
-    "new": ("not there", "`await x.name(...)`"),
-    "absent": ("`x.name`, `x.name(...)`", "not there in this version"),
+    "awaitable": ("`x.name(...).result()`", "`await x.name(...)`; the call sends even without `await`"),
+    "query": (
+        "`for row in x.name(...)`",
+        "`await x.name(...)` for all rows, or `async for row in x.name(...)`",
+    ),
+    "method": ("`x.name(...)`", "`x.name(...)`, unchanged: do not await"),
+    "property": ("`x.name`", "`x.name`, unchanged: do not await"),
+    "new": ("not available", "`await x.name(...)`"),
+    "absent": ("`x.name`, `x.name(...)`", "not available"),
 }
-"""How a name is used in the blocking API, and how in `streamlog.aio`."""
+"""Each form of use, as written in the blocking API and in `streamlog.aio`."""
 
 
-def aio_form(blocking: type, here: type, name: str) -> str:
-    """The form of one public name of a class of the blocking API in its twin here."""
-    theirs, ours = (inspect.getattr_static(owner, name, None) for owner in (blocking, here))
-    if ours is None:
+def aio_form(blocking: type, aio_class: type, name: str) -> str:
+    """Return the key in FORMS for a public name of a blocking class and its asyncio counterpart."""
+    blocking_member, aio_member = (
+        inspect.getattr_static(owner, name, None) for owner in (blocking, aio_class)
+    )
+    if aio_member is None:
         return "absent"
-    if inspect.iscoroutinefunction(ours):
-        if theirs is None:
+    if inspect.iscoroutinefunction(aio_member):
+        if blocking_member is None:
             return "new"
-        return "awaited" if inspect.isfunction(theirs) else "property, now awaited"
-    if not inspect.isfunction(ours):
+        return "awaited" if inspect.isfunction(blocking_member) else "property, now awaited"
+    if not inspect.isfunction(aio_member):
         return "property"
-    if inspect.signature(ours).return_annotation == "Statement":
-        return "asked"
-    is_awaitable = str(inspect.signature(ours).return_annotation).startswith("Awaitable")
+    if inspect.signature(aio_member).return_annotation == "Statement":
+        return "query"
+    is_awaitable = str(inspect.signature(aio_member).return_annotation).startswith("Awaitable")
     return "awaitable" if is_awaitable else "method"
 
 
@@ -760,42 +798,44 @@ def aio_table() -> Iterator[str]:
     classes = [name for name in aio.__all__ if isinstance(getattr(aio, name), type)]
     functions = [name for name in aio.__all__ if name not in classes]
     found: dict[str, list[str]] = {form: [] for form in FORMS}
-    found["entered"] = [f"`{name}(...)`" for name in functions]
+    found["context manager"] = [f"`{name}(...)`" for name in functions]
     for name in classes:
-        blocking, here = getattr(streamlog, name), getattr(aio, name)
-        found["entered"] += [f"`{name}`"] * hasattr(here, "__aenter__")
-        found["iterated"] += [f"`{name}`"] * hasattr(here, "__aiter__")
+        blocking, aio_class = getattr(streamlog, name), getattr(aio, name)
+        found["context manager"] += [f"`{name}`"] * hasattr(aio_class, "__aenter__")
+        found["iterable"] += [f"`{name}`"] * hasattr(aio_class, "__aiter__")
         forms: dict[str, list[str]] = {}
-        for member in sorted({*dir(blocking), *dir(here)}):
+        for member in sorted({*dir(blocking), *dir(aio_class)}):
             if not member.startswith("_"):
-                forms.setdefault(aio_form(blocking, here, member), []).append(f"`{member}`")
+                forms.setdefault(aio_form(blocking, aio_class, member), []).append(f"`{member}`")
         for form, members in forms.items():
             found[form].append(f"{name}: {', '.join(members)}")
-    yield "| in the blocking API | in `streamlog.aio` | of |"
+    yield "| Blocking API | `streamlog.aio` | Applies to |"
     yield "|---|---|---|"
-    for form, (there, here_too) in FORMS.items():
-        separator = ", " if form in ("entered", "iterated") else "; "
-        yield f"| {there} | {here_too} | {separator.join(found[form])} |"
+    for form, (blocking_usage, aio_usage) in FORMS.items():
+        separator = ", " if form in ("context manager", "iterable") else "; "
+        yield f"| {blocking_usage} | {aio_usage} | {separator.join(found[form])} |"
 
 
 # -- real clients ------------------------------------------------------------------------------------------
 
 
 def clients_table() -> Iterator[str]:
-    """Each cell is a test, or the reason why there can be none."""
+    """Tabulate features by client. Each cell represents a test, or gives the reason why there is none."""
     matrix = runpy.run_path(str(DOCS.parent / "tests" / "integration" / "clients" / "matrix.py"))
-    clients, features, cannot = matrix["CLIENTS"], matrix["FEATURES"], matrix["CANNOT"]
-    yield f"| | {' | '.join(client.title for client in clients.values())} |"
+    clients, features, unsupported = matrix["CLIENTS"], matrix["FEATURES"], matrix["CANNOT"]
+    yield f"| Feature | {' | '.join(client.title for client in clients.values())} |"
     yield f"|---|{'---|' * len(clients)}"
     for name, feature in features.items():
-        cells = [f"no: {reason}" if (reason := cannot.get((client, name))) else "✓" for client in clients]
+        cells = [
+            f"no: {reason}" if (reason := unsupported.get((client, name))) else "✓" for client in clients
+        ]
         yield f"| {feature.title} | {' | '.join(cells)} |"
 
 
-# -- putting it in its place -------------------------------------------------------------------------------
+# -- updating the pages ------------------------------------------------------------------------------------
 
 PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
-    "options.md": {role: (lambda role=role: options_table(role)) for role in OWN},  # type: ignore[misc]
+    "options.md": {role: (lambda role=role: options_table(role)) for role in STREAMLOG_ONLY},  # type: ignore[misc]
     "errors.md": {
         "raised": errors_table,
         "handled": lambda: error_names(lambda error: is_raised(error) and not reaches_users(error)),
@@ -817,7 +857,7 @@ PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
 
 
 def rendered(name: str) -> str:
-    """The text of a document with its generated parts made anew."""
+    """Return the text of a page with its generated parts regenerated."""
     text = (DOCS / name).read_text()
     for part, lines in PARTS[name].items():
         begin, end = f"<!-- generated: {part} -->", f"<!-- end: {part} -->"
@@ -825,7 +865,7 @@ def rendered(name: str) -> str:
         body = "\n".join([begin, *lines(), end])
         text, count = pattern.subn(lambda _, body=body: body, text)  # type: ignore[misc]
         if count != 1:
-            raise SystemExit(f"docs/{name} has {count} parts {part!r}, expected 1")
+            raise SystemExit(f"docs/{name} has {count} generated sections named {part!r}; expected 1")
     return text
 
 
@@ -834,7 +874,7 @@ def main(arguments: list[str]) -> int:
     if "--check" not in arguments:
         for name in stale:
             (DOCS / name).write_text(rendered(name))
-    verb = "is out of date; run: python docs/reference.py" if "--check" in arguments else "written"
+    verb = "is out of date; run: python docs/reference.py" if "--check" in arguments else "updated"
     for name in stale:
         sys.stdout.write(f"docs/{name} {verb}\n")
     return 1 if stale and "--check" in arguments else 0
