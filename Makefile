@@ -1,6 +1,6 @@
 # `make check` is what must be green before a commit. Tools: pip install -e '.[dev]'
 
-.PHONY: speedups sanitized check test storm long sim mutations clients bench format ci
+.PHONY: speedups sanitized check lint test races storm long sim mutations clients bench docs format ci
 
 speedups:
 	python hatch_build.py
@@ -8,20 +8,26 @@ speedups:
 sanitized:
 	python -m tests.sanitized
 
-check:
-	ruff format --check streamlog pytest_streamlog.py tests examples benchmarks docs
-	ruff check streamlog pytest_streamlog.py tests examples docs
+check: lint test
+
+lint:
+	ruff format --check .
+	ruff check .
+	lint-imports
 	mypy --strict streamlog pytest_streamlog.py
-	pytest -q tests
 
 test:
 	pytest -q tests
+
+races:
+	pytest -q -n 3 --switch-interval 1e-5 -m "not (long or storm or kafka or systems)" \
+		tests/aio tests/backends/local tests/broker tests/client tests/cluster tests/spec tests/wire
 
 storm:
 	pytest -q -n 3 -m "storm and not long" tests
 
 long:
-	pytest -q -m "long or not long" tests
+	pytest -q -m "long or not long" --hypothesis-profile=random tests
 
 sim:
 	python -m streamlog.testing.hunt --seeds 0-99
@@ -35,9 +41,12 @@ clients:
 bench:
 	pytest -q benchmarks -m "benchmark or not benchmark" --benchmark-only
 
+docs:
+	mkdocs build --strict
+
 format:
-	ruff check --fix streamlog pytest_streamlog.py tests examples docs
-	ruff format streamlog pytest_streamlog.py tests examples benchmarks docs
+	ruff check --fix .
+	ruff format .
 
 ci:
 	.ci/run
