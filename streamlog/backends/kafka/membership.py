@@ -204,15 +204,22 @@ class KafkaMembership:
                     raise
 
     def leave(self) -> None:
-        """Leave the group. A static member that closes keeps its partitions until its session expires."""
+        """Leave the group. A static member that closes keeps its partitions until its session expires.
+
+        No rebalance callback may be pending when librdkafka closes. Its group can then shut down while the
+        callback is running, and the callback's `assign` or `unassign` blocks forever with the GIL held.
+        librdkafka postpones `unsubscribe` during a rebalance, so poll until it has dropped the member ID.
+        """
         self.is_leaving = True
-        is_static = self._backend.config.group_instance_id is not None
-        if not self._subscribed or (is_static and self._backend.engine.is_closing):
+        if not self._subscribed:
             return
         librdkafka, clock = self._backend.librdkafka, self._backend.engine.clock
+        if self._backend.config.group_instance_id is not None and self._backend.engine.is_closing:
+            librdkafka.poll(0)
+            return
         librdkafka.unsubscribe()
         deadline_ms = clock.monotonic_ms() + LEAVE_MS_MAX
-        while librdkafka.assignment() and clock.monotonic_ms() < deadline_ms:
+        while (librdkafka.assignment() or librdkafka.memberid()) and clock.monotonic_ms() < deadline_ms:
             librdkafka.poll(LEAVE_POLL_SECONDS)
 
 

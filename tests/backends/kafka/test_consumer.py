@@ -15,8 +15,10 @@ from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka import TopicPartition as Place
 
 import streamlog
+from streamlog.backends.kafka import membership
 from streamlog.backends.kafka.connection import Connection
 from streamlog.backends.kafka.consumer import KafkaBackend
+from streamlog.backends.kafka.membership import KafkaMembership
 from streamlog.client.consuming.assignment import Assignment
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import (
@@ -129,6 +131,39 @@ def test_closing_during_a_rebalance_calls_on_revoked_once() -> None:
                 until(lambda: another.poll(0.05) or (len(group.members()) == 2 and group.state == "Stable"))
                 leaving.close()
                 assert notified == [4] and sum(group.lag().values()) == 0
+
+
+@pytest.mark.parametrize("strategy", ["cooperative-sticky", "range"])
+def test_pending_assignment_is_handled_before_librdkafka_closes(
+    strategy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A rebalance callback that runs while librdkafka shuts down can block forever with the GIL held."""
+    events: list[str] = []
+
+    def record(owner: type, name: str) -> None:
+        original = getattr(owner, name)
+
+        def recording(*arguments: Any) -> None:
+            events.append(name)
+            original(*arguments)
+
+        monkeypatch.setattr(owner, name, recording)
+
+    record(KafkaMembership, "on_assign")
+    record(KafkaMembership, "on_revoke")
+    record(Connection, "close_client")
+    monkeypatch.setattr(membership, "LEAVE_MS_MAX", 60_000)
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("orders", partitions=2)
+        with streamlog.connect(f"kafka://{cluster.listen().bootstrap_servers}") as connected:
+            group = connected.consumer_group("billing", ["orders"], partition_assignment_strategy=strategy)
+            consumer = group.consumer()
+            monkeypatch.setattr(KafkaBackend, "receive", lambda *arguments: False)  # leaves callbacks pending
+            engine_of(consumer).membership.advance()
+            until(lambda: any(member.assignment for member in group.members()))
+            assert events == []
+            consumer.close()
+            assert events == ["on_assign", "on_revoke", "close_client"]
 
 
 @pytest.mark.parametrize("strategy", ["cooperative-sticky", "range"])
