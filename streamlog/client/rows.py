@@ -6,7 +6,30 @@ from collections.abc import Iterator, Sequence
 from importlib import import_module
 from typing import Any, overload
 
+import msgspec
+
 from streamlog.errors import UnsupportedOperationError
+
+
+class ResultWarning(msgspec.Struct, frozen=True):
+    """A reason why a SQL result may be incomplete, such as values that a cast turned into NULL.
+
+    Attributes:
+        message: A description of the problem, including the count and the first occurrence.
+        count: The number of affected values or records.
+        topic: The topic of the first affected record, or `None` if it is unknown.
+        partition: The partition of that record.
+        offset: The offset of that record.
+    """
+
+    message: str
+    count: int
+    topic: str | None = None
+    partition: int | None = None
+    offset: int | None = None
+
+    def __str__(self) -> str:
+        return self.message
 
 
 class Row:
@@ -67,10 +90,13 @@ class Rows(Sequence[Row]):
     Attributes:
         columns (tuple[str, ...]): The column names.
         message (str): A status message, for statements that return no rows.
+        warnings (tuple[ResultWarning, ...]): Values that casts or decoding turned into NULL, and records that
+            the persistent queries behind the result have skipped.
     """
 
     is_finite = True
     """Whether iteration ends on its own. It does not for a push query (`EMIT CHANGES`)."""
+    warnings: tuple[ResultWarning, ...] = ()
 
     def __init__(self, columns: Sequence[str], values: Sequence[Sequence[Any]], message: str = "") -> None:
         """Create a result.

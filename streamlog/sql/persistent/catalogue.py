@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "_sql"
+SEMANTICS: Final = 2
+"""The version of the SQL rules for new entries. A stored entry keeps the rules that it was created with."""
 
 
 class Entry(msgspec.Struct):
@@ -43,6 +45,12 @@ class Entry(msgspec.Struct):
     """The target of an INSERT INTO ... SELECT query."""
     is_paused: bool = False
     name: str = ""
+    semantics: int = 1
+    """The version of the SQL rules that the entry was created with. See `SEMANTICS`."""
+    on_error: str | None = None
+    """The query's policy for records that fail: "raise", "skip", or None for the default."""
+    dead_letters: str | None = None
+    """The topic for the records that the query skips."""
 
     @property
     def declared(self) -> Declared:

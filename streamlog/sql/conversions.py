@@ -1,0 +1,96 @@
+"""Count the values that casts and decoding turn into NULL, so that a result can report them.
+
+Code that converts values calls `report_nulls`. The statement or persistent query that is running in the
+current thread collects the reports with `collecting`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.client.rows import ResultWarning
+from streamlog.errors.wording import plural
+
+VALUE_CHARS_MAX: Final = 60
+Position = tuple[str, int, int]
+"""The topic, partition and offset of a record."""
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """The number of occurrences of one problem, and the first occurrence."""
+
+    count: int
+    example: str
+    position: Position | None = None
+
+    def warning(self, summary: str) -> ResultWarning:
+        """Build the warning that consists of `summary` and the first occurrence."""
+        if self.position is None:
+            return ResultWarning(f"{summary} (first: {self.example})", self.count)
+        topic, partition, offset = self.position
+        where = f"offset {offset} of {topic}, partition {partition}"
+        return ResultWarning(f"{summary} (first at {where}: {self.example})", self.count, *self.position)
+
+
+Problems = dict[str, Problem]
+_collected: Final[ContextVar[Problems | None]] = ContextVar("streamlog.sql.nulls", default=None)
+
+
+def report_nulls(conversion: str, count: int, value: Any, position: Position | None = None) -> None:
+    """Report that a conversion turned values into NULL. Do nothing outside of `collecting`.
+
+    Args:
+        conversion: The cast or column, such as "CAST(ms AS INTEGER)" or "column ms INTEGER of clicks".
+            Reports for the same conversion are added up.
+        count: The number of values.
+        value: The first of the values.
+        position: The record that holds that value, if it is known.
+    """
+    problems = _collected.get()
+    if problems is None or not count:
+        return
+    earlier = problems.get(conversion)
+    if earlier is None:
+        problems[conversion] = Problem(count, _abbreviated(value), position)
+    else:
+        problems[conversion] = Problem(earlier.count + count, earlier.example, earlier.position)
+
+
+@contextmanager
+def collecting(problems: Problems | None = None) -> Iterator[Problems]:
+    """Collect the reports of the current thread in `problems`, or in a new dict."""
+    collected = {} if problems is None else problems
+    token = _collected.set(collected)
+    try:
+        yield collected
+    finally:
+        _collected.reset(token)
+
+
+def combined(earlier: Mapping[str, Problem], later: Mapping[str, Problem]) -> Problems:
+    """Add up two collections of problems, keeping the earlier examples."""
+    total = dict(earlier)
+    for name, problem in later.items():
+        first = total.get(name)
+        total[name] = (
+            problem if first is None else Problem(first.count + problem.count, first.example, first.position)
+        )
+    return total
+
+
+def null_warnings(problems: Mapping[str, Problem], prefix: str = "") -> list[ResultWarning]:
+    """Return a warning for each conversion."""
+    return [
+        problem.warning(f"{prefix}{plural(problem.count, 'value')} became NULL in {conversion}")
+        for conversion, problem in problems.items()
+    ]
+
+
+def _abbreviated(value: Any) -> str:
+    text = repr(value[: VALUE_CHARS_MAX + 1] if isinstance(value, (str, bytes)) else value)
+    return text if len(text) <= VALUE_CHARS_MAX else f"{text[:VALUE_CHARS_MAX]}..."
