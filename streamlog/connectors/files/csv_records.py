@@ -22,8 +22,11 @@ import msgspec
 
 from streamlog.connectors.files.file_records import rows
 from streamlog.errors import ConfigError
+from streamlog.files.csv_options import CsvOptions
 from streamlog.record import Headers, Record
 
+FINISHED_MS: Final = 10_000
+"""A file that has not changed for this long is finished, so its last row needs no newline."""
 SEPARATORS: Final = "\t;|,"
 """Candidate delimiters. The first wins a tie; the comma is last because it often appears in numbers."""
 HEAD_ROWS: Final = 1_000
@@ -73,7 +76,13 @@ def check_encoding(encoding: str, format: str | None) -> None:
 class CsvRecords:
     """A `file_records.Split` that converts the content of one CSV file to records."""
 
-    def __init__(self, log: dict[str, Any], encoding: str | None, tell: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        log: dict[str, Any],
+        options: CsvOptions | str | None,
+        tell: Callable[[str], object],
+        is_finished: bool = False,
+    ) -> None:
         """Create a splitter.
 
         Args:
@@ -81,6 +90,7 @@ class CsvRecords:
             encoding: The encoding of input that is not UTF-8.
             tell: A callback for warnings about the file.
         """
+        encoding = options.encoding if isinstance(options, CsvOptions) else options
         self._log, self._encoding, self._tell = log, encoding, tell
 
     def __call__(

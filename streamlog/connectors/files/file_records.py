@@ -81,6 +81,11 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
     return split
 
 
+def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Split:
+    """Return a splitter for JSON documents and array elements."""
+    return documents(lambda why: warn(f"has a line that became a value as it is: {why}"))
+
+
 def documents(tell: Callable[[str], object]) -> Split:
     """Return a splitter for JSON documents and array elements.
 

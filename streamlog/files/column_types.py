@@ -1,0 +1,151 @@
+"""The column types that accompany records read from CSV.
+
+The value of such a record is a JSON object of strings, exactly as they appear in the file. A record header
+gives the type and spelling of each column that is not a string:
+
+    value                     {"id":"007","price":"1.234,50","day":"01.03.2024"}
+    streamlog.column-types    {"price":"double:,","day":"date:dmy"}
+
+| Type | Python value | Spellings |
+|---|---|---|
+| `boolean` | `bool` | |
+| `integer` | `int`, within 64 bits | none for Python's syntax; `.` or `,`, the decimal mark, for formatted numbers |
+| `double` | `float` | the same |
+| `decimal` | `Decimal` | the same |
+| `date` | `date` | none if no order is needed; `dmy`, `mdy` or `ymd` |
+| `time` | `time` | |
+| `timestamp` | naive `datetime` | as for `date` |
+| `timestamptz` | `datetime` in UTC | as for `date` |
+
+Apply the header to each record separately. Files in one topic can differ, and so can rows of one file: an
+`integer` column becomes `double` at its first fraction, and a cell that does not fit its column is a string.
+
+Example:
+    ```python
+    row = json.loads(record.value)
+    if types := types_of(record.headers):
+        types.convert(row)
+    ```
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.files.date_cells import parse_date, parse_time, parse_timestamp
+from streamlog.files.number_cells import parse_number
+
+HEADER: Final = "streamlog.column-types"
+"""The name of the record header."""
+NUMBERS: Final = ("integer", "decimal", "double")
+DATES: Final = ("date", "timestamp", "timestamptz")
+TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
+DECIMAL_MARKS: Final = (".", ",")
+DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
+BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
+MISSING: Final = frozenset({"", "-", "na", "n/a", "#n/a", "nan", "null", "none", "\\n"})
+"""Cells, in lower case, that mean null in a column that is not a string."""
+_ALL_BOOLEANS: Final = {**BOOLEANS, "t": True, "f": False, "y": True, "n": False, "1": True, "0": False}
+
+Converter = Callable[[Any], Any]
+
+
+class ColumnTypes:
+    """A parsed header. Instances are shared and must not be modified.
+
+    Attributes:
+        types: The type of each column that is not a string.
+        converters: For the same columns, a function from a cell to its Python value. It never raises and
+            never drops data: it returns None for a missing value, and any other cell that does not fit
+            unchanged.
+    """
+
+    def __init__(self, specs: Mapping[str, str]) -> None:
+        """Create the types from a `TYPE` or `TYPE:SPELLING` per column. Unknown ones are read as strings."""
+        known = {name: spec for name, spec in specs.items() if is_spec(spec) and spec != "string"}
+        self.types: dict[str, str] = {name: spec.partition(":")[0] for name, spec in known.items()}
+        self.converters: dict[str, Converter] = {name: converter(spec) for name, spec in known.items()}
+
+    def convert(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Replace the cells of a decoded record value with Python values, in place, and return `row`."""
+        for name, convert in self.converters.items():
+            if name in row:
+                row[name] = convert(row[name])
+        return row
+
+
+@lru_cache(256)
+def column_types(header: bytes) -> ColumnTypes:
+    """Parse the value of the header. A malformed one describes no columns, so all cells remain strings."""
+    try:
+        return ColumnTypes(msgspec.json.decode(header, type=dict[str, str]))
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return ColumnTypes({})
+
+
+def types_of(headers: Iterable[tuple[str, bytes | None]]) -> ColumnTypes | None:
+    """Return the column types in a record's headers, or None if it has none."""
+    for name, value in headers:
+        if name == HEADER and value:
+            return column_types(value)
+    return None
+
+
+def common_type(first: str, second: str) -> str:
+    """Return the narrowest type for a column that has values of both types."""
+    if first == second:
+        return first
+    if first in NUMBERS and second in NUMBERS:
+        return max(first, second, key=NUMBERS.index)
+    return "timestamp" if {first, second} == {"date", "timestamp"} else "string"
+
+
+def is_spec(spec: str) -> bool:
+    """Return whether `spec` is a type with an optional spelling, such as `date` or `date:dmy`."""
+    kind, colon, spelling = spec.partition(":")
+    spellings = DECIMAL_MARKS if kind in NUMBERS else DATE_ORDERS if kind in DATES else ()
+    return kind in TYPES and (not colon or spelling in spellings)
+
+
+@lru_cache(None)
+def converter(spec: str) -> Converter:
+    """Return the function that converts cells of a valid `spec`; see `ColumnTypes.converters`."""
+    parse = _parser(spec)
+
+    def convert(cell: Any) -> Any:
+        if type(cell) is not str:
+            return cell
+        try:
+            value = parse(cell)
+        except (ValueError, ArithmeticError):
+            value = None
+        if value is None and cell.strip().lower() not in MISSING:
+            return cell
+        return value if value == value else None  # NaN is a missing value
+
+    return convert
+
+
+def _parser(spec: str) -> Callable[[str], Any]:
+    """Return a function that parses a cell, and returns None or raises if it does not fit."""
+    kind, _, spelling = spec.partition(":")
+    if kind in NUMBERS:
+        numbers: dict[str, Callable[[str], Any]] = {"integer": int, "double": float, "decimal": Decimal}
+        number = numbers[kind]
+        if not spelling:
+            return number
+        return lambda cell: (found := parse_number(cell, spelling)) and number(found.literal)
+    parsers: dict[str, Callable[[str], Any]] = {
+        "string": str,
+        "boolean": lambda cell: _ALL_BOOLEANS.get(cell.strip().lower()),
+        "date": lambda cell: parse_date(cell, spelling),
+        "time": parse_time,
+        "timestamp": lambda cell: parse_timestamp(cell, spelling),
+        "timestamptz": lambda cell: parse_timestamp(cell, spelling),
+    }
+    return parsers[kind]
