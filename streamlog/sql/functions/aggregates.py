@@ -53,6 +53,12 @@ class SqlAggregate(msgspec.Struct, frozen=True):
     constant: Callable[[Any], bool] = lambda value: type(value) is int and value > 0
     """A predicate that validates a constant argument."""
     example: str = "a number, such as 3"
+    variant: Callable[[Sequence[SqlType], Sequence[Any]], SqlAggregate | None] = lambda types, constants: None
+    """A function that returns another definition for certain argument types and constants, or else None."""
+
+    def for_call(self, types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregate:
+        """Return the definition to use for columns of these types and for these constant arguments."""
+        return self.variant(types, constants) or self
 
     def mistake(self, name: str, count: int) -> str | None:
         """Return an error message if `count` is not a valid number of arguments, or else None."""

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import error_at
-from streamlog.sql.syntax import Binary, Expression, Lambda, Name, Node, Parameter, Query, Source
+from streamlog.sql.syntax import Binary, Expression, Field, Lambda, Name, Node, Parameter, Query, Source
 
 _PLACE = ("at", "width")
 
@@ -140,3 +140,15 @@ def name_of(expression: Expression, number: int) -> str:
     if hasattr(expression, "to") and operand is not None:  # A cast keeps the name of its operand.
         return name_of(operand, number)
     return f"column_{number}"
+
+
+def expand_fields(text: str, star: Field, names: Sequence[str]) -> list[Field]:
+    """Expand `struct->*` to one expression for each of the struct's field `names`.
+
+    Raises:
+        SqlError: The operand has no known fields.
+    """
+    if not names:
+        message = "->* requires a STRUCT with known fields; declare the column, or CAST it to STRUCT<...>"
+        raise error_at(text, star.at, star.width, message)
+    return [replace(star, name=name) for name in names]
