@@ -19,6 +19,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 class Literal(Node, frozen=True):
     value: Any
+    digits: str = ""
+    """A number with a decimal point and no exponent, as written. It is exact, unlike the float in `value`."""
 
 
 class Parameter(Node, frozen=True):

@@ -240,7 +240,7 @@ class ExpressionParser:
         at, width = word.at, word.width
         if word.kind in ("number", "text"):
             self._place += 1
-            return Literal(word.text if word.kind == "text" else _number(word.text), at=at, width=width)
+            return Literal(word.text, at=at, width=width) if word.kind == "text" else _number(word)
         if word.kind == "sign":
             return self._begin_with_sign(word)
         if word.kind == "end" or (word.kind == "word" and word.upper in RESERVED and not self._is_call()):
@@ -272,7 +272,10 @@ class ExpressionParser:
         if self._take("-", "+"):
             operand = self._expression(8)
             if isinstance(operand, Literal) and isinstance(operand.value, (int, float)):
-                return Literal(-operand.value if word.upper == "-" else operand.value, at=at, width=width)
+                value, digits = operand.value, operand.digits
+                if word.upper == "-":
+                    value, digits = -value, digits and f"-{digits}".removeprefix("--")
+                return Literal(value, digits, at=at, width=width)
             return operand if word.upper == "+" else Unary("-", operand, at=at, width=width)
         if self._is("?"):
             return self._parameter()
@@ -397,8 +400,11 @@ class ExpressionParser:
         raise NotImplementedError
 
 
-def _number(text: str) -> int | float:
-    return int(text) if text.isdecimal() else float(text)
+def _number(word: Word) -> Literal:
+    if word.text.isdecimal():
+        return Literal(int(word.text), at=word.at, width=word.width)
+    digits = "" if "e" in word.text.lower() else word.text
+    return Literal(float(word.text), digits, at=word.at, width=word.width)
 
 
 def _nearest(word: Word, words: Sequence[str]) -> str:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from streamlog.sql.lexer import error_at
 from streamlog.sql.syntax import Binary, Expression, Field, Lambda, Name, Node, Parameter, Query, Source
 
-_PLACE = ("at", "width")
+_NOT_COMPARED = ("at", "width", "digits")
 
 
 def parts_of(node: Node) -> Iterator[Node]:
@@ -105,7 +105,9 @@ def shape(value: Any) -> Any:
     if isinstance(value, Name):
         return ("Name", value.name.upper(), (value.source or "").upper())
     if isinstance(value, Node):
-        fields = [shape(getattr(value, name)) for name in value.__struct_fields__ if name not in _PLACE]
+        fields = [
+            shape(getattr(value, name)) for name in value.__struct_fields__ if name not in _NOT_COMPARED
+        ]
         return (type(value).__name__, *fields)
     if isinstance(value, tuple):
         return tuple(map(shape, value))
