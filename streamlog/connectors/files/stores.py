@@ -15,15 +15,24 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
 from streamlog.connectors.running.extras import library
+from streamlog.connectors.running.redacting import without_passwords
+from streamlog.errors import ConnectorError
 from streamlog.files import FilePath
 
 S3: Final = "s3://"
 DRAFT: Final = ".new"
+_SETUP_ERROR: Final = re.compile(
+    r"ACCESS_?DENIED|INVALID_?ACCESS_?KEY_?ID|SIGNATURE_?DOES_?NOT_?MATCH|NO_?SUCH_?BUCKET|HTTP status 40[13]"
+    r"|AuthorizationHeaderMalformed|PermanentRedirect|Bucket '.*' not found",
+    re.IGNORECASE,
+)
+"""Matches the S3 errors that a retry cannot fix. pyarrow raises a plain `OSError` for all errors."""
 
 
 class Store(Protocol):
@@ -40,6 +49,9 @@ class Store(Protocol):
 
     def names(self, folder: str) -> list[str]:
         """Return the names of all files in a directory."""
+
+    def walk(self) -> list[str]:
+        """Return the names of all files, including those in subdirectories."""
 
 
 def store_at(place: FilePath) -> Store:
@@ -93,6 +105,14 @@ class Folder:
             return []
         return [f"{folder}/{name}" for name in found if not name.endswith(DRAFT)]
 
+    def walk(self) -> list[str]:
+        return [
+            os.path.relpath(os.path.join(folder, name), self._path)
+            for folder, _, names in os.walk(self._path)
+            for name in names
+            if not name.endswith(DRAFT)
+        ]
+
     def _draft(self, path: str) -> str:
         """Return a hidden temporary path, so that readers never see a partial file."""
         folder, name = os.path.split(path)
@@ -110,35 +130,49 @@ class Bucket:
     def __repr__(self) -> str:
         return re.sub(r"//[^/]*@", "//", self._url).partition("?")[0]
 
-    def _at(self, name: str) -> tuple[Any, str]:
-        """Return the client and a file's full path. The first call may query the store for its region."""
-        if self._opened is None:
-            self._opened = self._fs.FileSystem.from_uri(_with_endpoint(self._url))
-        client, base = self._opened
-        return client, f"{base.rstrip('/')}/{name}"
+    @contextmanager
+    def _at(self, name: str) -> Iterator[tuple[Any, str]]:
+        """Yield the client and a file's full path. The first call may query the store for its region.
+
+        Raises:
+            ConnectorError: The store rejects the credentials, or the bucket does not exist.
+        """
+        try:
+            if self._opened is None:
+                self._opened = self._fs.FileSystem.from_uri(_with_endpoint(self._url))
+            client, base = self._opened
+            yield client, f"{base.rstrip('/')}/{name}"
+        except OSError as error:
+            if not _SETUP_ERROR.search(str(error)):
+                raise
+            message = f"{self}: check the credentials, region and bucket name: {error}"
+            raise ConnectorError(without_passwords(message)) from None
 
     def put(self, name: str, content: bytes) -> None:
-        client, path = self._at(name)
-        with client.open_output_stream(path) as file:
+        with self._at(name) as (client, path), client.open_output_stream(path) as file:
             file.write(content)
 
     def get(self, name: str) -> bytes | None:
-        client, path = self._at(name)
-        try:
-            with client.open_input_stream(path) as file:
-                return bytes(file.read())
-        except FileNotFoundError:
-            return None
+        with self._at(name) as (client, path):
+            try:
+                with client.open_input_stream(path) as file:
+                    return bytes(file.read())
+            except FileNotFoundError:
+                return None
 
     def delete(self, name: str) -> None:
-        client, path = self._at(name)
-        with suppress(FileNotFoundError):
+        with self._at(name) as (client, path), suppress(FileNotFoundError):
             client.delete_file(path)
 
     def names(self, folder: str) -> list[str]:
-        client, path = self._at(folder)
-        found = client.get_file_info(self._fs.FileSelector(path, allow_not_found=True))
+        with self._at(folder) as (client, path):
+            found = client.get_file_info(self._fs.FileSelector(path, allow_not_found=True))
         return [f"{folder}/{one.base_name}" for one in found if one.is_file]
+
+    def walk(self) -> list[str]:
+        with self._at("") as (client, path):
+            selector = self._fs.FileSelector(path.rstrip("/"), allow_not_found=True, recursive=True)
+            return [one.path.removeprefix(path) for one in client.get_file_info(selector) if one.is_file]
 
 
 def _with_endpoint(url: str) -> str:

@@ -1,4 +1,4 @@
-"""Whole files in folders, and where buckets are."""
+"""Directory stores, and the endpoints of buckets."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import pytest
 from streamlog.connectors.files.stores import Folder, _with_endpoint
 
 
-def test_a_folder(tmp_path: Path) -> None:
+def test_directory_store(tmp_path: Path) -> None:
     store = Folder(str(tmp_path / "made"))
     assert (store.get("a/b"), store.names("a")) == (None, [])
     store.delete("a/b")
     store.put("a/b", b"1")
     store.put("a/b", b"2")
-    (tmp_path / "made" / "a" / ".c.new").write_bytes(b"of somebody who was killed")
+    (tmp_path / "made" / "a" / ".c.new").write_bytes(b"left by a killed process")
     assert (store.get("a/b"), store.names("a")) == (b"2", ["a/b"])
     for name in ("a/b", "a/c"):
         store.delete(name)
@@ -31,7 +31,7 @@ def test_a_folder(tmp_path: Path) -> None:
         ("s3://b/x?endpoint_override=other", "http://minio", "s3://b/x?endpoint_override=other"),
     ],
 )
-def test_the_environment_names_the_server(
+def test_endpoint_comes_from_the_environment(
     url: str, endpoint: str, opened: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("AWS_ENDPOINT_URL_S3", raising=False)

@@ -1,4 +1,4 @@
-"""Topics into a bucket of a real S3 server."""
+"""Sinks that write to a real S3-compatible server."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def filled(cluster, count: int) -> None:
         )
 
 
-def test_killed_again_and_again(bucket: str, tmp_path) -> None:
+def test_repeated_kills_cause_no_loss_or_duplicates(bucket: str, tmp_path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         filled(cluster, 2_000)
     place = below(bucket, "orders")
@@ -76,7 +76,9 @@ def test_text_files(bucket: str, tmp_path, format: str) -> None:
     assert sorted(numbers) == sorted([*range(10), *range(10)])
 
 
-def test_the_command_line_with_keys_of_the_environment(bucket: str, tmp_path, monkeypatch, capsys) -> None:
+def test_command_line_uses_credentials_from_the_environment(
+    bucket: str, tmp_path, monkeypatch, capsys
+) -> None:
     monkeypatch.chdir(tmp_path)
     endpoint = bucket.rpartition("=")[2]
     for name, value in {
@@ -94,11 +96,13 @@ def test_the_command_line_with_keys_of_the_environment(bucket: str, tmp_path, mo
     assert pyarrow.dataset.dataset(base, filesystem=client).count_rows() == 10
 
 
-def test_a_wrong_key_is_told_without_it(bucket: str, tmp_path) -> None:
+@pytest.mark.parametrize("replaced", [seaweedfs.SECRET, seaweedfs.KEY + ":"])
+@pytest.mark.parametrize("sink", [connectors.parquet, connectors.file])
+def test_wrong_credentials_fail_without_retries(bucket: str, tmp_path, replaced: str, sink) -> None:
     with streamlog.open(tmp_path / "data") as cluster, connectors.Worker(cluster) as worker:
         filled(cluster, 1)
-        place = below(bucket, "x").replace(seaweedfs.SECRET, "verkehrt")
-        worker.sink("lake", connectors.parquet(place), "t", errors_retry_timeout=0)
-        with pytest.raises(ConnectorError, match=r"ACCESS_DENIED|SIGNATURE|Access") as failure:
+        url = below(bucket, "x.jsonl").replace(replaced, f"verkehrt{replaced}")
+        worker.sink("lake", sink(url), "t", errors_retry_timeout=60_000)
+        with pytest.raises(ConnectorError, match="check the credentials") as failure:
             worker.run(stop_at_end=True)
         assert "verkehrt" not in str(failure.value)
