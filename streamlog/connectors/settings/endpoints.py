@@ -44,7 +44,7 @@ _SIMPLE: Final = re.compile(r"/?[\w.]+(/[\w.]+)*", re.ASCII)
 class Outside(NamedTuple):
     """A type of external endpoint. Its source and sink factories take the endpoint and their own options."""
 
-    looks: str
+    syntax: str
     """The syntax, as shown in error messages."""
     schemes: tuple[str, ...]
     """The URL schemes, without any `+suffix`. An empty string matches a plain path."""
@@ -67,14 +67,14 @@ class Step(NamedTuple):
 
 OUTSIDE: Final = (
     Outside(
-        "sqlite:///FILE, postgresql://USER:PASSWORD@HOST/DATABASE",
-        ("sqlite", "postgres", "postgresql"),
+        "sqlite:///FILE, postgresql://USER:PASSWORD@HOST/DATABASE, mysql://..., mariadb://...",
+        ("sqlite", "postgres", "postgresql", "mysql", "mariadb"),
         ("",),
         query,
         sql,
     ),
     Outside("http://HOST:9200/INDEX of a search engine", ("http", "https"), ("",), None, search),
-    Outside("http://HOST/PATH that answers in JSON", ("http", "https"), ("",), http, None),
+    Outside("http://HOST/PATH that returns JSON", ("http", "https"), ("",), http, None),
     Outside("webhook+http://HOST/PATH", ("webhook",), ("",), None, webhook),
     Outside("kafka://HOST:PORT", ("kafka",), ("",), mirror, None),
     Outside("s3://BUCKET/NAME", ("s3",), (".csv", ".jsonl"), None, file),
@@ -112,7 +112,7 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
 
     The short name has no digest, so several endpoints may have shared it. It is kept for file sources and for
     sinks that store their own positions, because those positions identify the endpoint. Any other connector
-    copies the position to its unique name, so that its progress does not make the others skip data.
+    copies the position to its unique name, so that its progress does not factory the others skip data.
     """
     name, short = name_for(source, target), _short_name([_named(source), _named(target)])
     if name == short:
@@ -120,15 +120,15 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
     topic = topic_of(target)
     if topic is not None:
         known = {place.partition("/")[0] for place, filled in stored_positions(cluster) if filled == topic}
-        is_told = "://" not in source
+        identifies_endpoint = "://" not in source
     elif "://" in target or os.path.exists(os.path.expanduser(target)):
         known = {group.removeprefix("connect-") for group in cluster.groups}
-        is_told = _maker(target, is_source=False) not in (search, webhook)
+        identifies_endpoint = _factory(target, is_source=False) not in (search, webhook)
     else:
         return name  # the target does not exist, so the short name belongs to another path
     if short not in known or name in known:
         return name
-    if is_told:
+    if identifies_endpoint:
         return short
     begin_behind(cluster, short, name)
     return name
@@ -140,10 +140,10 @@ def _short_name(places: list[str]) -> str:
 
 def _named(place: str) -> str:
     if "://" in place:
-        told, _, query = without_passwords(re.sub(r"//[^\s]*@", "//", place)).partition("?")
+        address, _, query = without_passwords(re.sub(r"//[^\s]*@", "//", place)).partition("?")
         if place.startswith("http") and query:  # a different query string is a different source
-            return f"{told}-{_digest(query)}"
-        return told.replace("***", _digest(place)) if place.startswith("webhook") else told
+            return f"{address}-{_digest(query)}"
+        return address.replace("***", _digest(place)) if place.startswith("webhook") else address
     return topic_of(place) or os.path.abspath(os.path.expanduser(place))
 
 
@@ -160,19 +160,19 @@ def check(source: str | list[str], target: str) -> None:
     """Raise `ConfigError` unless one side is a topic and the other is a supported external endpoint."""
     source_topics, target_topic = topics_of(source), topic_of(target)
     if (source_topics is None) == (target_topic is None):
-        what = "both topics" if source_topics else "neither a topic"
+        what = "both topics" if source_topics else "both external"
         raise ConfigError(
-            f"{shown(source)} and {shown(target)} are {what}; allowed: one topic, and a file "
-            "or a database. A file in this folder is written ./NAME",
+            f"{shown(source)} and {shown(target)} are {what}; one side must be a topic, and the other "
+            "a file, database or server. Write a file in this directory as ./NAME",
             option="to",
         )
     if source_topics is None:
         if not isinstance(source, str) and any("://" in place for place in source):
             raise ConfigError(f"{shown(source)}: allowed: one URL, or several paths", option="from")
         for place in [source] if isinstance(source, str) else source:
-            _maker(place, is_source=True)
+            _factory(place, is_source=True)
     else:
-        _maker(target, is_source=False)
+        _factory(target, is_source=False)
 
 
 def add(worker: Worker, name: str, source: str | list[str], target: str, options: Mapping[str, Any]) -> Any:
@@ -194,56 +194,63 @@ def add(worker: Worker, name: str, source: str | list[str], target: str, options
     check(source, target)
     source_topics, target_topic = topics_of(source), topic_of(target)
     if target_topic is not None:
-        make = _maker(source if isinstance(source, str) else source[0], is_source=True)
-        if make is query and "tables" in options:
-            make = postgres  # change data capture
-        own, others = _shared_out(name, make, {"select": target_topic}, options)
-        made = make(source, **own)
-        worker.source(name, made, to=target_topic, **others)
+        factory = _factory(source if isinstance(source, str) else source[0], is_source=True)
+        if factory is query and "tables" in options:
+            factory = postgres  # change data capture
+        own, others = _split_options(name, factory, {"select": target_topic}, options)
+        subject = factory(source, **own)
+        worker.source(name, subject, to=target_topic, **others)
     else:
         assert source_topics is not None
-        make = _maker(target, is_source=False)
-        own, others = _shared_out(name, make, {}, options)
-        made = make(target, **own)
-        worker.sink(name, made, source_topics, **others)
-    return made
+        factory = _factory(target, is_source=False)
+        own, others = _split_options(name, factory, {}, options)
+        subject = factory(target, **own)
+        worker.sink(name, subject, source_topics, **others)
+    return subject
 
 
-def _maker(place: str, is_source: bool) -> Callable[..., Any]:
+def _factory(place: str, is_source: bool) -> Callable[..., Any]:
     """Return the source or sink factory for an external endpoint. Raise `ConfigError` if there is none."""
     scheme, mark, rest = place.partition("://")
     scheme, path = (scheme.partition("+")[0], rest.partition("?")[0]) if mark else ("", place)
     known = [one for one in OUTSIDE if (one.source if is_source else one.sink) is not None]
     for one in known:
         if scheme in one.schemes and path.endswith(one.endings):
-            make = one.source if is_source else one.sink
-            assert make is not None
-            return make
+            factory = one.source if is_source else one.sink
+            assert factory is not None
+            return factory
     raise ConfigError(
         f"{without_passwords(place)}: allowed {'to read from' if is_source else 'to write to'}: "
-        f"{', '.join(dict.fromkeys(one.looks for one in known))}",
+        f"{', '.join(dict.fromkeys(one.syntax for one in known))}",
         option="url",
     )
 
 
 def takes(target: str, option: str) -> bool:
     """Return whether the sink for `target` accepts `option`. Raise `ConfigError` if there is no such sink."""
-    return topic_of(target) is None and option in signature(_maker(target, is_source=False)).parameters
+    return topic_of(target) is None and option in signature(_factory(target, is_source=False)).parameters
 
 
-def _shared_out(
-    name: str, make: Callable[..., Any], defaults: Mapping[str, Any], options: Mapping[str, Any]
+def _split_options(
+    name: str, factory: Callable[..., Any], defaults: Mapping[str, Any], options: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split options into those of the source or sink and those of the connector.
 
     Raise `ConfigError` for an option that belongs to neither.
     """
-    its_own = [*signature(make).parameters][1:]  # the first parameter is the endpoint
+    parameters = signature(factory).parameters
+    own_names = [*parameters][1:]  # the first parameter is the endpoint
     for option in options:
-        if option not in its_own and option not in Options.__struct_fields__:
-            known = [*its_own, *Options.__struct_fields__]
+        if option not in own_names and option not in Options.__struct_fields__:
+            known = [*own_names, *Options.__struct_fields__]
             near = closest(option, known)
-            hint = f"did you mean {near!r}?" if near else f"there are {', '.join(known)}"
+            hint = f"did you mean {near!r}?" if near else f"allowed: {', '.join(known)}"
             raise ConfigError(f"connector {name!r}: there is no option {option!r}; {hint}", option=option)
-    own = {option: value for option, value in {**defaults, **options}.items() if option in its_own}
-    return own, {option: value for option, value in options.items() if option not in its_own}
+    own = {option: value for option, value in {**defaults, **options}.items() if option in own_names}
+    for option, value in own.items():
+        if isinstance(parameters[option].default, bool) and isinstance(value, str):  # "false" is truthy
+            if value.lower() not in ("true", "false"):
+                message = f"connector {name!r}: {option}={value!r}; allowed: true, false"
+                raise ConfigError(message, option=option, value=value)
+            own[option] = value.lower() == "true"
+    return own, {option: value for option, value in options.items() if option not in own_names}

@@ -42,32 +42,33 @@ class Kind(NamedTuple):
 
 def steps_of(name: str, config: Config) -> list[Step]:
     """Translate a Kafka Connect configuration into connector definitions. Raise `ConfigError` if invalid."""
+    config = {option: value.strip() for option, value in config.items()}  # as Kafka's ConfigDef does
     word = config.get("connector.class", "").rpartition(".")[2].removesuffix("Connector")
     kind = next((kind for kind in KINDS if word in kind.names), None)
     if kind is None:
         known = [name for kind in KINDS for name in kind.names]
-        raise _unknown(name, f"connector.class {word!r}", word, known, f"there are {', '.join(known)}")
-    here = {**COMMON, **kind.options}
+        raise _unknown(name, f"connector.class {word!r}", word, known, f"supported: {', '.join(known)}")
+    known_options = {**COMMON, **kind.options}
     only = {**ONLY, **kind.only}
     options: dict[str, Any] = {"errors_tolerance": "none"}
     for option, value in config.items():
-        if option not in here:
-            hint = OTHERWISE.get(option.partition(".")[0], f"{word} has no such option here")
-            raise _unknown(name, option, option, here, hint)
+        if option not in known_options:
+            hint = ALTERNATIVES.get(option.partition(".")[0], f"{word} has no such option in streamlog")
+            raise _unknown(name, option, option, known_options, hint)
         allowed = only.get(option)
         if allowed is not None and value.rpartition(".")[2].lower() not in allowed:
             raise ConfigError(
-                f"{name}: {option}={value}; allowed here: {' or '.join(allowed)}", option=option, value=value
+                f"{name}: {option}={value}; supported: {' or '.join(allowed)}", option=option, value=value
             )
-        if here[option]:
-            options[here[option]] = _typed(value)
+        if known_options[option]:
+            options[known_options[option]] = _typed(value)
     return [step._replace(options={**options, **step.options}) for step in kind.steps(name, config)]
 
 
 def _unknown(name: str, what: str, word: str, known: Iterable[str], otherwise: str) -> ConfigError:
     near = closest(word, known)
     hint = f"did you mean {near!r}?" if near else otherwise
-    return ConfigError(f"{name}: {what} is not known here; {hint}", option=what)
+    return ConfigError(f"{name}: {what} is not supported; {hint}", option=what)
 
 
 def _typed(value: str) -> Any:
@@ -76,7 +77,7 @@ def _typed(value: str) -> Any:
     return int(value) if value.removeprefix("-").isdecimal() else value
 
 
-def _needed(name: str, config: Config, *options: str) -> str:
+def _required(name: str, config: Config, *options: str) -> str:
     """Return the value of the first of `options` that is set. Raise `ConfigError` if none is."""
     for option in options:
         if config.get(option):
@@ -85,10 +86,10 @@ def _needed(name: str, config: Config, *options: str) -> str:
 
 
 def _topics(name: str, config: Config) -> list[str]:
-    return [TOPIC + topic for topic in _listed(_needed(name, config, "topics"))]
+    return [TOPIC + topic for topic in _split(_required(name, config, "topics"))]
 
 
-def _listed(text: str) -> list[str]:
+def _split(text: str) -> list[str]:
     return [one.strip() for one in text.split(",") if one.strip()]
 
 
@@ -96,18 +97,18 @@ def _listed(text: str) -> list[str]:
 
 
 def _file_source(name: str, config: Config) -> list[Step]:
-    path = os.path.abspath(_needed(name, config, "file"))
-    return [Step(name, path, TOPIC + _needed(name, config, "topic"), {})]
+    path = os.path.abspath(_required(name, config, "file"))
+    return [Step(name, path, TOPIC + _required(name, config, "topic"), {})]
 
 
 def _file_sink(name: str, config: Config) -> list[Step]:
-    path = os.path.abspath(_needed(name, config, "file"))
+    path = os.path.abspath(_required(name, config, "file"))
     return [Step(name, _topics(name, config), path, {"format": "text"})]
 
 
 def _database(name: str, config: Config) -> str:
     """Convert a JDBC URL: `jdbc:postgresql://host/shop?user=ann` becomes `postgresql://ann:@host/shop`."""
-    url = _needed(name, config, "connection.url").removeprefix("jdbc:")
+    url = _required(name, config, "connection.url").removeprefix("jdbc:")
     if url.startswith("sqlite:"):
         return f"sqlite:///{url.removeprefix('sqlite:')}"
     scheme, _, rest = url.partition("://")
@@ -115,17 +116,23 @@ def _database(name: str, config: Config) -> str:
     others = dict(parse_qsl(query))
     user = config.get("connection.user", others.pop("user", ""))
     password = config.get("connection.password", others.pop("password", ""))
-    who = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user else ""
-    return f"{scheme}://{who}{place}{'?' if others else ''}{urlencode(others)}"
+    credentials = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user else ""
+    return f"{scheme}://{credentials}{place}{'?' if others else ''}{urlencode(others)}"
 
 
 def _rows_source(name: str, config: Config) -> list[Step]:
     url, prefix = _database(name, config), config.get("topic.prefix", "")
     if config.get("query"):
-        return [Step(name, url, TOPIC + _needed(name, config, "topic.prefix"), {"select": config["query"]})]
-    tables = _listed(_needed(name, config, "table.whitelist", "table.include.list", "query"))
+        return [Step(name, url, TOPIC + _required(name, config, "topic.prefix"), {"select": config["query"]})]
+    tables = _split(_required(name, config, "table.whitelist", "table.include.list", "query"))
+    schema = config.get("schema.pattern", "")
     return [
-        Step(name if len(tables) == 1 else f"{name}-{table}", url, TOPIC + prefix + table, {"select": table})
+        Step(
+            name if len(tables) == 1 else f"{name}-{table}",
+            url,
+            TOPIC + prefix + table,
+            {"select": f"{schema}.{table}" if schema.isidentifier() and "." not in table else table},
+        )
         for table in tables
     ]
 
@@ -135,7 +142,7 @@ def _rows_sink(name: str, config: Config) -> list[Step]:
     table = config.get("table.name.format", "${topic}")
     if "${topic}" in table and table != "${topic}" and len(topics) > 1:
         raise ConfigError(
-            f"{name}: table.name.format={table}; allowed here with several topics: ${{topic}}", option="table"
+            f"{name}: table.name.format={table}; supported with several topics: ${{topic}}", option="table"
         )
     if table != "${topic}":
         options["table"] = table.replace("${topic}", topics[0].removeprefix(TOPIC))
@@ -158,9 +165,9 @@ def _with_user(url: str, config: Config, user: str) -> str:
 
 
 def _search_sink(name: str, config: Config) -> list[Step]:
-    url = _needed(name, config, "connection.url")
+    url = _required(name, config, "connection.url")
     if "," in url:
-        raise ConfigError(f"{name}: connection.url={url}; allowed here: one URL", option="connection.url")
+        raise ConfigError(f"{name}: connection.url={url}; supported: one URL", option="connection.url")
     return [
         Step(
             name, _topics(name, config), _with_user(url.rstrip("/") + "/", config, "connection.username"), {}
@@ -169,7 +176,7 @@ def _search_sink(name: str, config: Config) -> list[Step]:
 
 
 def _bucket_sink(name: str, config: Config) -> list[Step]:
-    _needed(name, config, "format.class")  # required, because Kafka Connect would default to Avro
+    _required(name, config, "format.class")  # required, because Kafka Connect would default to Avro
     scheme, _, endpoint = config.get("store.url", "").rpartition("://")
     region = config.get("s3.region", "")
     given = {"region": region, "endpoint_override": endpoint, "scheme": scheme}
@@ -177,19 +184,26 @@ def _bucket_sink(name: str, config: Config) -> list[Step]:
     key, secret = (
         quote(config.get(f"aws.{one}", ""), safe="") for one in ("access.key.id", "secret.access.key")
     )
-    place = f"{_needed(name, config, 's3.bucket.name')}/{config.get('topics.dir', 'topics')}"
-    who = f"{key}:{secret}@" if key else ""
-    fields = _listed(config.get("partition.field.name", ""))
-    options = {"partition_by": fields} if fields else {}
-    return [Step(name, _topics(name, config), f"s3://{who}{place}{'?' if query else ''}{query}", options)]
+    place = f"{_required(name, config, 's3.bucket.name')}/{config.get('topics.dir', 'topics')}"
+    credentials = f"{key}:{secret}@" if key else ""
+    fields = _split(config.get("partition.field.name", ""))
+    options: dict[str, Any] = {"partition_by": fields} if fields else {}
+    intervals = []
+    for option in ("rotate.interval.ms", "rotate.schedule.interval.ms"):
+        intervals.append(_typed(config.get(option, "-1")))  # -1 disables the option
+        if not isinstance(intervals[-1], int):
+            raise ConfigError(f"{name}: {option}={config[option]}; allowed: an integer", option=option)
+    if max(intervals) > 0:
+        options["file_ms_max"] = min(interval for interval in intervals if interval > 0)
+    return [
+        Step(name, _topics(name, config), f"s3://{credentials}{place}{'?' if query else ''}{query}", options)
+    ]
 
 
 def _http_sink(name: str, config: Config) -> list[Step]:
-    url = _needed(name, config, "http.api.url", "http.url")
+    url = _required(name, config, "http.api.url", "http.url")
     if "${" in url:
-        raise ConfigError(
-            f"{name}: {url} differs from record to record; allowed here: one URL", option="http.api.url"
-        )
+        raise ConfigError(f"{name}: {url} depends on the record; supported: one URL", option="http.api.url")
     separator = config.get("header.separator", "|")
     headers = [one.partition(":") for one in config.get("headers", "").split(separator) if one]
     given = {header.strip(): value.strip() for header, _, value in headers}
@@ -204,7 +218,7 @@ def _http_sink(name: str, config: Config) -> list[Step]:
 # -- option tables -------------------------------------------------------------------------------------------
 
 
-def _seen_to(names: str) -> dict[str, str]:
+def _accepted(names: str) -> dict[str, str]:
     """Mark options as accepted but not mapped: a function above handles them, or they are ignored."""
     return dict.fromkeys(names.split(), "")
 
@@ -216,7 +230,7 @@ COMMON: Final = {
     "errors.retry.timeout": "errors_retry_timeout",
     "errors.tolerance": "errors_tolerance",
     "tasks.max": "tasks_max",
-    **_seen_to(
+    **_accepted(
         "name connector.class errors.log.enable errors.log.include.messages "
         "errors.deadletterqueue.context.headers.enable errors.deadletterqueue.topic.replication.factor "
         "key.converter key.converter.schemas.enable value.converter value.converter.schemas.enable"
@@ -230,28 +244,28 @@ ONLY: Final = {
     "key.converter.schemas.enable": ("false",),
     "value.converter.schemas.enable": ("false",),
 }
-OTHERWISE: Final = {
-    "transforms": "a program with connectors.Worker has transform=",
-    "predicates": "a program with connectors.Worker has predicate=",
+ALTERNATIVES: Final = {
+    "transforms": "use transform= with connectors.Worker in Python",
+    "predicates": "use predicate= with connectors.Worker in Python",
 }
-_TRIES: Final = _seen_to("max.retries retry.backoff.ms connection.attempts connection.backoff.ms")
+_RETRY_OPTIONS: Final = _accepted("max.retries retry.backoff.ms connection.attempts connection.backoff.ms")
 """Retry options that are ignored, because `errors.retry.timeout` alone limits retries."""
 
 KINDS: Final = (
-    Kind(("FileStreamSource",), _file_source, _seen_to("file topic batch.size")),
-    Kind(("FileStreamSink",), _file_sink, _seen_to("file topics")),
+    Kind(("FileStreamSource",), _file_source, _accepted("file topic batch.size")),
+    Kind(("FileStreamSink",), _file_sink, _accepted("file topics")),
     Kind(
         ("JdbcSource",),
         _rows_source,
         {
             "incrementing.column.name": "column",
             "timestamp.delay.interval.ms": "settle_ms",
-            **_seen_to(
+            **_accepted(
                 "connection.url connection.user connection.password mode topic.prefix query table.whitelist "
                 "table.include.list poll.interval.ms batch.max.rows validate.non.null numeric.mapping "
                 "dialect.name table.types schema.pattern"
             ),
-            **_TRIES,
+            **_RETRY_OPTIONS,
         },
         {"mode": ("incrementing",)},
     ),
@@ -262,11 +276,11 @@ KINDS: Final = (
             "auto.evolve": "auto_evolve",
             "batch.size": "max_poll_records",
             "pk.fields": "key",
-            **_seen_to(
+            **_accepted(
                 "connection.url connection.user connection.password topics table.name.format insert.mode pk.mode "
                 "delete.enabled auto.create dialect.name"
             ),
-            **_TRIES,
+            **_RETRY_OPTIONS,
         },
         {
             "insert.mode": ("insert", "upsert"),
@@ -281,13 +295,13 @@ KINDS: Final = (
             "batch.size": "max_poll_records",
             "connection.compression": "compression",
             "key.ignore": "key_ignore",
-            **_seen_to(
+            **_accepted(
                 "connection.url connection.username connection.password topics type.name "
                 "behavior.on.malformed.documents behavior.on.null.values write.method schema.ignore "
                 "compact.map.entries linger.ms flush.timeout.ms read.timeout.ms connection.timeout.ms "
                 "max.buffered.records max.in.flight.requests"
             ),
-            **_TRIES,
+            **_RETRY_OPTIONS,
         },
         {
             "behavior.on.malformed.documents": ("fail",),
@@ -300,12 +314,10 @@ KINDS: Final = (
         _bucket_sink,
         {
             "flush.size": "file_records_max",
-            "rotate.interval.ms": "file_ms_max",
-            "rotate.schedule.interval.ms": "file_ms_max",
-            **_seen_to(
+            **_accepted(
                 "s3.bucket.name s3.region store.url topics topics.dir format.class aws.access.key.id "
                 "aws.secret.access.key storage.class s3.part.size timezone partitioner.class partition.field.name "
-                "schema.compatibility locale"
+                "schema.compatibility locale rotate.interval.ms rotate.schedule.interval.ms"
             ),
         },
         {
@@ -319,12 +331,12 @@ KINDS: Final = (
         {
             "batch.max.size": "batch",
             "request.method": "method",
-            **_seen_to(
+            **_accepted(
                 "http.api.url http.url topics headers header.separator auth.type connection.user "
                 "connection.password request.body.format http.authorization.type http.headers.authorization "
                 "batching.enabled"
             ),
-            **_TRIES,
+            **_RETRY_OPTIONS,
         },
         {
             "auth.type": ("none", "basic"),

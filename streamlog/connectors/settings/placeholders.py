@@ -17,8 +17,9 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from streamlog.connectors.running.redacting import hide
-from streamlog.connectors.settings.properties import parse_properties
+from streamlog.connectors.settings.properties import read_properties
 from streamlog.errors import ConfigError
+from streamlog.files import open_text
 
 _PLACEHOLDER: Final = re.compile(r"\$\{(\w+):([^}]*)\}")
 _IN_USER: Final = re.compile(r"\w://[^/?#\s]*$")
@@ -43,36 +44,32 @@ def filled(value: Any, where: str) -> Any:
     if not isinstance(value, str):
         return value
 
-    def meant(found: re.Match[str]) -> str:
+    def resolve(found: re.Match[str]) -> str:
         try:
-            secret = _looked_up(found[1], found[2])
+            secret = _look_up(found[1], found[2])
         except (LookupError, OSError, UnicodeDecodeError) as error:
             why = f" ({error.strerror or error})" if isinstance(error, OSError) else ""
-            raise ConfigError(f"{where}: {found[0]} is not there{why}", option=found[0]) from None
+            raise ConfigError(f"{where}: {found[0]} cannot be resolved{why}", option=found[0]) from None
         hide(secret, found[0])
-        before, behind = value[: found.start()], value[found.end() :]
-        if _IN_USER.search(_PLACEHOLDER.sub("", before)) and "@" in behind:
+        before, after = value[: found.start()], value[found.end() :]
+        if _IN_USER.search(_PLACEHOLDER.sub("", before)) and "@" in after:
             secret = quote(secret, safe="")
             hide(secret, found[0])
         return secret
 
-    return _PLACEHOLDER.sub(meant, value)
+    return _PLACEHOLDER.sub(resolve, value)
 
 
-def _looked_up(provider: str, what: str) -> str:
+def _look_up(provider: str, what: str) -> str:
     """Return a placeholder's value. Raise `LookupError` or `OSError` if it is missing or unreadable."""
     path, _, name = what.rpartition(":")
     if provider == "env":
         return os.environ[what]
     if provider == "file":
-        return parse_properties(_content(path))[name]
+        return read_properties(path)[name]
     if provider == "directory":
         if os.path.basename(name) != name:
             raise LookupError(name)
-        return _content(os.path.join(path, name)).removesuffix("\n")
+        with open_text(os.path.expanduser(os.path.join(path, name))) as file:
+            return file.read().removesuffix("\n")
     raise ConfigError(f"${{{provider}:{what}}}: allowed: {ALLOWED}", option=provider)
-
-
-def _content(path: str) -> str:
-    with open(os.path.expanduser(path), encoding="utf-8") as file:
-        return file.read()

@@ -7,7 +7,10 @@ to = "lines"                    name=logs    connector.class=FileStreamSource   
 
 from __future__ import annotations
 
+import json
 import os
+import re
+import sys
 from importlib import import_module
 from typing import Any
 
@@ -16,11 +19,18 @@ import msgspec
 from streamlog.connectors.settings.endpoints import Step
 from streamlog.connectors.settings.kafka_connect import steps_of
 from streamlog.connectors.settings.placeholders import filled
-from streamlog.connectors.settings.properties import parse_properties
+from streamlog.connectors.settings.properties import read_properties
 from streamlog.errors import ConfigError
-from streamlog.files import FilePath
+from streamlog.files import FilePath, open_binary
 
 CLASS = "connector.class"
+_HINTS = (
+    ("[\u201c\u201d\u2018\u2019]", "replace typographic quotes with straight ones"),
+    ("\xa0", "replace non-breaking spaces with ordinary ones"),
+    ("\0", "the file seems to be UTF-16 without a byte order mark; save it as UTF-8"),
+    (r'"[^"\n]*\w:?\\[A-Za-z*]', "in double quotes, write each backslash twice"),
+)
+"""Common causes of a syntax error, each with a pattern that detects it."""
 
 
 def read_settings(path: FilePath) -> list[Step]:
@@ -36,7 +46,7 @@ def read_settings(path: FilePath) -> list[Step]:
     steps: list[Step] = []
     for one in listed:
         if not isinstance(one, dict):
-            raise ConfigError(f"{name}: allowed: a table for each connector", option="file")
+            raise ConfigError(f"{name}: expected one table per connector", option="file")
         if CLASS in one:
             one = {"name": one.get("name") or os.path.basename(name).partition(".")[0], "config": one}
         if isinstance(one.get("config"), dict) and CLASS in one["config"]:
@@ -46,7 +56,7 @@ def read_settings(path: FilePath) -> list[Step]:
             continue
         steps += [_step(name, called, options) for called, options in one.items()]
     if not steps:
-        raise ConfigError(f"{name} names no connector", option="file")
+        raise ConfigError(f"{name} defines no connectors", option="file")
     return steps
 
 
@@ -65,20 +75,29 @@ def _text(value: Any) -> str:
 
 
 def _read(name: str) -> Any:
-    with open(os.path.expanduser(name), "rb") as file:
-        content = file.read()
-    if name.endswith(".properties"):
-        decode: Any = parse_properties
-    elif name.endswith(".json"):
-        decode = msgspec.json.decode
-    else:
-        try:
-            toml: Any = import_module("tomllib")
-        except ImportError as error:
-            told = f"{name}: TOML needs Python 3.11; write it as JSON, NAME.json"
-            raise ConfigError(told, option="file") from error
-        decode = toml.loads
+    suffix = os.path.splitext(name)[1].lower()
     try:
-        return decode(content.decode())
+        if suffix == ".properties":
+            return read_properties(name)
+        with open_binary(os.path.expanduser(name)) as file:
+            text = file.read().decode()
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ConfigError(f"{name}, line {line}: not UTF-8; save the file as UTF-8", option="file") from error
+    text = re.sub(r"\r\n?", "\n", text)
+    try:
+        if suffix == ".json":
+            return json.loads(text, object_pairs_hook=_without_duplicates)
+        return import_module("tomllib" if sys.version_info >= (3, 11) else "tomli").loads(text)
     except ValueError as error:
-        raise ConfigError(f"{name} cannot be read: {error}", option="file") from error
+        hints = [hint for pattern, hint in _HINTS if re.search(pattern, text)]
+        raise ConfigError("; ".join([f"{name} cannot be read: {error}", *hints]), option="file") from error
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object. A repeated name would silently replace a connector or an option."""
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        if found.setdefault(name, value) != value:
+            raise ValueError(f"{name!r} appears twice")
+    return found

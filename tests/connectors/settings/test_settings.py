@@ -1,4 +1,4 @@
-"""Files that say which connectors there are, Kafka Connect's among them."""
+"""Connector configuration files, including those of Kafka Connect."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_kafka_connects_own_files(folder: Path) -> None:
+def test_kafka_connect_file_formats(folder: Path) -> None:
     written = {
         "rest.json": json.dumps({"name": "logs", "config": FILES}),
         "logs.json": json.dumps(FILES),
@@ -45,7 +45,7 @@ def test_kafka_connects_own_files(folder: Path) -> None:
         assert step.options == {"errors_tolerance": "none", "tasks_max": 1}
 
 
-def test_they_run(cluster: Any, folder: Path) -> None:
+def test_translated_connectors_run(cluster: Any, folder: Path) -> None:
     (folder / "app.log").write_text("one\ntwo\n")
     sink = {"connector.class": "FileStreamSink", "file": "copy", "topics": "lines,others"}
     table = {"connection.url": "jdbc:sqlite:copy.db", "table.name.format": "kafka_${topic}"}
@@ -66,7 +66,7 @@ def test_they_run(cluster: Any, folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "here"),
+    ("url", "translated"),
     [
         ("jdbc:postgresql://db:5432/shop", "postgresql://ann:p%40ss%2Fw@db:5432/shop"),
         (
@@ -76,13 +76,13 @@ def test_they_run(cluster: Any, folder: Path) -> None:
         ("jdbc:sqlite:/var/shop.db", "sqlite:////var/shop.db"),
     ],
 )
-def test_urls_of_databases(url: str, here: str) -> None:
+def test_urls_of_databases(url: str, translated: str) -> None:
     config = {**JDBC, "connection.url": url, "connection.user": "ann", "connection.password": "p@ss/w"}
     [step] = steps_of("db", config)
-    assert step.target == here and step.source == ["topic:orders"]
+    assert step.target == translated and step.source == ["topic:orders"]
 
 
-def test_a_table_is_a_connector() -> None:
+def test_each_table_gets_a_connector() -> None:
     config = {
         "connector.class": "io.aiven.connect.jdbc.JdbcSourceConnector",
         "connection.url": "jdbc:sqlite:shop.db",
@@ -145,14 +145,13 @@ def test_a_table_is_a_connector() -> None:
     ],
 )
 def test_search_engines_buckets_and_webhooks(config: dict[str, str], target: str, options: Any) -> None:
-    """Nothing is started: these are nobody's servers."""
+    """Only the translation is tested; no connector is started."""
     [step] = steps_of("s", {**config, "topics": "orders"})
     assert step == Step("s", ["topic:orders"], target, {"errors_tolerance": "none", **options})
     endpoints.check(step.source, step.target)
 
 
 def test_kafka_connects_http_sink_sends(cluster: Any) -> None:
-    """To a server of this test."""
     pytest.importorskip("urllib3")
     cluster.create_topic("orders")
     with cluster.producer() as producer:
@@ -176,7 +175,7 @@ def test_kafka_connects_http_sink_sends(cluster: Any) -> None:
     assert b64decode(request.headers["authorization"].removeprefix("Basic ")) == b"ann:a:b"
 
 
-def test_records_without_the_key_that_a_table_does_not_have() -> None:
+def test_pk_mode_none_drops_the_record_key() -> None:
     [step] = steps_of("db", {**JDBC, "connection.url": "jdbc:sqlite:x"})
     assert step.options["transform"](Record(key=b"k", value=b"v")) == Record(value=b"v")
     [step] = steps_of(
@@ -186,31 +185,31 @@ def test_records_without_the_key_that_a_table_does_not_have() -> None:
 
 
 @pytest.mark.parametrize(
-    ("config", "told"),
+    ("config", "message"),
     [
         ({"connector.class": "FileStreamSorce"}, "did you mean 'FileStreamSource'?"),
-        ({"connector.class": "com.example.Telegram"}, "there are FileStreamSource"),
-        ({**FILES, "fil": "x"}, "fil is not known here; did you mean 'file'?"),
+        ({"connector.class": "com.example.Telegram"}, "supported: FileStreamSource"),
+        ({**FILES, "fil": "x"}, "fil is not supported; did you mean 'file'?"),
         (
             {**FILES, "transforms": "a"},
-            "transforms is not known here; a program with connectors.Worker has transform=",
+            "transforms is not supported; use transform=",
         ),
         (
             {**FILES, "value.converter": "io.confluent.connect.avro.AvroConverter"},
-            "allowed here: stringconverter or",
+            "allowed translated: stringconverter or",
         ),
         ({"connector.class": "FileStreamSink", "file": "x"}, "topics is missing"),
-        ({**JDBC, "connection.url": "x", "insert.mode": "update"}, "allowed here: insert or upsert"),
+        ({**JDBC, "connection.url": "x", "insert.mode": "update"}, "supported: insert or upsert"),
     ],
 )
-def test_what_would_mean_something_else_is_refused(config: dict[str, object], told: str) -> None:
+def test_unsupported_options_are_rejected(config: dict[str, object], message: str) -> None:
     with pytest.raises(ConfigError) as caught:
         steps_of("s", {option: str(value) for option, value in config.items()})
-    assert told in str(caught.value)
+    assert message in str(caught.value)
 
 
-def test_every_option_of_a_class_is_one_here() -> None:
-    """The names in the table are arguments of what it leads to."""
+def test_translated_options_exist() -> None:
+    """Every translated option is a parameter of the source, sink or connector."""
     from inspect import signature
 
     from streamlog.connectors.running.options import Options
@@ -259,7 +258,7 @@ def test_a_missing_secret_is_named(folder: Path, missing: str) -> None:
     (folder / "there").write_text("y=1")
     with pytest.raises(ConfigError) as caught:
         filled(f"x{missing}", "connectors.toml: report")
-    assert str(caught.value).startswith(f"connectors.toml: report: {missing} is not there")
+    assert str(caught.value).startswith(f"connectors.toml: report: {missing} cannot be resolved")
 
 
 def test_an_unknown_kind_of_placeholder() -> None:
@@ -275,23 +274,27 @@ def test_java_properties() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "told"),
+    ("name", "content", "message"),
     [
         ("a.json", "{", "cannot be read"),
-        ("a.json", "{}", "names no connector"),
-        ("a.json", "[1]", "a table for each connector"),
+        ("a.json", "{}", "defines no connectors"),
+        ("a.json", '{"x": {"from": "a", "to": "t", "to": "u"}}', "'to' appears twice"),
+        ("a.toml", "[x]\nfrom = \u201ca\u201d", "typographic quotes"),
+        ("a.toml", '[x]\nfrom = "C:\\logs"', "write each backslash twice"),
+        ("a.toml", "[x]\nfrom = '\udce4'", "line 2: not UTF-8"),
+        ("a.json", "[1]", "one table per connector"),
         ("a.json", '{"x": {"from": [], "to": "t"}}', 'x needs from = "..."'),
         ("a.json", '{"x": 1}', 'x needs from = "..."'),
     ],
 )
-def test_mistakes_in_a_file(name: str, content: str, told: str) -> None:
-    Path(name).write_text(content)
+def test_invalid_files_are_rejected(name: str, content: str, message: str) -> None:
+    Path(name).write_text(content, "utf-8", "surrogateescape")
     with pytest.raises(ConfigError) as caught:
         read_settings(name)
-    assert told in str(caught.value) and name in str(caught.value)
+    assert message in str(caught.value) and name in str(caught.value)
 
 
-def test_no_two_places_have_one_name() -> None:
+def test_connector_names_are_unique_per_endpoint() -> None:
     paths = [
         "/a/b.log",
         "/a-b.log",
@@ -309,3 +312,51 @@ def test_no_two_places_have_one_name() -> None:
     assert len(names) == len(pairs) and {"a-b.log-to-lines", "a_b.log-to-lines"} < names
     assert endpoints.name_for(*pairs[1]) == endpoints.name_for(*pairs[1])
     assert all(re.fullmatch(r"[\w.-]+", name, re.ASCII) for name in names)
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("A.TOML", '[a]\nfrom = "/\xe4.log"\nto = "topic:t"\n'),
+        ("A.JSON", '{"a": {\n"from": "/\xe4.log",\n"to": "topic:t"}}\n'),
+        ("a.Properties", "name=a\nconnector.class=FileStreamSource \nfile=/\xe4.log\ntopic=t\t\n"),
+    ],
+)
+def test_files_saved_by_other_editors(name: str, content: str, encoding: str, newline: str) -> None:
+    Path(name).write_text(content, encoding, newline=newline)
+    assert [step[:3] for step in read_settings(name)] == [("a", "/\xe4.log", "topic:t")]
+
+
+def test_secrets_saved_by_other_editors() -> None:
+    Path("token").write_bytes("t0ken\r\n".encode("utf-16"))
+    Path("db.properties").write_bytes("password=p\xe4ss\r\n".encode("latin-1"))
+    assert filled(["${directory:.:token}", "${file:db.properties:password}"], "f") == ["t0ken", "p\xe4ss"]
+
+
+def test_quoted_booleans_are_converted() -> None:
+    def converted(value: str) -> Any:
+        return endpoints._split_options("s", connectors.search, {}, {"key_ignore": value})[0]["key_ignore"]
+
+    assert converted("False") is False and converted("true") is True
+    with pytest.raises(ConfigError, match="allowed: true, false"):
+        converted("off")
+
+
+@pytest.mark.parametrize(("first", "second", "expected"), [("5", "9", 5), ("9", "5", 5), ("9", "-1", 9)])
+def test_shorter_rotation_interval_applies(first: str, second: str, expected: int) -> None:
+    config = {
+        "connector.class": "S3Sink",
+        "topics": "t",
+        "s3.bucket.name": "b",
+        "format.class": "ParquetFormat",
+    }
+    [step] = steps_of("s", {**config, "rotate.interval.ms": first, "rotate.schedule.interval.ms": second})
+    assert step.options["file_ms_max"] == expected
+
+
+def test_schema_pattern_qualifies_tables() -> None:
+    config = {"connector.class": "JdbcSource", "connection.url": "jdbc:sqlite:x", "table.whitelist": "orders"}
+    [step] = steps_of("s", {**config, "schema.pattern": "sales"})
+    assert (step.target, step.options["select"]) == ("topic:orders", "sales.orders")
