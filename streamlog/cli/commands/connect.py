@@ -31,6 +31,7 @@ An ENDPOINT is one of:
   ./NAME, PATH/, 'PATH/*.log'                a file, a directory or a quoted glob pattern
   sqlite:///FILE                             a SQLite database
   postgresql://USER:PASSWORD@HOST/DATABASE   a PostgreSQL database
+  mysql://USER:PASSWORD@HOST/DATABASE        a MySQL or MariaDB database
   http://HOST:9200/INDEX                     as a sink: an OpenSearch or Elasticsearch index
   http://HOST/PATH                           as a source: a JSON API
   webhook+http://HOST/PATH                   as a sink: a webhook

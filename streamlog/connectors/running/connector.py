@@ -13,6 +13,7 @@ specific to streamlog.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
@@ -45,6 +46,8 @@ FAILED, STOPPED, FINISHED = "FAILED", "STOPPED", "FINISHED"
 
 TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", default=())
 """The topics read by this thread's sink connector. The thread's log records must not be sent to them."""
+IS_STOPPING: Final[ContextVar[Callable[[], bool]]] = ContextVar("is_stopping", default=lambda: False)
+"""Returns whether this thread's connector was asked to stop, for sources and sinks that block."""
 RETRY_MS: Final = 300
 STOP_MS_MAX: Final = 30_000
 """Maximum time that `stop` waits for a source or sink function to return."""
@@ -159,6 +162,7 @@ class Connector:
         raise NotImplementedError
 
     def _live(self) -> None:
+        IS_STOPPING.set(lambda: self.is_stopping)
         try:
             while not self.is_stopping:
                 try:
@@ -205,16 +209,19 @@ class Connector:
         if not self._retry_ms:
             self._away_since_ms = now_ms
         timeout_ms = self._options.errors_retry_timeout
-        if not may_pass(error) or 0 <= timeout_ms <= now_ms - self._away_since_ms:
+        requested_ms: int = getattr(error, "retry_after_ms", 0)
+        if not may_pass(error) or 0 <= timeout_ms <= now_ms + requested_ms - self._away_since_ms:
             raise error
-        wanted_ms = max(self._retry_ms * 2 or RETRY_MS, getattr(error, "retry_after_ms", 0))
-        self._retry_ms = min(wanted_ms, self._options.errors_retry_delay_max_ms)
+        if self.is_stopping:
+            return 0
+        self._retry_ms = min(self._retry_ms * 2 or RETRY_MS, self._options.errors_retry_delay_max_ms)
+        delay_ms = max(self._retry_ms, requested_ms)
         self.error = told(error)
         self.state = RETRYING
         self._log.log(
-            WARNING, "connector %s tries again in %.1f s: %s", self.name, self._retry_ms / 1000, self.error
+            WARNING, "connector %s tries again in %.1f s: %s", self.name, delay_ms / 1000, self.error
         )
-        return self._retry_ms
+        return delay_ms
 
     def _fail(self, error: BaseException) -> None:
         self.error = told(error)

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 PREFIX: Final = "__connect.errors."
 VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
 """The header that marks a dead letter whose value was too large to store or was no longer available."""
+ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
+"""An additional header for the second of those cases."""
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """Large enough for the largest record plus the error headers."""
 _ABOUT: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
@@ -86,7 +88,7 @@ def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], 
             if raw.offset == record.offset:
                 break
         else:  # the record was deleted after it was consumed
-            raw, headers = Record(timestamp=record.timestamp), (*headers, VALUE_LEFT_OUT)
+            raw, headers = Record(timestamp=record.timestamp), (*headers, VALUE_LEFT_OUT, ORIGINAL_DELETED)
         producers[0].send(topic, raw.value, raw.key, headers=headers, timestamp=raw.timestamp).result()
 
     return keep
@@ -148,9 +150,13 @@ def _as_it_was(cluster: Cluster, letter: Record, to: str | None) -> Record:
     where = f"{letter.topic}-{letter.partition}@{letter.offset}"
     origin, number = about.get("topic", ""), about.get("partition", "")
     if VALUE_LEFT_OUT in letter.headers:
+        original = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
+        reason = (
+            "had already been deleted" if ORIGINAL_DELETED in letter.headers else "was too large to store"
+        )
         raise ConfigError(
-            f"{where} has lost its value, which was too large to be kept; it is that of {origin}-{number}"
-            f"@{about.get('offset')}. skip=True leaves it out",
+            f"dead letter {where} has lost its value: the original record, {original}, {reason}. "
+            "Pass skip=True (--skip) to skip it",
             option="skip",
         )
     is_there = origin in cluster.topics

@@ -66,10 +66,10 @@ def parsed(name: str, given: dict[str, Any]) -> Options:
         ("tasks_max", 1),
     ):
         value = getattr(options, option)
-        if value is None and option not in given:
+        if value is None and option == "max_poll_records":
             continue
         if not isinstance(value, int) or isinstance(value, bool) or value < least:
-            raise _refused(name, option, value, f"allowed: a whole number from {least}")
+            raise _refused(name, option, value, f"expected an integer of at least {least}")
     return options
 
 

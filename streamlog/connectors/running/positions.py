@@ -8,18 +8,25 @@ that reads ten thousand files writes one record when one file grows. A position 
 transaction as the records it covers. It is tied to the ID of the destination topic, so a topic that is
 deleted and recreated is filled again from the beginning.
 
+Invariant: a source never resumes from a stale position. Another connector's open transaction hides all later
+records from `read_committed` consumers, so `wait_until_stable` waits for it if it hides any of this source's.
+
 Modeled on Kafka Connect's OffsetStorageWriter, which stores the offset under the key [connector, partition].
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.errors import ConfigError
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.connectors.running.connector import IS_STOPPING
+from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -28,7 +35,23 @@ TOPIC: Final = "connect-offsets"
 OF_ANY_TOPIC: Final = ""
 """The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
 
+POLL_MS: Final = 50
+WARN_AFTER_POLLS: Final = 40
+
 Position = Mapping[str, Any]
+
+
+class TrackedPosition(dict[str, Any]):
+    """A position that records which of its fields change, so that storing it does not compare all of them.
+
+    Attributes:
+        changed: The fields that were set, modified or deleted since the position was last stored. The source
+            adds to it, and `Positions.stored` clears it.
+    """
+
+    def __init__(self, fields: Position) -> None:
+        super().__init__(fields)
+        self.changed: set[str] = set()
 
 
 def stored_positions(cluster: Cluster) -> dict[tuple[str, str], dict[str, Any]]:
@@ -47,7 +70,8 @@ def paused_connectors(cluster: Cluster) -> set[str]:
     """Return the names of all paused connectors, whether or not a worker is running them."""
     found: dict[str, bytes | None] = {}
     if TOPIC in cluster.topics:
-        found = {key[0]: value for key, value in _records(cluster) if len(key) == 1}
+        # These records are not transactional, and an open transaction must not hide them.
+        found = {key[0]: value for key, value in _records(cluster, "read_uncommitted") if len(key) == 1}
     return {name for name, value in found.items() if value is not None}
 
 
@@ -60,6 +84,8 @@ def keep_paused(cluster: Cluster, name: str, is_paused: bool) -> None:
 
 def begin_behind(cluster: Cluster, other: str, name: str) -> None:
     """Copy the position and paused state of connector `other` to `name`, which has not run yet."""
+    if TOPIC in cluster.topics:
+        wait_until_stable(cluster, other)
     fields = {
         msgspec.json.encode([name, field, topic_id]): value
         for (one, topic_id), found in (_folded(cluster) if TOPIC in cluster.topics else {}).items()
@@ -76,6 +102,39 @@ def begin_behind(cluster: Cluster, other: str, name: str) -> None:
         cluster.consumer_group(f"connect-{name}").reset_offsets(offsets)
 
 
+def wait_until_stable(cluster: Cluster, name: str) -> None:
+    """Block until every position that source `name` has written so far is either readable or aborted.
+
+    Raises:
+        IllegalStateError: The calling connector was asked to stop.
+    """
+    _make_topic(cluster)
+    partitions = [partition.topic_partition for partition in cluster.topic(TOPIC)]
+    with cluster.consumer(isolation_level="read_committed") as committed:
+        with cluster.consumer(
+            stop_at_end=True, isolation_level="read_uncommitted", auto_offset_reset="earliest"
+        ) as uncommitted:
+            stable = committed.end_offsets(partitions)
+            if stable == uncommitted.end_offsets(partitions):
+                return
+            uncommitted.assign(partitions)
+            for tp, offset in stable.items():
+                uncommitted.seek(tp, offset)
+            prefix = msgspec.json.encode([name])[:-1] + b","
+            hidden = {one.partition: one.offset for one in uncommitted if (one.key or b"").startswith(prefix)}
+        waiter = runtime_of(cluster).waiter()
+        for polls in count():
+            ends = committed.end_offsets(partitions)
+            if all(end > hidden.get(tp.partition, -1) for tp, end in ends.items()):
+                return
+            if IS_STOPPING.get()():
+                raise IllegalStateError(f"connector {name!r} was stopped before it could read its position")
+            if polls == WARN_AFTER_POLLS:
+                message = "connector %s is waiting for an open transaction in %s to finish or time out"
+                Logger("streamlog.connectors").log(WARNING, message, name, TOPIC)
+            waiter.wait(POLL_MS)
+
+
 def check_positions_topic(cluster: Cluster) -> None:
     """Check the settings of the positions topic, if it exists."""
     if TOPIC in cluster.topics:
@@ -87,10 +146,12 @@ def _make_topic(cluster: Cluster) -> None:
         DerivedTopics(cluster).create(TOPIC, 1, COMPACTED)
 
 
-def _records(cluster: Cluster) -> Iterator[tuple[list[str], bytes | None]]:
+def _records(
+    cluster: Cluster, isolation_level: str = "read_committed"
+) -> Iterator[tuple[list[str], bytes | None]]:
     """Yield streamlog's keys and values. Skip those of Kafka Connect, which uses the same topic name."""
     with cluster.consumer(
-        stop_at_end=True, isolation_level="read_committed", auto_offset_reset="earliest"
+        stop_at_end=True, isolation_level=isolation_level, auto_offset_reset="earliest"
     ) as consumer:
         consumer.assign([partition.topic_partition for partition in cluster.topic(TOPIC)])
         for record in consumer:
@@ -128,6 +189,8 @@ class Positions:
         self._topic_id = ""
         self._fields: dict[str, bytes] = {}
         self._taken_over: dict[str, bytes] = {}
+        self._pending: dict[str, bytes | None] = {}
+        self._last_stored: Position | None = None
 
     def read(self) -> dict[str, Any] | None:
         """Return the stored position, or `None` if there is none yet."""
@@ -140,31 +203,41 @@ class Positions:
 
     def changes(self, position: Position | None) -> dict[bytes, bytes | None]:
         """Return the keys and values to write in order to store `position`."""
-        fields = dict(self._encoded(position))
-        changed: dict[str, bytes | None] = {
-            field: value for field, value in fields.items() if self._fields.get(field) != value
-        }
-        changed.update(dict.fromkeys(self._fields.keys() - fields.keys()))
+        fields: dict[str, bytes | None]
+        if isinstance(position, TrackedPosition) and position is self._last_stored:
+            fields = {
+                field: msgspec.json.encode(position[field]) if field in position else None
+                for field in sorted(position.changed)
+            }
+        else:
+            fields = {**dict.fromkeys(self._fields), **dict(self._encoded(position))}
+        self._pending = {field: value for field, value in fields.items() if self._fields.get(field) != value}
         return {
             **{msgspec.json.encode([self._name, field]): None for field in self._taken_over},
             **{
                 msgspec.json.encode([self._name, field, self._topic_id]): value
-                for field, value in changed.items()
+                for field, value in self._pending.items()
             },
         }
 
     def stored(self, position: Position | None) -> None:
-        """Update the cached position after its changes have been committed."""
-        self._fields = dict(self._encoded(position))
-        self._taken_over = {}
+        """Update the cached position after the result of the last `changes` call has been committed."""
+        for field, value in self._pending.items():
+            if value is None:
+                del self._fields[field]
+            else:
+                self._fields[field] = value
+        self._pending, self._taken_over, self._last_stored = {}, {}, position
+        if isinstance(position, TrackedPosition):
+            position.changed.clear()
 
     def _encoded(self, position: Position | None) -> Iterator[tuple[str, bytes]]:
         if position is None:
             return
         if not isinstance(position, Mapping) or not all(isinstance(field, str) for field in position):
             raise ConfigError(
-                f"connector {self._name!r}: position {position!r:.80}; allowed: a dict of JSON values, such as "
-                '{"id": 7}',
+                f"connector {self._name!r}: invalid position {position!r:.80}: expected a dict of JSON values, "
+                'such as {"id": 7}',
                 option="position",
                 value=repr(position)[:80],
                 allowed="a dict of JSON values",

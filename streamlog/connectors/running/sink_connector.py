@@ -24,7 +24,7 @@ import msgspec
 
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
-from streamlog.errors import IllegalStateError
+from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
@@ -44,6 +44,11 @@ ID_CHARACTERS: Final = 12
 """The length of the topic ID prefix that distinguishes topics with the same name."""
 WRITE_MS_MAX: Final = 86_400_000
 """The time limit for one sink call. With Kafka's five minutes, a slow sink would repeat a batch forever."""
+HELD_RECORDS_MAX: Final = 200_000
+HELD_BYTES_MAX: Final = 128 * 1024 * 1024
+"""The size up to which a batch grows while the sink waits for later records."""
+HELD_MS_MAX: Final = 2_000
+"""The time for which such a batch waits at the end of the topics."""
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
@@ -65,6 +70,13 @@ class KeepsPositions(Protocol):
 
         If this raises `Refused`, it must write nothing. It is then called again without the rejected records.
         """
+
+
+class WaitsForRecords(KeepsPositions, Protocol):
+    """A sink whose records may depend on later ones, such as a row that precedes the row it references."""
+
+    def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
+        """Like `write`, but write nothing and return False if later records might complete the batch."""
 
 
 class KnowsPlaces(Protocol):
@@ -97,7 +109,11 @@ class SinkConnector(Connector):
         self._batch: list[Record] = []
         self._batch_bytes = 0
         self._batch_since_ms = 0
+        self._held = 0
+        """The size of the buffered batch when the sink last found it incomplete, or 0."""
         self._has_new_members = True
+        self._is_retryable = False
+        """Whether the current batch can be retried as it is, because there was no rebalance or seek since."""
         self._refused: set[tuple[str, int, int]] = set()
         """The records of the current batch already reported as rejected. The batch may be retried."""
         self._sent_letters: dict[tuple[str, int, int], SendFuture | None] = {}
@@ -186,30 +202,59 @@ class SinkConnector(Connector):
                 self._check_members()
             is_at_end = not found and is_last_look and self._is_at_end(consumer)
             records = self._collect(found, is_at_end)
+            may_wait = not is_at_end and self._may_wait(consumer, records)
+            if may_wait and len(records) < 2 * self._held and not (found and self._is_at_end(consumer)):
+                self._batch = records  # retry only when it has doubled, so that the cost stays linear
+                continue
             if not records:
                 if is_at_end:
                     return
                 continue
-            try:
-                self._write(records, letters)
-                consumer.commit()
-            except Exception as error:
-                self._hold(consumer, self._pause_after(error))
-                self._go_back(consumer)
-            else:
-                self.succeed(len(records))
-                self._refused.clear()
-                self._sent_letters.clear()
-        if self._batch:  # the caller of `stop` expects the buffered records to be written
+            self._deliver(consumer, records, letters, may_wait)
+        if self._batch and not self._held:  # the caller of `stop` expects the buffered records to be written
             self._write(self._batch, letters)
             consumer.commit()
             self.succeed(len(self._batch))
+
+    def _deliver(
+        self, consumer: Consumer, records: list[Record], letters: Producer | None, may_wait: bool
+    ) -> None:
+        """Write and commit a batch, or else rewind so that its records are polled again.
+
+        A retry passes the same batch if possible, so that a receiver can recognize it as a duplicate.
+        """
+        self._is_retryable = not self._keeps_positions
+        while True:
+            try:
+                if not self._write(records, letters, may_wait):
+                    self._batch, self._held = records, len(records)
+                    return
+                consumer.commit()
+                break
+            except Exception as error:
+                self._hold(consumer, self._pause_after(error))
+                is_interrupted = self.is_stopping or self.is_paused or isinstance(error, CommitFailedError)
+                if is_interrupted or not self._is_retryable:
+                    self._go_back(consumer)
+                    return
+        self.succeed(len(records))
+        self._refused.clear()
+        self._sent_letters.clear()
+
+    def _may_wait(self, consumer: Consumer, records: list[Record]) -> bool:
+        """Return whether the sink may postpone this batch until more records have been read."""
+        if not records or not hasattr(self._sink, "write_if_complete"):
+            return False
+        if len(records) >= HELD_RECORDS_MAX or self._batch_bytes >= HELD_BYTES_MAX:
+            return False
+        waited_ms = self._runtime.clock.monotonic_ms() - self._batch_since_ms
+        return waited_ms < HELD_MS_MAX or not self._is_at_end(consumer)
 
     def _collect(self, found: list[Record], is_at_end: bool) -> list[Record]:
         """Buffer `found`. Return the whole buffer if it is ready for the sink, or an empty list if not."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._batch:
-            self._batch_bytes, self._batch_since_ms = 0, now_ms
+            self._batch_bytes, self._batch_since_ms, self._held = 0, now_ms, 0
         self._batch += found
         wants = self._batch_limits
         self._batch_bytes += sum(len(record.value or b"") for record in found)
@@ -229,17 +274,19 @@ class SinkConnector(Connector):
         They were not committed, so they will be redelivered to this member or another one.
         """
         self._has_new_members = True
+        self._is_retryable = False
         gone = set(partitions)
         self._batch = [one for one in self._batch if (one.topic, one.partition) not in gone]
 
-    def _write(self, records: list[Record], letters: Producer | None) -> None:
+    def _write(self, records: list[Record], letters: Producer | None, may_wait: bool = False) -> bool:
+        """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         refused: list[Refusal] = []
         pairs = list(self.refusals.changed(records, refused))
         self._refuse(letters, refused, TRANSFORMATION)
         made = [record for record, _ in pairs]
         if self._keeps_positions:
-            self._write_with_positions(records, pairs, letters)
-        elif made:
+            return self._write_with_positions(records, pairs, letters, may_wait)
+        if made:
             try:
                 if hasattr(self._sink, "write_from"):
                     self._sink.write_from(made, self._origins([record for _, record in pairs]))
@@ -247,16 +294,23 @@ class SinkConnector(Connector):
                     self._sink(made)
             except Refused as error:
                 self._refuse(letters, _as_they_came(error, pairs), PUT)
+        return True
 
     def _write_with_positions(
-        self, records: list[Record], pairs: list[tuple[Record, Record]], letters: Producer | None
-    ) -> None:
+        self,
+        records: list[Record],
+        pairs: list[tuple[Record, Record]],
+        letters: Producer | None,
+        may_wait: bool,
+    ) -> bool:
         ends = {(record.topic, record.partition): record.offset + 1 for record in records}
         positions = {self._place(TopicPartition(*where)): end for where, end in ends.items()}
         while True:
             try:
+                if may_wait:
+                    return bool(self._sink.write_if_complete([record for record, _ in pairs], positions))
                 self._sink.write([record for record, _ in pairs], positions)
-                return
+                return True
             except Refused as error:
                 refused = _as_they_came(error, pairs)
                 if not refused:
@@ -297,6 +351,7 @@ class SinkConnector(Connector):
     def _go_back(self, consumer: Consumer) -> None:
         """Discard the buffer and seek to the last stored positions."""
         self._batch = []
+        self._is_retryable = False
         if self._keeps_positions:
             self._take_up(list(consumer.assignment))
             return

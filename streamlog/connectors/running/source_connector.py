@@ -24,7 +24,10 @@ if TYPE_CHECKING:
     from streamlog.connectors.running.options import Options
 
 LOOK_MS: Final = 100
-"""The minimum delay after an empty poll. It grows so that slow polls take at most a tenth of the time."""
+"""The minimum delay after an empty poll. It grows so that slow polls take at most a tenth of the time.
+
+A source that sets `has_own_schedule` decides itself when to do any work, and always gets the minimum.
+"""
 
 
 class SourceConnector(Connector):
@@ -45,6 +48,7 @@ class SourceConnector(Connector):
         super().__init__(cluster, name, options, source, [topic])
         self._topic = topic
         self.sources = {name: source} if sources is None else sources
+        self._parts: list[SourcePart] = []
 
     def offsets(self) -> Position | None:
         """Return the stored position."""
@@ -53,16 +57,22 @@ class SourceConnector(Connector):
     def alter_offsets(self, position: Position | None) -> None:
         """Replace the stored position. `None` resets the source to the beginning."""
         with SourcePart(self.cluster, self.name, self._topic, self.refusals, lambda _: ()) as part:
+            part.start()
             part.write([], position)
 
     def _work(self) -> None:
         with ExitStack() as stack:
-            self._copy(
-                [
-                    stack.enter_context(SourcePart(self.cluster, name, self._topic, self.refusals, source))
-                    for name, source in self.sources.items()
-                ]
-            )
+            # Fence all parts before any reads its position, so that none waits for another's transaction.
+            self._parts = [
+                stack.enter_context(SourcePart(self.cluster, name, self._topic, self.refusals, source))
+                for name, source in self.sources.items()
+            ]
+            self._copy(self._parts)
+
+    def _while_paused(self) -> None:
+        for part in self._parts:
+            part.suspend()
+        super()._while_paused()
 
     def _copy(self, parts: list[SourcePart]) -> None:
         clock = self._runtime.clock
@@ -80,4 +90,6 @@ class SourceConnector(Connector):
             if parts and not is_news:
                 if is_last_look:
                     return
-                self._sleep(max(LOOK_MS, 9 * (clock.monotonic_ms() - began_ms)))
+                has_own_schedule = getattr(self.subject, "has_own_schedule", False)
+                poll_ms = 0 if has_own_schedule else clock.monotonic_ms() - began_ms
+                self._sleep(max(LOOK_MS, 9 * poll_ms))

@@ -9,13 +9,13 @@ Invariant: the position is read after fencing, so a worker that was presumed dea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from streamlog.client.producing.failures import rejection_of
-from streamlog.connectors.running.positions import TOPIC, Position, Positions
+from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
-from streamlog.errors import StreamlogError
+from streamlog.errors import RecordTooLargeError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 
 if TYPE_CHECKING:
@@ -28,42 +28,79 @@ Source = Callable[[Any], Iterable[Batch]]
 
 PREFIX: Final = "connect-"
 """The prefix of transactional IDs. A new connector fences any earlier one with the same name."""
+REQUEST_BYTES_MIN: Final = 1 << 20
+REQUEST_BYTES_MAX: Final = 1 << 24
+"""The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
+
+
+@runtime_checkable
+class ReportsOversized(Protocol):
+    """A source that can locate its records in the input, and that skips oversized ones by default."""
+
+    def origin(self, record: Record) -> str:
+        """Return the location of a record of the current batch, such as a file name and line number."""
+
+    def report_skipped(self, origin: str, reason: str) -> None:
+        """Report that the record at `origin` is not copied."""
 
 
 class SourcePart:
     """Copy from one source into a topic, one batch at a time."""
 
     def __init__(self, cluster: Cluster, name: str, topic: str, refusals: Refusals, source: Source) -> None:
+        """Fence the previous producer. Call `start` before `write`."""
         self._cluster = cluster
+        self._name = name
         self._topic = topic
+        self._source = source
         self._names_topics = getattr(source, "names_topics", False)
         """Whether the source's records specify their own destination topics."""
+        self._reporter = source if isinstance(source, ReportsOversized) else None
         self._refusals = refusals
         self._positions = Positions(cluster, name, topic)
-        self._producer = cluster.producer(transactional_id=PREFIX + name)
-        try:
-            position = self._positions.read()
-            introduce = getattr(source, "introduce", None)
-            if callable(introduce):  # the source needs a unique name for its external state
-                introduce(name, cluster.topic(TOPIC).topic_id, topic)
-            self._batches = iter(source(position))
-        except BaseException:
-            self._producer.close()
-            raise
+        self._batches: Iterator[Batch] | None = None
+        self._originals: dict[int, Record] = {}
+        """The source's record for each transformed record of the current batch, by `id`."""
+        options: dict[str, Any] = {}
+        if self._reporter is not None:
+            allowed = int(cluster.topic(topic).config.get("max.message.bytes", 0))
+            options["max_request_size"] = min(max(allowed, REQUEST_BYTES_MIN), REQUEST_BYTES_MAX)
+        self._producer = cluster.producer(transactional_id=PREFIX + name, **options)
+
+    def start(self) -> None:
+        """Read the stored position and pass it to the source."""
+        wait_until_stable(self._cluster, self._name)
+        position = self._positions.read()
+        introduce = getattr(self._source, "introduce", None)
+        if callable(introduce):  # the source needs a unique name for its external state
+            introduce(self._name, self._cluster.topic(TOPIC).topic_id, self._topic)
+        self._batches = iter(self._source(position))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exception: Any) -> None:
-        close = getattr(self._batches, "close", None)
         try:
-            if close is not None:
-                close()
+            self._close_source()
         finally:
             self._producer.__exit__(*exception)
 
+    def suspend(self) -> None:
+        """Close the source if it sets `closes_when_paused`. The next `copy` starts it again."""
+        if getattr(self._source, "closes_when_paused", False):
+            self._close_source()
+
+    def _close_source(self) -> None:
+        close = getattr(self._batches, "close", None)
+        self._batches = None
+        if close is not None:
+            close()
+
     def copy(self) -> int | None:
         """Copy the next batch. Return its number of records, or `None` if the source is exhausted."""
+        if self._batches is None:
+            self.start()
+        assert self._batches is not None
         batch = next(self._batches, None)
         if batch is None:
             return None
@@ -73,41 +110,69 @@ class SourcePart:
     def write(self, records: list[Record], position: Position | None) -> None:
         """Write records and store the position in one transaction."""
         refused: list[Refusal] = []
-        made = records
         if not self._refusals.leaves_all:
-            made = [record for record, _ in self._refusals.changed(records, refused)]
+            pairs = list(self._refusals.changed(records, refused))
+            records = [record for record, _ in pairs]
+            self._originals = {id(record): original for record, original in pairs}
         self._refusals.check(refused, TRANSFORMATION)
         changes = self._positions.changes(position)
-        if not (made or refused or changes):
+        if not (records or refused or changes):
+            self._positions.stored(position)
             return
-        not_taken: list[Refusal] = []
+        rejected = [] if self._reporter is None else self._oversized(records)
+        records = _without(records, rejected)
         try:
-            self._commit(made, refused, not_taken, changes)
+            self._commit(records, refused, rejected, changes)
         except StreamlogError as error:
             if rejection_of(error) is None:
                 raise
-            not_taken = self._not_taken(made)
-            gone = {id(record) for record, _ in not_taken}
-            made = [record for record in made if id(record) not in gone]
-            self._commit(made, refused, not_taken, changes)
+            rejected += self._find_rejected(records)
+            self._commit(_without(records, rejected), refused, rejected, changes)
         self._positions.stored(position)
-        self._refusals.count += len(refused) + len(not_taken)
+        self._refusals.count += len(refused) + len(rejected)
+
+    def _oversized(self, records: list[Record]) -> list[Refusal]:
+        """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""
+        limit = self._producer.config.max_request_size
+        if max(map(len, filter(None, [record.value for record in records])), default=0) <= limit:
+            return []
+        return [
+            self._reject(record, RecordTooLargeError(f"a record of {size} bytes is too large"))
+            for record in records
+            if (size := len(record.value or b"")) > limit
+        ]
+
+    def _reject(self, record: Record, error: Exception) -> Refusal:
+        """Apply the error policy to a record that the topic rejects. Raise if it is not tolerated."""
+        if self._reporter is not None and isinstance(error, RecordTooLargeError):
+            origin = self._reporter.origin(self._originals.get(id(record), record))
+            reason = (
+                f"{len(record.value or b'')} bytes are too large for topic {self._topic!r}; its "
+                f"max.message.bytes sets the limit, up to {REQUEST_BYTES_MAX >> 20} MiB"
+            )
+            error = RecordTooLargeError(f"{origin}: {reason}", topic=self._topic)
+            if not self._refusals.has_policy:
+                self._reporter.report_skipped(origin, reason)
+                return record, error
+        self._refusals.check([(record, error)], PRODUCE)
+        return record, error
 
     def _commit(
         self,
         records: list[Record],
         refused: list[Refusal],
-        not_taken: list[Refusal],
+        rejected: list[Refusal],
         changes: dict[bytes, bytes | None],
     ) -> None:
         with self._producer.transaction():
             self._send(records)
             self._refusals.keep(self._producer, refused, TRANSFORMATION)
-            self._refusals.keep(self._producer, not_taken, PRODUCE)
+            if self._refusals.has_policy:  # otherwise the source has reported them
+                self._refusals.keep(self._producer, rejected, PRODUCE)
             if changes:
                 self._producer.send_many(TOPIC, list(changes.items()))
 
-    def _not_taken(self, records: list[Record]) -> list[Refusal]:
+    def _find_rejected(self, records: list[Record]) -> list[Refusal]:
         """Find the records that the topic rejects, by bisecting with transactions that are aborted."""
         transaction = self._producer.transaction()
         try:
@@ -121,11 +186,9 @@ class SourcePart:
             if why is None:
                 raise
         if len(records) == 1:
-            found: list[Refusal] = [(records[0], why)]
-            self._refusals.check(found, PRODUCE)
-            return found
+            return [self._reject(records[0], why)]
         half = len(records) // 2
-        return [*self._not_taken(records[:half]), *self._not_taken(records[half:])]
+        return [*self._find_rejected(records[:half]), *self._find_rejected(records[half:])]
 
     def _send(self, records: list[Record]) -> None:
         if not self._names_topics:
@@ -141,9 +204,8 @@ class SourcePart:
 
     def _send_to(self, topic: str, records: list[Record]) -> None:
         timestamps = [record.timestamp for record in records]
-        if any(record.partition >= 0 for record in records) or NO_TIMESTAMP in timestamps != [
-            NO_TIMESTAMP
-        ] * len(records):
+        missing = timestamps.count(NO_TIMESTAMP)
+        if 0 < missing < len(records) or [record for record in records if record.partition >= 0]:
             self._producer.send_many(topic, records)
             return
         self._producer.send_columns(
@@ -151,5 +213,10 @@ class SourcePart:
             [record.value for record in records],
             [record.key for record in records],
             headers=[record.headers for record in records],
-            timestamps=None if NO_TIMESTAMP in timestamps else timestamps,
+            timestamps=None if missing else timestamps,
         )
+
+
+def _without(records: list[Record], rejected: list[Refusal]) -> list[Record]:
+    ids = {id(record) for record, _ in rejected}
+    return [record for record in records if id(record) not in ids] if ids else records

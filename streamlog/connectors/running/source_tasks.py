@@ -73,6 +73,7 @@ class SharedSourceConnector(Connector):
         for name, position in changed.items():
             place = self._place(name)
             with SourcePart(self.cluster, place, self.topics[0], self.refusals, lambda _: ()) as part:
+                part.start()
                 part.write([], position)
 
     def _place(self, partition: str) -> str:

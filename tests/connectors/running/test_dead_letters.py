@@ -107,7 +107,7 @@ def test_a_record_that_is_deleted_meanwhile_is_no_other_one(cluster) -> None:
     connectors.dead_letters(cluster, "letters")(record, ValueError("odd"))
     [letter] = cluster.topic("letters")[0].read()
     assert (letter.value, dict(letter.headers)["__connect.errors.offset"]) == (None, b"0")
-    with pytest.raises(ConfigError, match="has lost its value"):
+    with pytest.raises(ConfigError, match=r"has lost its value: .* t-1@0, had already been deleted"):
         connectors.resend(cluster, "letters")
 
 
