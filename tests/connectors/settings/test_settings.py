@@ -196,7 +196,7 @@ def test_pk_mode_none_drops_the_record_key() -> None:
         ),
         (
             {**FILES, "value.converter": "io.confluent.connect.avro.AvroConverter"},
-            "allowed translated: stringconverter or",
+            "supported: stringconverter or",
         ),
         ({"connector.class": "FileStreamSink", "file": "x"}, "topics is missing"),
         ({**JDBC, "connection.url": "x", "insert.mode": "update"}, "supported: insert or upsert"),
