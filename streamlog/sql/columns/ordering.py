@@ -3,31 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import date
 from decimal import Decimal
+from operator import ne
+from types import NoneType
 from typing import Any
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.identity import are_several, kinds_of, written_out
+from streamlog.sql.functions.timestamps import to_timestamp
 
 
 def ordered(columns: Sequence[Sequence[Any]], how: Sequence[syntax.Order]) -> list[int]:
-    """Return the row indexes in sorted order."""
-    places = list(range(len(columns[0])))
-    for column, one in reversed(list(zip(columns, how, strict=True))):
-        there = [place for place in places if column[place] is not None]
-        nulls = [place for place in places if column[place] is None] if len(there) < len(places) else []
+    """Return the row indexes in sorted order. The sort is stable, and NaN is greater than every other value."""
+    rows = list(range(len(columns[0])))
+    for column, order in reversed(list(zip(columns, how, strict=True))):
+        kinds = set(map(type, column))
+        nulls, nans = [], []
+        if NoneType in kinds:
+            nulls = [row for row in rows if column[row] is None]
+            rows = [row for row in rows if column[row] is not None]
+        if float in kinds and any(map(ne, column, column)):
+            nans = [row for row in rows if column[row] != column[row]]
+            rows = [row for row in rows if column[row] == column[row]]
         try:
-            there.sort(key=column.__getitem__, reverse=one.is_descending)
+            rows = sorted(rows, key=column.__getitem__, reverse=order.is_descending)
         except TypeError:  # The column has mixed types.
-            there.sort(key=[_rank(value) for value in column].__getitem__, reverse=one.is_descending)
-        places = [*nulls, *there] if one.nulls_first else [*there, *nulls]
-    return places
+            rows = sorted(rows, key=list(map(_rank, column)).__getitem__, reverse=order.is_descending)
+        rows = nans + rows if order.is_descending else rows + nans
+        rows = nulls + rows if order.nulls_first else rows + nulls
+    return rows
 
 
 def _rank(value: Any) -> tuple[str, Any]:
     """Return a sort key for mixed types that orders by type and then by value, numbers before strings."""
     if isinstance(value, (int, float, Decimal)):
         return "number", value
+    if isinstance(value, date):
+        return "date", to_timestamp(value)
     return type(value).__name__, value if isinstance(value, str) else str(value)
 
 

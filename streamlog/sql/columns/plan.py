@@ -14,14 +14,24 @@ import msgspec
 
 from streamlog.client.rows import Row
 from streamlog.errors import SqlError
+from streamlog.errors.wording import plural
 from streamlog.sql import syntax
-from streamlog.sql.columns.compiler import Compiled, Compiler, Known, Scope
+from streamlog.sql.columns.compiler import Compiled, Known, Scope
+from streamlog.sql.columns.membership import InSet, SetCompiler
 from streamlog.sql.columns.topic_source import Block, exact_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate, numbers_only
 from streamlog.sql.functions.functions import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, columns_in, name_of, own_parts_of, parts_of, shape
+from streamlog.sql.parsing.rewriting import (
+    changed,
+    columns_in,
+    expand_fields,
+    name_of,
+    own_parts_of,
+    parts_of,
+    shape,
+)
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import Aggregate
 
@@ -31,6 +41,8 @@ if TYPE_CHECKING:
 WINDOW_COLUMNS: Final = ("windowstart", "windowend")
 """The columns that hold the bounds of a window, in milliseconds. The end is exclusive."""
 
+_PREDICATES: Final = (syntax.Between, syntax.In, syntax.Like, syntax.IsNull, syntax.IsDistinct, InSet)
+_BOOLEAN_OPERATORS: Final = ("AND", "OR", "=", "<>", "<", "<=", ">", ">=")
 
 Named = tuple["str | None", str]
 """The source of a column and the column's name within that source."""
@@ -83,20 +95,23 @@ class Expressions:
         self._loops: dict[Any, Callable[..., list[Any]]] = {}
         self._used: dict[int, tuple[syntax.Expression, list[str]]] = {}
         """A cache of the columns that each previously evaluated expression refers to."""
-        self._places = {name: f"c{number}" for number, name in enumerate(columns)}
-        self._by_place = {place: name for name, place in self._places.items()}
+        self._variables = {name: f"c{number}" for number, name in enumerate(columns)}
+        self._by_variable = {variable: name for name, variable in self._variables.items()}
 
     def scope(self, types: Mapping[str, tuple[SqlType, bool]] | None = None) -> Scope:
         """Return the scope for name resolution, using the actual `types` of a block if they are given."""
         known = [
-            (source, Known(shown, self._places[name], *(types or {}).get(name, (self._columns[name], True))))
+            (
+                source,
+                Known(shown, self._variables[name], *(types or {}).get(name, (self._columns[name], True))),
+            )
             for name, (source, shown) in self.named.items()
         ]
         return Scope(self._text, known, self._parameters)
 
     def check(self, expression: syntax.Expression) -> Compiled:
         """Type-check an expression against these columns, and raise `SqlError` if it is invalid."""
-        return Compiler(self.scope()).compile(expression)
+        return SetCompiler(self.scope()).compile(expression)
 
     def with_more(self, columns: Mapping[str, SqlType]) -> Expressions:
         """Return a new evaluator with additional columns."""
@@ -105,14 +120,14 @@ class Expressions:
 
     def constant(self, expression: syntax.Expression) -> Any:
         """Return the value of a literal or parameter, or None for any other expression."""
-        return Compiler(self.scope()).constant(expression)
+        return SetCompiler(self.scope()).constant(expression)
 
     def used(self, expressions: Sequence[syntax.Expression]) -> list[str]:
         """Return the names of the columns that the expressions refer to."""
         scope = self.scope()
         names: list[str] = []
         for expression in expressions:
-            names += [self._by_place[scope.find(column).source] for column in columns_in(expression)]
+            names += [self._by_variable[scope.find(column).source] for column in columns_in(expression)]
         return list(dict.fromkeys(names))
 
     def bind(self, parameters: Sequence[Any]) -> None:
@@ -145,14 +160,24 @@ class Expressions:
             return loop(*(block[name] for name in names)) if names else loop(range(count))
         except (TypeError, OverflowError, RecursionError) as error:
             at, width = expression.at, expression.width
-            raise error_at(self._text, at, width, f"this cannot be computed: {error}") from error
+            raise error_at(self._text, at, width, f"cannot evaluate this expression: {error}") from error
+
+    def mask(
+        self, condition: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
+    ) -> Sequence[bool | None]:
+        """Evaluate a condition for each row of a block. A value that is not a boolean counts as false."""
+        values = self.compute(condition, block, count)
+        is_boolean = isinstance(condition, _PREDICATES) or (
+            isinstance(condition, syntax.Binary) and condition.operator in _BOOLEAN_OPERATORS
+        )
+        return values if is_boolean else [value is True for value in values]
 
     def _loop(
         self, expression: syntax.Expression, names: Sequence[str], types: Mapping[str, tuple[SqlType, bool]]
     ) -> Callable[..., list[Any]]:
-        compiler = Compiler(self.scope(types))
-        made = compiler.compile(expression)
-        return compiler.loop([self._places[name] for name in names] or ["row"], made.source)
+        compiler = SetCompiler(self.scope(types))
+        compiled = compiler.compile(expression)
+        return compiler.loop([self._variables[name] for name in names] or ["row"], compiled.source)
 
 
 class Selected(msgspec.Struct):
@@ -186,7 +211,7 @@ class Plan:
         self.rows = Expressions(text, table.columns, parameters, source, table.named)
         self._check_functions()
         self.selected = self._selected(query, table)
-        self.names = _different([column.name for column in self.selected])
+        self.names = _unique_names([column.name for column in self.selected])
         aliases = {
             name.upper(): column.expression for name, column in zip(self.names, self.selected, strict=True)
         }
@@ -197,7 +222,10 @@ class Plan:
             if isinstance(expression, syntax.Literal) and type(expression.value) is int:
                 if not 0 < expression.value <= len(self.selected):
                     raise error_at(
-                        text, expression.at, expression.width, f"the result has {len(self.selected)} columns"
+                        text,
+                        expression.at,
+                        expression.width,
+                        f"position {expression.value} is not among the {plural(len(self.selected), 'result column')}",
                     )
                 return self.selected[expression.value - 1].expression
             if isinstance(expression, syntax.Name) and expression.name.upper() not in known:
@@ -234,10 +262,10 @@ class Plan:
         self.results = self.rows
         for one in (query.where, *self.groups):
             if one is not None:
-                self._refuse_aggregates(one)
+                self._reject_aggregates(one)
                 self.rows.check(one)
         if query.where is not None and self.rows.check(query.where).type.name not in ("BOOLEAN", "ANY"):
-            raise error_at(text, query.where.at, query.where.width, "WHERE takes a condition")
+            raise error_at(text, query.where.at, query.where.width, "WHERE requires a boolean condition")
         if self.is_grouped:
             self._fold()
         else:
@@ -245,7 +273,10 @@ class Plan:
                 self.rows.check(one)
             if self.having is not None:
                 raise error_at(
-                    text, self.having.at, self.having.width, "HAVING stands behind GROUP BY; use WHERE"
+                    text,
+                    self.having.at,
+                    self.having.width,
+                    "HAVING requires GROUP BY or an aggregate; use WHERE",
                 )
 
     def _check_functions(self) -> None:
@@ -260,6 +291,12 @@ class Plan:
             expression = one.expression
             if isinstance(expression, syntax.Star):
                 found += self._all(expression, table)
+                continue
+            if isinstance(expression, syntax.Field) and expression.name == "*":
+                names = [name for name, _ in self.rows.check(expression.operand).type.fields]
+                found += [
+                    Selected(field.name, field) for field in expand_fields(self.text, expression, names)
+                ]
                 continue
             name = one.alias or name_of(expression, number)
             is_window = query.window is not None and name.lower() in WINDOW_COLUMNS
@@ -277,7 +314,7 @@ class Plan:
                 of = None if table.named is None else source
                 found.append(Selected(name, syntax.Name(name, of, at=star.at, width=star.width)))
         if not found:
-            raise error_at(self.text, star.at, star.width, f"there is no source {star.source!r}")
+            raise error_at(self.text, star.at, star.width, f"unknown source {star.source!r}")
         return found
 
     # -- grouping ----------------------------------------------------------------------------------------
@@ -285,25 +322,27 @@ class Plan:
     def _fold(self) -> None:
         """Rewrite SELECT, HAVING and ORDER BY in terms of the grouping keys and aggregates."""
         types: dict[str, SqlType] = {}
-        places: dict[Any, str] = {}
+        computed: dict[Any, str] = {}
         for name in WINDOW_COLUMNS if self.query.window is not None else ():
-            places[shape(syntax.Name(name))], types[name] = name, BIGINT
+            computed[shape(syntax.Name(name))], types[name] = name, BIGINT
         for number, one in enumerate(self.groups):
-            places.setdefault(shape(one), f"group {number}")
+            computed.setdefault(shape(one), f"group {number}")
             types[f"group {number}"] = self.rows.check(one).type
 
         def change(node: syntax.Node) -> syntax.Node | None:
             known = shape(node)
-            if _is_aggregate(node) and known not in places:
-                places[known] = name = f"aggregate {len(self.folds)}"
+            if _is_aggregate(node) and known not in computed:
+                computed[known] = name = f"aggregate {len(self.folds)}"
                 self.folds.append(self._folded(node))
                 types[name] = self.folds[-1].type
-            if known in places:
-                return syntax.Name(places[known], at=node.at, width=node.width)
+            if known in computed:
+                return syntax.Name(computed[known], at=node.at, width=node.width)
             if isinstance(node, syntax.Name):
                 column = self.rows.scope().find(node).name
-                told = f"{column} has many values in a group: add it to GROUP BY, or write LATEST_BY_OFFSET({column})"
-                raise error_at(self.text, node.at, node.width, told)
+                message = (
+                    f"{column} must appear in GROUP BY or in an aggregate, such as LATEST_BY_OFFSET({column})"
+                )
+                raise error_at(self.text, node.at, node.width, message)
             return None
 
         for column in self.selected:
@@ -324,43 +363,46 @@ class Plan:
         if node.name == "COUNT" and (not given or isinstance(given[0], syntax.Star)):
             return Folded(COUNT_ROWS, COUNT_ROWS.make(None), (), self._type(COUNT_ROWS, []))
         columns, constants = given[: about.columns], given[about.columns :]
-        if mistake := about.mistake(node.name, len(given)):
-            raise error_at(self.text, node.at, node.width, mistake)
+        if message := about.mistake(node.name, len(given)):
+            raise error_at(self.text, node.at, node.width, message)
         values = []
         for one in constants:
             value = self.rows.constant(one)
             if not about.constant(value):
-                raise error_at(self.text, one.at, one.width, f"{node.name} takes {about.example}, here")
+                raise error_at(
+                    self.text, one.at, one.width, f"this argument of {node.name} must be {about.example}"
+                )
             values.append(value)
         types = []
         for one in columns:
-            self._refuse_aggregates(one)
+            self._reject_aggregates(one)
             types.append(self.rows.check(one).sure_type)
             if about.takes_numbers and not types[-1].is_number and types[-1] not in (UNKNOWN, BOOLEAN):
-                told = f"{node.name} takes numbers, not {types[-1]}"
-                told += "; CAST(... AS DOUBLE) makes them of texts" if types[-1] == STRING else ""
-                raise error_at(self.text, one.at, one.width, told)
+                message = f"{node.name} takes numbers, not {types[-1]}"
+                message += "; convert strings with CAST(... AS DOUBLE)" if types[-1] == STRING else ""
+                raise error_at(self.text, one.at, one.width, message)
+        about = about.for_call(types, values)
         if node.name == "COUNT_IF" and types[0] not in (BOOLEAN, UNKNOWN):
-            told = f"COUNT_IF takes a condition, such as ms > 100, not {types[0]}"
-            raise error_at(self.text, columns[0].at, columns[0].width, told)
-        looks = about.compares or (about.columns == 2 and not about.takes_numbers)
-        if looks and types[-1].name in ("MAP", "STRUCT"):
-            told = f"{node.name} looks for the smallest or largest, and a {types[-1].name} is neither: name a field of it"
-            raise error_at(self.text, columns[-1].at, columns[-1].width, told)
-        made = self._type(about, [*types, *[UNKNOWN] * len(values)])
+            message = f"COUNT_IF takes a condition, such as ms > 100, not {types[0]}"
+            raise error_at(self.text, columns[0].at, columns[0].width, message)
+        compares = about.compares or (about.columns == 2 and not about.takes_numbers)
+        if compares and types[-1].name in ("MAP", "STRUCT"):
+            message = f"{node.name} looks for the smallest or largest, and a {types[-1].name} is neither: name a field of it"
+            raise error_at(self.text, columns[-1].at, columns[-1].width, message)
+        result = self._type(about, [*types, *[UNKNOWN] * len(values)])
         takes_numbers = about.takes_numbers or (about.compares and types[0].is_number)
         return Folded(
-            about, about.make(col, *values), columns, made, tuple(values), takes_numbers, tuple(types)
+            about, about.make(col, *values), columns, result, tuple(values), takes_numbers, tuple(types)
         )
 
     def _type(self, about: SqlAggregate, types: list[SqlType]) -> SqlType:
         return about.returns if isinstance(about.returns, SqlType) else about.returns(types)
 
-    def _refuse_aggregates(self, expression: syntax.Expression) -> None:
+    def _reject_aggregates(self, expression: syntax.Expression) -> None:
         for part in parts_of(expression):
             if _is_aggregate(part):
-                told = f"{part.name} is an aggregate: it can stand behind SELECT, HAVING and ORDER BY"
-                raise error_at(self.text, part.at, part.width, told)
+                message = f"{part.name} is an aggregate, which is allowed only in SELECT, HAVING and ORDER BY"
+                raise error_at(self.text, part.at, part.width, message)
 
     @property
     def inputs(self) -> list[syntax.Expression]:
@@ -382,8 +424,8 @@ def follow(
     """
     plan = Plan(text, query, table, parameters)
     if query.partition_by:
-        told = "EMIT CHANGES gives rows as they come; CREATE STREAM ... AS SELECT, and follow that stream"
-        raise error_at(text, query.partition_by[0].at, query.partition_by[0].width, told)
+        message = "PARTITION BY is not supported in a push query; use it in CREATE STREAM ... AS SELECT"
+        raise error_at(text, query.partition_by[0].at, query.partition_by[0].width, message)
 
     def rows() -> Generator[Row, None, None]:
         for count, block in chosen_rows(plan, table, plan.rows.used(plan.inputs), follows=True):
@@ -398,14 +440,27 @@ def chosen_rows(
     plan: Plan, table: Table, names: Sequence[str], follows: bool = False
 ) -> Iterator[tuple[int, Block]]:
     """Yield blocks of the named columns, keeping only the rows that satisfy WHERE."""
-    where = plan.query.where
-    for count, block in table.blocks(names, follows):
-        if where is not None:
-            mask = [one is True for one in plan.rows.compute(where, block, count)]
-            count = sum(mask)
-            block = {name: list(compress(column, mask)) for name, column in block.items()}
-        if count:
+    return filtered(table, names, plan.rows, plan.query.where, follows)
+
+
+def filtered(
+    table: Table,
+    names: Sequence[str],
+    rows: Expressions,
+    condition: syntax.Expression | None,
+    follows: bool = False,
+) -> Iterator[tuple[int, Block]]:
+    """Yield blocks of the named columns, keeping only the rows for which `condition` is true."""
+    if condition is None:
+        yield from (pair for pair in table.blocks(names, follows) if pair[0])
+        return
+    for count, block in table.blocks(list(dict.fromkeys([*rows.used([condition]), *names])), follows):
+        mask = rows.mask(condition, block, count)
+        kept = mask.count(True)
+        if kept and kept == count:
             yield count, block
+        elif kept:
+            yield kept, {name: list(compress(block[name], mask)) for name in names}
 
 
 def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequence[Any]:
@@ -418,15 +473,17 @@ def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Seque
     return [None if None in row else row for row in zip(*given, strict=True)]
 
 
-def _different(names: list[str]) -> list[str]:
+def _unique_names(names: list[str]) -> list[str]:
     """Make names unique by appending a numeric suffix to duplicates."""
     found: list[str] = []
+    taken: set[str] = set()
     for name in names:
         number, unique = 1, name
-        while unique.upper() in [one.upper() for one in found]:
+        while unique.upper() in taken:
             number += 1
             unique = f"{name}_{number}"
         found.append(unique)
+        taken.add(unique.upper())
     return found
 
 

@@ -189,7 +189,7 @@ def test_star_has_the_columns_of_all(cluster):
         (f"SELECT {'1' * 5_000}", "a number of 5,000 characters"),
         (
             "SELECT PERCENTILE(cents, 95) FROM orders",
-            "PERCENTILE takes a part from 0 to 1, such as 0.95, here",
+            "this argument of PERCENTILE must be",
         ),
         (
             "SELECT id FROM orders WHERE NOW() > 'yesterday'",
