@@ -130,6 +130,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # A shell's background job ignores SIGINT. Subprocesses would inherit that and never stop when
         # interrupted.
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    os.environ["no_proxy"] = f"127.0.0.1,localhost,{os.environ.get('no_proxy', '')}"  # for the tests' servers
     if not sys.dont_write_bytecode or "PYTHONPYCACHEPREFIX" in os.environ:
         return
     cache = tempfile.TemporaryDirectory(prefix="streamlog-tests-bytecode-", ignore_cleanup_errors=True)

@@ -1,4 +1,4 @@
-"""An HTTP server of the tests' own, on a free port of 127.0.0.1, which notes what it is asked."""
+"""An HTTP server for tests, which listens on a free loopback port and records its requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 @dataclass
 class Request:
-    """What somebody asked. The body is unpacked."""
+    """A received request. The body is decompressed."""
 
     method: str
     target: str
@@ -21,11 +21,12 @@ class Request:
     body: bytes
 
 
-Answer = tuple[int, dict[str, str], bytes]
+Answer = tuple[int, dict[str, str | list[str]], bytes | Iterator[bytes]]
+"""A status, headers and a body. A list repeats a header, and an iterator streams the body."""
 
 
 class Server:
-    """`requests` are all there were. `answer` makes the answer to one; it may be replaced at any time."""
+    """A running server. `answer` creates the response to a request, and may be replaced at any time."""
 
     def __init__(self, url: str, answer: Callable[[Request], Answer]) -> None:
         self.url = url
@@ -47,6 +48,7 @@ def serving(
 ) -> Iterator[Server]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def handle_one_request(self) -> None:
             try:
@@ -61,14 +63,18 @@ def serving(
             headers = {name.lower(): value for name, value in self.headers.items()}
             request = Request(self.command, self.path, headers, body)
             server.requests.append(request)
-            status, told, content = server.answer(request)
-            self.send_response(status)
-            for name, value in {"content-length": str(len(content)), **told}.items():
-                self.send_header(name, value)
+            status, sent, content = server.answer(request)
+            self.send_response_only(status)
+            length = {"content-length": str(len(content))} if isinstance(content, bytes) else {}
+            for name, values in {**length, **sent}.items():
+                for value in [values] if isinstance(values, str) else values:
+                    self.send_header(name, value)
             self.end_headers()
-            self.wfile.write(content)
+            for chunk in [content] if isinstance(content, bytes) else content:
+                self.wfile.write(chunk)
+            self.close_connection = not length
 
-        do_GET = do_POST = do_PUT = do_any
+        do_GET = do_POST = do_PUT = do_CONNECT = do_any
 
         def log_message(self, *_: object) -> None:
             pass

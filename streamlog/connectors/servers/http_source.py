@@ -4,22 +4,24 @@
       key b"8"   value b'{"id": 8, ...}'      the original bytes
       key b"7"   ...
 
-      position {"seen": [digests of ids], "etag": "...", "modified": "..."}, or {"cursor": {"after": 8}}
+      position {"seen": [digests], "etag": "...", "modified": "...", "fetched_ms": ...}, or {"cursor": {...}}
 
 Each poll starts at the URL and fetches all pages. With a cursor, it starts where the previous poll ended. The
-position is stored with the records, so everything that was read is written once. An ETag is stored only after
-all pages of its response have been read.
+position is stored with the records, so everything that was read is written once.
+
+An ETag describes one page and says nothing about later ones. Requests are therefore conditional only if the
+previous poll found a single page. Unchanged pages of a longer list are recognized by their digests.
 
 Sources: RFC 9110 (conditional requests); RFC 8288 (Link: <...>; rel="next").
-Not implemented: pagination by page number; responses that are not JSON.
+Not implemented: pagination by page number; responses that are neither JSON nor JSON Lines.
 """
 
 from __future__ import annotations
 
-import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
-from hashlib import blake2b
+from json import detect_encoding
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -27,20 +29,27 @@ import msgspec
 
 from streamlog.config.durations import duration_ms
 from streamlog.connectors.running.source_connector import Batch
-from streamlog.connectors.servers.http_client import Answer, AwayError, HttpClient
+from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
+from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
+from streamlog.connectors.servers.json_paths import elements_of, json_at, scalar, summary
+from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.clock import SystemClock
 
-SEEN_MAX: Final = 1_000
-"""The number of IDs remembered for deduplication, or the number in one poll if that is larger."""
-REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
-REDIRECTS_MAX: Final = 5
+EMPTY_PAGES_MAX: Final = 100
+"""The number of consecutive empty pages that ends a poll. Some servers link to a next page forever."""
+EMPTY_CURSOR_PAGES_MAX: Final = 10
+"""The same limit for a cursor. It is lower because the next poll continues from the last of these pages."""
+REFETCH_MS: Final = 3_600_000
+"""The longest time for which a 304 is trusted. A full page does not change when a second page appears."""
+NO_CONTENT: Final = frozenset({204, 205})
+JSON_LINES: Final = frozenset({"application/x-ndjson", "application/ndjson", "application/jsonl"})
+VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
+"""The request header for each validator in the position."""
 
-Place = dict[str, Any]
 _raw = msgspec.json.Decoder(msgspec.Raw).decode
-_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 def http(
@@ -79,7 +88,7 @@ def http(
         ConfigError: An option is invalid, both `cursor` and `next_page` are given, or urllib3 is missing.
     """
     if cursor is not None and next_page is not None:
-        raise ConfigError("a server has pages or a cursor: leave out next_page or cursor", option="cursor")
+        raise ConfigError("cursor and next_page cannot be combined", option="cursor")
     client = HttpClient(
         url,
         {"accept": "application/json", **(headers or {})},
@@ -93,6 +102,8 @@ def http(
 
 class HttpSource:
     """A source that polls an HTTP endpoint."""
+
+    has_own_schedule = True
 
     def __init__(
         self,
@@ -110,163 +121,185 @@ class HttpSource:
         self._next_page = next_page
         self._cursor = cursor
         self._clock = SystemClock()
+        self._warnings: set[str] = set()
 
-    def __call__(self, position: Place | None) -> Iterator[Batch]:
+    def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        place = dict(position or {})
+        state = dict(position or {})
+        seen = SeenItems(state)
+        poll = self._poll_by_cursor if self._cursor else self._poll_by_links
         try:
             while True:
                 due_ms = self._clock.monotonic_ms() + self._every_ms
-                for batch in self._round(place):
-                    place = batch[1]
-                    yield batch
-                yield [], place
+                for records in poll(state, seen):
+                    if records:  # an empty batch would mean that the poll has ended
+                        yield records, {**state, **seen.fields()}
+                position = {**state, **seen.fields()}
+                yield [], position
                 while self._clock.monotonic_ms() < due_ms:
-                    yield [], place
+                    yield [], position
         finally:
             self._client.close()
 
-    def _round(self, place: Place) -> Iterator[tuple[list[Record], Place]]:
-        """Poll once and yield the new records page by page."""
-        seen = dict.fromkeys(place.get("seen", ()))
-        found = 0
-        first: Answer | None = None
-        asked = set()
-        target: str | None = self._begin(place)
-        while target is not None and target not in asked:
-            asked.add(target)
-            target, answer = self._ask(target, {} if first or self._cursor else _conditions(place))
-            if answer.status == 304:
+    def _warn(self, message: str) -> None:
+        if message not in self._warnings:
+            self._warnings.add(message)
+            Logger("streamlog.connectors").log(WARNING, "%s: %s", self._client.origin, message)
+
+    # -- pages that link to the next -------------------------------------------------------------------------
+
+    def _poll_by_links(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
+        """Yield the new records of each page, keeping `state` and `seen` up to date."""
+        previous = {name: state[name] for name in VALIDATORS if name in state}
+        is_trusted = 0 <= self._clock.wall_ms() - state.get("fetched_ms", -REFETCH_MS) < REFETCH_MS
+        conditions = {VALIDATORS[name]: value for name, value in previous.items() if is_trusted}
+        response = self._get(self._client.target, conditions)
+        if response.status == 304:
+            if next_link(response.headers) is None:
                 return
-            first = first or answer
-            content = _json(self._client, answer)
-            items = self._listed(content)
-            records = self._new(items, seen)
-            found += len(items)
-            if self._cursor:
-                place = self._advanced(place, content)
-                target = self._begin(place) if items else None
-            else:
-                target = self._next(target, answer, content) if items else None
-            if records and self._ids:
-                place = {**place, "seen": list(seen)[-max(SEEN_MAX, found) :]}
-            if records:
-                yield records, place
-        if first is not None and not self._cursor:
-            told = {"etag": first.headers.get("etag"), "modified": first.headers.get("last-modified")}
-            known = {name: value for name, value in place.items() if name not in told}
-            yield [], {**known, **{name: value for name, value in told.items() if value}}
+            response = self._get(self._client.target, {})
+        validators = _validators(response)
+        # Earlier releases stored the first page's validators, but neither `fetched_ms` nor digests of pages.
+        is_written = bool(previous) and "fetched_ms" not in state and previous == validators
+        requested = {self._client.target}
+        empty_pages = 0
+        while True:
+            items, content = self._items_in(response)
+            if not self._ids and _validators(response):
+                is_written = not seen.add(digest(response.target.encode() + response.body)) or is_written
+            yield [] if is_written and not self._ids else self._records(items, seen)
+            is_written = False
+            empty_pages = 0 if items else empty_pages + 1
+            target = self._next_target(response, content)
+            if target is None or target in requested:
+                break
+            if empty_pages >= EMPTY_PAGES_MAX:
+                self._warn(f"stopped paging after {EMPTY_PAGES_MAX} consecutive empty pages")
+                break
+            requested.add(target)
+            response = self._get(target, {})
+        seen.prune(keep_unlisted=bool(self._ids))
+        for name in (*VALIDATORS, "fetched_ms"):
+            state.pop(name, None)
+        if len(requested) == 1 and validators and _is_reliable(response):
+            state.update(validators, fetched_ms=self._clock.wall_ms())
 
-    # -- requests --------------------------------------------------------------------------------------------
+    def _next_target(self, response: Response, content: msgspec.Raw | None) -> str | None:
+        """Return the target of the next page, or `None` if there is none."""
+        link = None
+        if self._next_page is None:
+            link = next_link(response.headers)
+        elif content is not None:
+            link = scalar(json_at(content, self._next_page))
+        return None if link in (None, "", "false") else self._client.resolve(str(link), response.target)
 
-    def _begin(self, place: Place) -> str:
+    # -- pages with a cursor ---------------------------------------------------------------------------------
+
+    def _poll_by_cursor(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
+        """Yield the new records of each page after the cursor, keeping `state` and `seen` up to date."""
+        requested: set[str] = set()
+        empty_pages = 0
+        while (
+            target := self._cursor_target(state)
+        ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
+            requested.add(target)
+            items, content = self._items_in(self._get(target, {}))
+            if content is None:
+                return
+            empty_pages = 0 if items else empty_pages + 1
+            values = {name: scalar(json_at(content, path)) for name, path in self._cursor.items()}
+            found = {name: value for name, value in values.items() if value not in (None, "")}
+            if found:
+                state["cursor"] = {**state.get("cursor", {}), **found}
+            elif items and "cursor" not in state:
+                paths = ", ".join(map(repr, self._cursor.values()))
+                self._warn(f"the cursor cannot advance, because {summary(content)} has no value at {paths}")
+            # The last page often has no new cursor, so the next poll fetches its items again.
+            records = self._records(items if self._ids else _unseen(items, seen, target), seen)
+            seen.prune(keep_unlisted=bool(self._ids))
+            yield records
+
+    def _cursor_target(self, state: Mapping[str, Any]) -> str:
         """Return the configured request target with the stored cursor, if any, applied."""
         path, _, query = self._client.target.partition("?")
-        values = place.get("cursor", {})
-        parameters = [part for part in query.split("&") if part and part.partition("=")[0] not in values]
+        values = state.get("cursor", {})
+        replaced = {*values, *map(quote, values)}
+        parameters = [part for part in query.split("&") if part and part.partition("=")[0] not in replaced]
         parameters += [f"{quote(name)}={quote(str(value), safe='')}" for name, value in values.items()]
         return path + ("?" if parameters else "") + "&".join(parameters)
 
-    def _ask(self, target: str, conditions: Mapping[str, str]) -> tuple[str, Answer]:
-        """Send a GET request, follow redirects, and return the final target and the response."""
-        for _ in range(REDIRECTS_MAX):
-            answer = self._client.request("GET", target, headers=conditions)
-            if answer.status not in REDIRECTS or "location" not in answer.headers:
-                break
-            target = self._client.within(answer.headers["location"], target)
-        if answer.status not in (200, 304):
-            raise self._client.failure(answer)
-        return target, answer
+    # -- responses and their items ---------------------------------------------------------------------------
 
-    def _next(self, target: str, answer: Answer, content: msgspec.Raw) -> str | None:
-        """Return the target of the next page, or `None` if there is none."""
-        if self._next_page is None:
-            found = re.search(r'<([^>]*)>\s*;[^,]*\brel="?next\b', answer.headers.get("link", ""))
-            link = found and found[1]
-        else:
-            link = _value(_at(content, self._next_page))
-        return self._client.within(str(link), target) if link else None
+    def _get(self, target: str, conditions: Mapping[str, str]) -> Response:
+        response = self._client.request("GET", target, headers=conditions)
+        if response.status in (200, 203, *NO_CONTENT) or (response.status == 304 and conditions):
+            return response
+        if response.status == 202:
+            raise AwayError(f"{self._client.origin} responded with 202: the result is not ready yet")
+        raise self._client.failure(response)
 
-    def _advanced(self, place: Place, content: msgspec.Raw) -> Place:
-        """Return the position with the response's cursor values. Missing values are left unchanged."""
-        told = {name: _value(_at(content, path)) for name, path in self._cursor.items()}
-        return {
-            **place,
-            "cursor": {**place.get("cursor", {}), **{name: value for name, value in told.items() if value}},
-        }
-
-    # -- items -----------------------------------------------------------------------------------------------
-
-    def _listed(self, content: msgspec.Raw) -> list[msgspec.Raw]:
-        found: msgspec.Raw | None = content
-        if self._items is not None:
-            found = _at(content, self._items)
-            if found is None:
-                raise AwayError(f"{self._client.origin}: there is no {self._items!r} in {_told(content)}")
-        assert found is not None
+    def _items_in(self, response: Response) -> tuple[list[msgspec.Raw], msgspec.Raw | None]:
+        """Return a response's items and its whole JSON content, which is `None` if it has no body."""
+        if response.status in NO_CONTENT:
+            return [], None
+        try:
+            content = _raw(_json_body(response))
+        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            start = response.body[:60].decode("utf-8", "replace")
+            raise AwayError(f"{self._client.origin} responded with invalid JSON: {start!r}") from None
+        found = content if self._items is None else json_at(content, self._items)
+        if found is None:
+            raise AwayError(f"{self._client.origin}: there is no {self._items!r} in {summary(content)}")
         text = bytes(found)
-        if text == b"null":
-            return []
-        return _list(text) if text.startswith(b"[") else [found]
+        return [] if text == b"null" else elements_of(text) if text.startswith(b"[") else [found], content
 
-    def _new(self, items: list[msgspec.Raw], seen: dict[str, None]) -> list[Record]:
-        """Return records for the items that are not in `seen`, and add those items to it."""
+    def _records(self, items: list[msgspec.Raw], seen: SeenItems) -> list[Record]:
+        """Return records for the items. With `id`, skip those in `seen` and add the others to it."""
+        if not self._ids:
+            return [Record(value=bytes(item)) for item in items]
         records = []
         for item in items:
-            key = None
-            if self._ids:
-                values = [_at(item, path) for path in self._ids]
-                if _value(values[0]) is None:
-                    raise ConnectorError(
-                        f"there is no {self._ids[0]!r} in {_told(item)}, by which it is known"
-                    )
-                identity = b"\n".join(b"" if value is None else bytes(value) for value in values)
-                name = blake2b(identity, digest_size=8).hexdigest()
-                is_known = name in seen
-                seen.pop(name, None)
-                seen[name] = None  # move to the end, because the most recent IDs are kept
-                if is_known:
-                    continue
-                key = str(_value(values[0])).encode()
-            records.append(Record(key=key, value=bytes(item)))
+            values = [json_at(item, path) for path in self._ids]
+            key = scalar(values[0])
+            if key is None:
+                raise ConnectorError(f"an item has no ID: there is no {self._ids[0]!r} in {summary(item)}")
+            if seen.add(digest(b"\n".join(b"" if value is None else bytes(value) for value in values))):
+                records.append(Record(key=str(key).encode(), value=bytes(item)))
         return records
 
 
-def _conditions(place: Place) -> dict[str, str]:
-    """Return the conditional request headers that avoid downloading an unchanged response."""
-    known = {"if-none-match": place.get("etag"), "if-modified-since": place.get("modified")}
-    return {name: value for name, value in known.items() if value is not None}
+def _unseen(items: list[msgspec.Raw], seen: SeenItems, target: str) -> list[msgspec.Raw]:
+    """Return the items that the page at `target` has not listed before. Equal items count separately."""
+    counts: Counter[bytes] = Counter()
+    unseen = []
+    for item in items:
+        counts[bytes(item)] += 1
+        if seen.add(digest(b"%b %d %b" % (target.encode(), counts[bytes(item)], bytes(item)))):
+            unseen.append(item)
+    return unseen
 
 
-def _json(client: HttpClient, answer: Answer) -> msgspec.Raw:
+def _validators(response: Response) -> dict[str, str]:
+    found = {"etag": response.headers.get("etag"), "modified": response.headers.get("last-modified")}
+    return {name: value for name, value in found.items() if value}
+
+
+def _is_reliable(response: Response) -> bool:
+    """Return whether the validators will reveal every change. Last-Modified misses those in the same second."""
+    modified_ms, sent_ms = (date_ms(response.headers.get(name, "")) for name in ("last-modified", "date"))
+    return "etag" in response.headers or modified_ms is None or sent_ms is None or modified_ms < sent_ms
+
+
+def _json_body(response: Response) -> bytes:
+    """Return the body as one UTF-8 JSON document. The lines of JSON Lines become an array."""
     try:
-        return _raw(answer.body)
-    except (msgspec.DecodeError, RecursionError):
-        begins = answer.body[:60].decode("utf-8", "replace")
-        raise AwayError(f"{client.origin} answers no JSON, but {begins!r}") from None
-
-
-def _at(content: msgspec.Raw, path: str) -> msgspec.Raw | None:
-    """Return the JSON at a path such as `data.events` or `-1.id`, or `None` if it does not exist."""
-    for step in path.split("."):
+        text = response.body.decode(detect_encoding(response.body))
+    except UnicodeDecodeError:  # valid UTF-8 takes precedence, because servers often declare a wrong default
+        charset = parameter(response.headers.get("content-type", ""), "charset") or "utf-8"
         try:
-            content = _list(content)[int(step)] if bytes(content)[:1] == b"[" else _object(content)[step]
-        except (msgspec.DecodeError, LookupError, ValueError):
-            return None
-    return content
-
-
-def _value(content: msgspec.Raw | None) -> Any:
-    """Decode a string, integer or null. Return any other value as its JSON text."""
-    if content is None:
-        return None
-    found = msgspec.json.decode(content)
-    return bytes(content).decode() if isinstance(found, (dict, list, bool, float)) else found
-
-
-def _told(content: msgspec.Raw) -> str:
-    """Summarize JSON content for an error message."""
-    try:
-        return f"an object with {', '.join(map(repr, _object(content)))[:200] or 'nothing'}"
-    except msgspec.DecodeError:
-        return f"{bytes(content)[:60].decode('utf-8', 'replace')!r}"
+            text = response.body.decode(charset)
+        except LookupError:
+            raise UnicodeError(charset) from None
+    if media_type(response.headers) in JSON_LINES:
+        text = "[" + ",".join(line for line in text.split("\n") if line.strip()) + "]"
+    return text.encode()

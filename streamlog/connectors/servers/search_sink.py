@@ -5,9 +5,10 @@
     value b"GET / 200", no key  -->  {"create":{"_index":"lines","_id":"lines-0-TOPIC-17"}}
                                      {"@timestamp":"...","message":"GET / 200","log.file.path":"logs/app.log"}
 
-JSON objects are validated and passed through without being decoded into Python objects. Any other value
-becomes the `message` field of a document, and the record's headers become additional fields. The field names
-match Filebeat's, so existing Kibana and OpenSearch Dashboards setups work.
+JSON objects are validated and passed through without being decoded into Python objects, except that the cells
+of CSV rows are converted to their column types. Any other value becomes the `message` field of a document,
+and the record's headers become additional fields. The field names match Filebeat's, so existing Kibana and
+OpenSearch Dashboards setups work.
 
 Invariants:
  1. Writes are idempotent. For records with a key the last one wins, so no document version is needed
@@ -22,26 +23,45 @@ Source: the `_bulk` API of OpenSearch 3 and Elasticsearch 8, which returns resul
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime, timezone
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.servers.http_client import AwayError, HttpClient
 from streamlog.errors import ConnectorError
+from streamlog.files.column_types import types_of
 from streamlog.record import Headers, Record
+from streamlog.runtime import WARNING, Logger
 
 BODY_BYTES_MAX: Final = 5_000_000
 """The request size limit. Servers accept 100 MB, but some hosted services accept only 10 MB."""
 ID_BYTES_MAX: Final = 512
-ANSWERED: Final = "filter_path=errors,error.reason,items.*.status,items.*.error.*"
-HELD: Final = frozenset({"cluster_block_exception", "index_closed_exception"})
-"""Errors from an index that temporarily rejects writes, for example when it is read-only or the disk is full.
-"""
+RESPONSE_FILTER: Final = "filter_path=errors,error.reason,items.*.status,items.*.error.*"
+DOCUMENT_ERRORS: Final = frozenset(
+    {
+        *("document_parsing_exception", "mapper_parsing_exception", "strict_dynamic_mapping_exception"),
+        *("json_parse_exception", "not_x_content_exception", "x_content_parse_exception", "parse_exception"),
+        *("mapper_exception", "number_format_exception", "illegal_argument_exception"),
+        *("script_exception", "timestamp_error"),
+    }
+)
+"""The error types that a document can cause. Any other error is the fault of the index or the server."""
+SETUP_ERROR: Final = re.compile(
+    r"pipeline with id \[|no write index is defined|only write ops with an op_type|failed to parse mapping"
+    r"|alias \[[^]]*\] has more than one|compile error|there are no ingest nodes|routing is required"
+    r"|(index )?template \[",
+    re.IGNORECASE,
+)
+"""Matches the start of reasons that have one of those types, but apply to every document."""
+TRANSIENT_ERRORS: Final = frozenset({"cluster_block_exception", "index_closed_exception"})
+"""Errors from an index that temporarily rejects writes, for example because the disk is full."""
+SHARD_LIMIT: Final = re.compile(r"(Validation Failed: \d+: )?this action would add \[\d+\]")
 NDJSON: Final = {"content-type": "application/x-ndjson"}
-NAMED_WRONGLY: Final = "invalid_index_name_exception"
 FILE: Final = {"file": "log.file.path"}
 """Maps the header set by the `files` source to Filebeat's field name."""
 
@@ -71,18 +91,20 @@ class _Item(msgspec.Struct):
     error: _Error | None = None
 
 
-class _Answer(msgspec.Struct):
+class _Response(msgspec.Struct):
     items: list[dict[str, _Item]]
 
 
-_checked = msgspec.json.Decoder(_Document).decode
-_answered = msgspec.json.Decoder(_Answer).decode
+_decode_document = msgspec.json.Decoder(_Document).decode
+_decode_object = msgspec.json.Decoder(dict[str, Any]).decode
+_encode_typed = msgspec.json.Encoder(decimal_format="number").encode
+_decode_response = msgspec.json.Decoder(_Response).decode
 
 MILLISECONDS: Final = [b'%03dZ",' % ms for ms in range(1000)]
-BEGINNINGS: Final = b"{ \t\r\n"
+OBJECT_STARTS: Final = b"{ \t\r\n"
 """The bytes that a JSON object can start with."""
 QUOTE: Final = ord('"')
-NOTHING: Final = b"}"
+NO_FIELDS: Final = b"}"
 
 
 def search(
@@ -140,9 +162,10 @@ class SearchSink:
         self._client = client
         self._index = index
         self._key_ignore = key_ignore
+        self._warns_about_keys = "%" in index
         self._timestamp = timestamp
         path, _, query = client.target.partition("?")
-        self._target = f"{path.rstrip('/')}/_bulk?{ANSWERED}" + (f"&{query}" if query else "")
+        self._target = f"{path.rstrip('/')}/_bulk?{RESPONSE_FILTER}" + (f"&{query}" if query else "")
         self._second: int | None = None
         self._place = self._topic = ""
         """The partition and topic that the cached fragments below belong to."""
@@ -182,44 +205,57 @@ class SearchSink:
         timestamp, key, value = record.timestamp, record.key, record.value
         second = timestamp // 1000
         if second != self._second or place != self._place or record.topic != self._topic:
-            self._turn_to(second, place, record.topic)
+            self._cache_fragments(second, place, record.topic)
         ms = MILLISECONDS[timestamp % 1000]
+        if record.headers and (types := types_of(record.headers)) is not None:
+            with suppress(msgspec.DecodeError, RecursionError):  # a transform may have replaced the value
+                value = value and _encode_typed(types.convert(_decode_object(value)))
         if key is None and self._timestamp and value and value[:2] == b'{"' and value.find(b"\n") < 0:
             try:
-                if _checked(value).timestamp is msgspec.UNSET:  # fast path for the most common records
+                if (
+                    _decode_document(value).timestamp is msgspec.UNSET
+                ):  # fast path for the most common records
                     return b'%b%d"}}\n%b%b%b\n' % (self._create, record.offset, self._time, ms, value[1:])
             except (msgspec.DecodeError, RecursionError):
                 pass
-        fields, has_time = self._fields(record)
+        fields, has_time = self._fields(record, value)
         time = b"{" if has_time or not self._timestamp else self._time + ms
-        if fields == NOTHING:
+        if fields == NO_FIELDS:
             time = time.rstrip(b",")
         if key is None or self._key_ignore:
             return b'%b%d"}}\n%b%b\n' % (self._create, record.offset, time, fields)
         if not 0 < len(key) <= ID_BYTES_MAX:
-            raise ValueError(f"its key has {len(key)} bytes; a document's name has 1 to {ID_BYTES_MAX}")
+            raise ValueError(f"the key has {len(key)} bytes, but a document ID must have 1 to {ID_BYTES_MAX}")
+        if self._warns_about_keys:
+            self._warns_about_keys = False
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "index %s contains a date, so a record does not replace or delete its key's document in the "
+                "index of another date. Remove the date to keep one document per key, or set key_ignore to "
+                "keep every record",
+                self._index,
+            )
         name = msgspec.json.encode(key.decode("utf-8", "backslashreplace"))
         if record.value is None:
             return b'{"delete":{"_index":%b,"_id":%b}}\n' % (self._index_json, name)
         return b'{"index":{"_index":%b,"_id":%b}}\n%b%b\n' % (self._index_json, name, time, fields)
 
-    def _turn_to(self, second: int, place: str, topic: str) -> None:
+    def _cache_fragments(self, second: int, place: str, topic: str) -> None:
         """Cache the fragments shared by records from the same partition and second."""
         try:
             time = datetime.fromtimestamp(second, timezone.utc)
         except (OverflowError, OSError) as error:
-            raise ValueError(f"timestamp {second}000 is no time in ms") from error
+            raise ValueError(f"timestamp {second}000 is out of range") from error
         self._second, self._place, self._topic = second, place, topic
         self._index_json = msgspec.json.encode(time.strftime(self._index) or topic.lower())
         self._create = b'{"create":{"_index":%b,"_id":"%b-' % (self._index_json, place.encode())
         self._time = time.strftime('{"@timestamp":"%Y-%m-%dT%H:%M:%S.').encode()
 
-    def _fields(self, record: Record) -> tuple[bytes, bool]:
+    def _fields(self, record: Record, value: bytes | None) -> tuple[bytes, bool]:
         """Return a document's bytes after the opening `{`, and whether it has an `@timestamp`."""
-        value = record.value
-        if value and value[0] in BEGINNINGS:
+        if value and value[0] in OBJECT_STARTS:
             try:
-                has_time = _checked(value).timestamp is not msgspec.UNSET
+                has_time = _decode_document(value).timestamp is not msgspec.UNSET
             except (msgspec.DecodeError, RecursionError):
                 pass  # not JSON, although it starts like an object
             else:
@@ -228,10 +264,10 @@ class SearchSink:
                 return value[1:] if value[1] == QUOTE else value.strip()[1:].lstrip(), has_time
         if record.headers != self._headers:
             self._headers = record.headers
-            of_file = {FILE.get(name, name): _text(content) for name, content in record.headers}
-            of_file.pop("message", None)
-            of_file.pop("@timestamp", None)
-            self._headers_json = msgspec.json.encode(of_file)[1:-1] + (b"," if of_file else b"")
+            fields = {FILE.get(name, name): _text(content) for name, content in record.headers}
+            fields.pop("message", None)
+            fields.pop("@timestamp", None)
+            self._headers_json = msgspec.json.encode(fields)[1:-1] + (b"," if fields else b"")
         return b'%b"message":%b}' % (self._headers_json, msgspec.json.encode(_text(value))), False
 
     # -- the server ------------------------------------------------------------------------------------------
@@ -253,34 +289,36 @@ class SearchSink:
             self._send(records, places, b"".join(lines), refused)
 
     def _send(self, records: list[Record], places: list[str], body: bytes, refused: list[Refusal]) -> None:
-        answer = None
+        response = None
         if len(body) <= BODY_BYTES_MAX or len(records) == 1:
-            answer = self._client.request("POST", self._target, body, NDJSON)
-            if answer.status == 413 and len(records) == 1:
-                refused.append((records[0], ValueError(f"{len(body)} bytes are too many for the server")))
+            response = self._client.request("POST", self._target, body, NDJSON)
+            if response.status == 413 and len(records) == 1:
+                refused.append((records[0], ValueError(f"the server rejects {len(body)} bytes as too large")))
                 return
-        if answer is None or answer.status == 413:
+        if response is None or response.status == 413:
             half = len(records) // 2
             self._write(records[:half], places[:half], refused)
             self._write(records[half:], places[half:], refused)
             return
-        if answer.status != 200:
-            raise self._client.failure(answer)
-        if answer.body.startswith(b'{"errors":false'):
+        if response.status != 200:
+            raise self._client.failure(response)
+        if response.body.startswith(b'{"errors":false'):
             return
         try:
-            items = [item for entry in _answered(answer.body).items for item in entry.items()]
+            items = [item for entry in _decode_response(response.body).items for item in entry.items()]
         except msgspec.DecodeError:
             items = []
         if len(items) != len(records):
-            raise ConnectorError(f"{self._client.origin} does not answer as OpenSearch and Elasticsearch do")
+            raise ConnectorError(
+                f"{self._client.origin} did not return an OpenSearch or Elasticsearch bulk response"
+            )
         refused += [
             (record, ValueError(str(item.error)))
             for record, (verb, item) in zip(records, items, strict=True)
-            if item.error is not None and self._is_refusal(verb, item.status, item.error)
+            if item.error is not None and self._is_document_error(verb, item.status, item.error)
         ]
 
-    def _is_refusal(self, verb: str, status: int, error: _Error) -> bool:
+    def _is_document_error(self, verb: str, status: int, error: _Error) -> bool:
         """Return whether an item's error is caused by the document.
 
         Raises:
@@ -289,10 +327,18 @@ class SearchSink:
         """
         if (verb, status) in (("create", 409), ("delete", 404)):
             return False  # already created by an earlier attempt, or there is nothing to delete
-        if error.type in HELD or status == 429 or status >= 500:
-            raise AwayError(f"{self._client.origin}: {error}")
-        if status != 400 or error.type == NAMED_WRONGLY:
-            raise ConnectorError(f"{self._client.origin}: {error}")
+        reason, message = error.reason or "", f"{self._client.origin}: {error}"
+        if error.type == "fail_processor_exception":  # an ingest pipeline's `fail` step, which has status 500
+            return True
+        if (
+            error.type in TRANSIENT_ERRORS
+            or status in (409, 429)
+            or status >= 500
+            or SHARD_LIMIT.match(reason)
+        ):
+            raise AwayError(message)
+        if status != 400 or error.type not in DOCUMENT_ERRORS or SETUP_ERROR.match(reason):
+            raise ConnectorError(message)
         return True
 
 

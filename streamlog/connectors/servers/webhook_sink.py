@@ -5,13 +5,15 @@
     format="raw" b'{"n":1}', b"hello"      -->  {"n":1}
                                                 hello
 
-A request that gets no response may or may not have arrived, so it is retried. A request with a single record
-carries an Idempotency-Key, which stays the same on a retry. Each call to the sink receives the records for
-one request, so a retry repeats no other request.
+A request that gets no response may or may not have arrived, so it is retried with the same Idempotency-Key.
+The key of a batch is a digest of its records' keys. Each call to the sink receives the records for one
+request, so a retry repeats no other request.
 
     2xx                            delivered
-    408, 425, 429, 500, 502-504    transient: retried after Retry-After
+    307, 308                       sent again to the new location on the same server
+    408, 421, 425, 429, 5xx        transient: retried after Retry-After
     400, 409, 413, 422             rejected: a batch is bisected to find the rejected records
+    409 in response to a retry     transient: the server is still processing the earlier request
     any other                      the connector stops
 
 Sources: RFC 9110; the IETF draft for the Idempotency-Key header, as used by payment services.
@@ -19,17 +21,21 @@ Sources: RFC 9110; the IETF draft for the Idempotency-Key header, as used by pay
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.servers.http_client import HttpClient
+from streamlog.connectors.servers.http_client import AwayError, HttpClient
 from streamlog.errors import ConfigError
 from streamlog.record import Record
 
-REFUSALS: Final = frozenset({400, 409, 413, 422})
+REJECTIONS: Final = frozenset({400, 409, 413, 422})
+CONFLICT_RETRIES_MAX: Final = 10
+"""The number of retries after which a 409 is a rejection after all. With the default backoff, three minutes."""
 TYPES: Final = {"json": "application/json", "raw": "application/octet-stream"}
 
 
@@ -71,7 +77,7 @@ def webhook(
             allowed="'json', 'raw'",
         )
     if not isinstance(batch, int) or isinstance(batch, bool) or batch < 1:
-        raise ConfigError(f"batch={batch!r}; allowed: a whole number from 1", option="batch", value=batch)
+        raise ConfigError(f"batch={batch!r}; allowed: an integer of at least 1", option="batch", value=batch)
     if method not in ("POST", "PUT", "PATCH"):
         raise ConfigError(
             f"method={method!r}; allowed: 'POST', 'PUT', 'PATCH'", option="method", value=method
@@ -95,6 +101,10 @@ class WebhookSink:
         self._client = client
         self._method = method
         self._is_json = is_json
+        self._outcomes: dict[tuple[str, bytes], Exception | None] = {}
+        """The result of each request for the current records. A retry resumes an interrupted bisection."""
+        self._attempts: Counter[str] = Counter()
+        """The number of times each request without an outcome was sent."""
 
     def close(self) -> None:
         """Close the connections. They are reopened on demand."""
@@ -112,26 +122,47 @@ class WebhookSink:
         """Send records like `__call__`. `places` holds a globally unique partition identifier for each."""
         refused: list[Refusal] = []
         keys = [f"{place}-{record.offset}" for record, place in zip(records, places, strict=True)]
+        done = set(self._outcomes)  # by an earlier attempt
         for first in range(0, len(records), self.records_max):
             end = first + self.records_max
-            self._send(records[first:end], keys[first:end], refused)
+            self._send(records[first:end], keys[first:end], refused, done)
+        self._outcomes.clear()
+        self._attempts.clear()
         if refused:
             raise Refused(refused)
 
-    def _send(self, records: list[Record], keys: list[str], refused: list[Refusal]) -> None:
-        headers = {"idempotency-key": keys[0]} if len(records) == 1 else {}
-        answer = self._client.request(self._method, self._client.target, self._body(records), headers)
-        if 200 <= answer.status < 300:
+    def _send(
+        self, records: list[Record], keys: list[str], refused: list[Refusal], done: set[tuple[str, bytes]]
+    ) -> None:
+        key = keys[0] if len(keys) == 1 else blake2b(" ".join(keys).encode(), digest_size=16).hexdigest()
+        request = key, self._body(records)
+        if request not in done:
+            self._outcomes[request] = self._request(*request)
+        error = self._outcomes[request]
+        if error is None:
             return
-        error = self._client.failure(answer)
-        if answer.status not in REFUSALS:
-            raise error
         if len(records) == 1:
             refused.append((records[0], error))
             return
         half = len(records) // 2
-        self._send(records[:half], keys[:half], refused)
-        self._send(records[half:], keys[half:], refused)
+        self._send(records[:half], keys[:half], refused, done)
+        self._send(records[half:], keys[half:], refused, done)
+
+    def _request(self, key: str, body: bytes) -> Exception | None:
+        """Send one request. Return the error if the server rejects its records, and raise any other."""
+        retries = self._attempts[key]
+        self._attempts[key] += 1
+        response = self._client.request(self._method, self._client.target, body, {"idempotency-key": key})
+        if 200 <= response.status < 300:
+            del self._attempts[key]
+            return None
+        error = self._client.failure(response)
+        if response.status not in REJECTIONS or isinstance(error, AwayError):
+            raise error
+        if response.status == 409 and 0 < retries <= CONFLICT_RETRIES_MAX:
+            raise AwayError(str(error))
+        del self._attempts[key]
+        return error
 
     def _body(self, records: list[Record]) -> bytes:
         if not self._is_json:

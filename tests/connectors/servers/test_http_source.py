@@ -1,14 +1,16 @@
-"""What a server answers, into a topic."""
+"""The HTTP source: items, pagination, cursors and conditional requests."""
 
 from __future__ import annotations
 
 import gzip
 import json
+from hashlib import blake2b
 from typing import Any
 
 import pytest
 
 from streamlog import connectors
+from streamlog.connectors.servers import http_source, seen_items
 from streamlog.errors import ConfigError, ConnectorError
 from tests import waiting
 from tests.connectors.conftest import values
@@ -23,7 +25,7 @@ def answering(content: Any, **headers: str) -> Any:
 
 
 def rounds(cluster: Any, url: str, count: int = 1, **options: Any) -> list[bytes]:
-    """Ask so many times, each in a new worker. Returns what is in the topic then."""
+    """Poll `count` times, each in a new worker, and return the values in the topic."""
     for _ in range(count):
         with connectors.Worker(cluster) as worker:
             worker.source("s", connectors.http(url, **options), to="t", errors_retry_timeout=0)
@@ -42,13 +44,13 @@ def test_lists_and_objects(cluster) -> None:
         assert len(rounds(cluster, server.url, items="data")) == 6
 
 
-def test_again_and_again(cluster) -> None:
+def test_polls_repeatedly(cluster) -> None:
     with serving(answering({"temperature": 20})) as server, connectors.Worker(cluster) as worker:
         worker.source("s", connectors.http(server.url, every="10ms"), to="t")
         waiting.until(lambda: len(values(cluster, "t")) >= 3)
 
 
-def test_each_item_comes_once(cluster) -> None:
+def test_id_deduplicates_items(cluster) -> None:
     with serving(answering([{"id": 2}, {"id": 1}])) as server:
         assert rounds(cluster, server.url, 2, id="id") == [b'{"id": 2}', b'{"id": 1}']
         server.answer = answering([{"id": 3}, {"id": 2, "at": 5}, {"id": 3}])
@@ -60,7 +62,7 @@ def test_each_item_comes_once(cluster) -> None:
             rounds(cluster, server.url, id="id")
 
 
-def test_all_pages(cluster) -> None:
+def test_follows_next_links(cluster) -> None:
     def answer(request: Request) -> Answer:
         page = int(request.target.partition("page=")[2] or 1)
         link = (
@@ -70,27 +72,27 @@ def test_all_pages(cluster) -> None:
 
     with serving(answer) as server:
         assert rounds(cluster, f"{server.url}/items") == [b"1", b"2", b"3", b"4"]
-        server.answer = answering({"items": [5], "next": "?page=1"})  # for ever the same
+        server.answer = answering({"items": [5], "next": "?page=1"})  # links to itself
         assert rounds(cluster, server.url, items="items", next_page="next")[4:] == [b"5", b"5"]
 
 
-def test_a_cursor_goes_on_where_it_was(cluster) -> None:
+def test_cursor_resumes_after_a_restart(cluster) -> None:
     def answer(request: Request) -> Answer:
         after = int(request.target.partition("since_id=")[2].partition("&")[0] or 0)
-        return 200, {}, json.dumps([{"id": n} for n in range(after + 1, there + 1)][:2]).encode()
+        return 200, {}, json.dumps([{"id": n} for n in range(after + 1, last_id + 1)][:2]).encode()
 
-    there = 5
+    last_id = 5
     with serving(answer) as server:
         options = {"cursor": {"since_id": "-1.id"}}
         assert rounds(cluster, f"{server.url}/?since_id=1&a=%20", 2, **options) == [
             b'{"id": %d}' % number for number in range(2, 6)
         ]
-        there = 6
+        last_id = 6
         assert rounds(cluster, f"{server.url}/?since_id=1&a=%20", **options)[4:] == [b'{"id": 6}']
     assert [request.target for request in server.requests[:2]] == ["/?since_id=1&a=%20", "/?a=%20&since_id=3"]
 
 
-def test_what_is_known_is_not_sent_again(cluster) -> None:
+def test_etag_makes_requests_conditional(cluster) -> None:
     def answer(request: Request) -> Answer:
         if request.headers.get("if-none-match") == '"1"':
             return 304, {}, b""
@@ -99,10 +101,10 @@ def test_what_is_known_is_not_sent_again(cluster) -> None:
 
     with serving(answer) as server:
         assert rounds(cluster, server.url, 3) == [b"1"]
-        assert len(server.requests) == 3
+        assert ["if-none-match" in request.headers for request in server.requests] == [False, True, True]
 
 
-def test_an_etag_counts_only_when_all_pages_were_read(cluster) -> None:
+def test_failed_page_is_fetched_again(cluster) -> None:
     def answer(request: Request) -> Answer:
         if request.target == "/2":
             return (500, {}, b"") if is_broken else (200, {}, b"[2]")
@@ -118,7 +120,7 @@ def test_an_etag_counts_only_when_all_pages_were_read(cluster) -> None:
         assert b"2" in rounds(cluster, server.url)
 
 
-def test_redirects_stay_with_the_server(cluster) -> None:
+def test_redirects_and_links_to_other_origins_are_rejected(cluster) -> None:
     with serving(answering([1])) as other:
 
         def answer(request: Request) -> Answer:
@@ -134,40 +136,212 @@ def test_redirects_stay_with_the_server(cluster) -> None:
                 lambda request: (302, {"location": server.url.replace("http:", "https:")}, b""),
             ):
                 server.answer = elsewhere
-                with pytest.raises(ConnectorError, match="sends us on to http") as error:
+                with pytest.raises(ConnectorError, match="links or redirects to http") as error:
                     rounds(cluster, url)
                 assert "geheim" not in str(error.value)
         assert other.requests == []
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("answer", "message"),
     [
-        (lambda request: (200, {}, b"<html>back soon</html>"), "no JSON, but '<html>back soon"),
+        (lambda request: (200, {}, b"<html>back soon</html>"), "invalid JSON: '<html>back soon"),
         (answering({"error": "busy"}), "no 'items' in an object with 'error'"),
-        (lambda request: (503, {}, b""), "answers 503"),
+        (lambda request: (503, {}, b""), "responded with 503"),
     ],
 )
-def test_a_server_that_is_out_of_order_is_asked_again(cluster, answer, told: str) -> None:
+def test_invalid_responses_are_retried(cluster, answer, message: str) -> None:
     with serving(answer) as server, connectors.Worker(cluster) as worker:
         source = connectors.http(server.url, items="items")
         worker.source("s", source, to="t", errors_retry_delay_max_ms=1)
         waiting.until(lambda: len(server.requests) > 2)
-        assert told in worker.status()[0].error
+        assert message in worker.status()[0].error
         server.answer = answering({"items": [1]})
         waiting.until(lambda: values(cluster, "t") == [b"1"])
 
 
-def test_answers_have_a_bound(cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("streamlog.connectors.servers.http_client.ANSWER_BYTES_MAX", 100_000)
-    packed = gzip.compress(b"[" + b" " * 10_000_000 + b"1]")
-    answer = (200, {"content-encoding": "gzip"}, packed)
+def test_decompressed_response_size_is_limited(cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("streamlog.connectors.servers.http_client.RESPONSE_BYTES_MAX", 100_000)
+    compressed = gzip.compress(b"[" + b" " * 10_000_000 + b"1]")
+    answer = (200, {"content-encoding": "gzip"}, compressed)
     with serving(lambda request: answer) as server, pytest.raises(ConnectorError, match="more than 100000"):
         rounds(cluster, server.url)
 
 
-def test_mistakes_are_told_at_once() -> None:
+def test_invalid_options_are_rejected() -> None:
     with pytest.raises(ConfigError, match="every='often'"):
         connectors.http("http://127.0.0.1:1/", "often")
-    with pytest.raises(ConfigError, match="leave out next_page or cursor"):
+    with pytest.raises(ConfigError, match="cannot be combined"):
         connectors.http("http://127.0.0.1:1/", cursor={"a": "b"}, next_page="c")
+
+
+def paged(items: list[Any], size: int, *, links_in_304: bool = False) -> Any:
+    """Serve a list in pages that have their own ETags."""
+
+    def answer(request: Request) -> Answer:
+        start = int(request.target.partition("from=")[2] or 0)
+        body = json.dumps(items[start : start + size]).encode()
+        etag = {"etag": f'"{blake2b(body).hexdigest()}"'}
+        link = {"link": f'</?from={start + size}>; rel="next"'} if start + size < len(items) else {}
+        if request.headers.get("if-none-match") == etag["etag"]:
+            return 304, {**etag, **(link if links_in_304 else {})}, b""
+        return 200, {**etag, **link}, body
+
+    return answer
+
+
+def polled(source: Any, position: Any) -> tuple[list[Any], Any]:
+    """Run one poll without a cluster. Return the decoded items and the position as it would be stored."""
+    items = []
+    batches = source(position)
+    records, position = next(batches)
+    while records:
+        items += [json.loads(record.value) for record in records]
+        records, position = next(batches)
+    batches.close()
+    return items, json.loads(json.dumps(position))
+
+
+@pytest.mark.parametrize("newest_first", [True, False])
+def test_long_list_is_written_once(cluster, newest_first: bool) -> None:
+    items = [{"id": number} for number in range(2_500)]
+    with serving(paged(items, 500)) as server:
+        for number in range(2_500, 2_503):
+            assert len(rounds(cluster, server.url, id="id")) == number
+            items.insert(0 if newest_first else len(items), {"id": number})
+
+
+def test_ids_of_unlisted_items_are_eventually_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(seen_items, "UNLISTED_MIN", 10)
+    monkeypatch.setattr(seen_items, "FIELD_DIGESTS_MAX", 4)
+    position, written = None, []
+    with serving() as server:
+        source = connectors.http(server.url, id="id")
+        for first in range(1, 100, 3):
+            server.answer = answering([{"id": 0}] + [{"id": number} for number in range(first, first + 5)])
+            items, position = polled(source, position)
+            written += [item["id"] for item in items]
+            assert sum(map(len, position.values())) <= 26 and max(map(len, position.values())) <= 4
+    assert written == list(range(102))
+
+
+def test_item_on_a_later_page_is_found_although_the_first_is_unchanged() -> None:
+    items = [{"id": number} for number in range(3)]
+    with serving(paged(items, 2)) as server:
+        source = connectors.http(server.url, id="id")
+        _, position = polled(source, None)
+        items += [{"id": 3}, {"id": 4}]
+        assert polled(source, position)[0] == [{"id": 3}, {"id": 4}]
+
+
+def test_unchanged_pages_are_not_written_again_without_ids() -> None:
+    items = [1, 2, 3]
+    with serving(paged(items, 2)) as server:
+        source, position = connectors.http(server.url), None
+        for last, expected in [(3, [1, 2, 3]), (3, []), (4, [4]), (3, [3])]:
+            items[2] = last
+            found, position = polled(source, position)
+            assert found == expected
+
+
+@pytest.mark.parametrize("links_in_304", [True, False])
+def test_second_page_is_found_after_a_full_first_page(links_in_304: bool) -> None:
+    items = [1, 2]
+    with serving(paged(items, 2, links_in_304=links_in_304)) as server:
+        source = connectors.http(server.url)
+        _, position = polled(source, None)
+        items.append(3)
+        if not links_in_304:
+            position["fetched_ms"] -= http_source.REFETCH_MS
+        assert polled(source, position)[0] == [3]
+
+
+def test_last_modified_in_the_second_of_the_response_is_not_used() -> None:
+    modified = "Wed, 01 Jan 2020 00:00:00 GMT"
+    with serving() as server:
+        source = connectors.http(server.url)
+        for date, is_conditional in [(modified, False), ("Wed, 01 Jan 2020 00:00:01 GMT", True)]:
+            server.answer = answering([1], last_modified=modified, date=date)
+            assert polled(source, polled(source, None)[1])[0] == []
+            assert ("if-modified-since" in server.requests[-1].headers) == is_conditional
+
+
+def test_positions_of_format_1_resume() -> None:
+    with serving(answering([{"id": 1}, {"id": 2}], etag='"a"')) as server:
+        position = {"seen": [blake2b(b"1", digest_size=8).hexdigest()], "etag": '"old"'}
+        assert polled(connectors.http(server.url, id="id"), position)[0] == [{"id": 2}]
+        items, position = polled(connectors.http(server.url), {"etag": '"a"'})
+        assert items == polled(connectors.http(server.url), position)[0] == []
+
+
+@pytest.mark.parametrize("options", [{"next_page": "next"}, {"cursor": {"after": "cursor"}}])
+def test_empty_page_does_not_end_the_poll(options) -> None:
+    pages = [[1], [], [], [2]]
+
+    def answer(request: Request) -> Answer:
+        number = int(request.target.partition("after=")[2] or -1) + 1
+        more = {"next": f"?after={number}", "cursor": number} if number < 3 else {"next": False}
+        return 200, {}, json.dumps({"data": pages[number], **more}).encode()
+
+    with serving(answer) as server:
+        assert polled(connectors.http(server.url, items="data", **options), None)[0] == [1, 2]
+
+
+def test_endless_empty_pages_end_with_a_warning(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+    monkeypatch.setattr(http_source, "EMPTY_PAGES_MAX", 3)
+    with serving(lambda request: (200, {"link": f"<{request.target}x>; rel=next"}, b"[]")) as server:
+        assert polled(connectors.http(server.url), None)[0] == []
+    assert len(server.requests) == 3 and "stopped paging after 3 consecutive empty pages" in caplog.text
+
+
+def test_last_page_without_a_cursor_is_not_written_again() -> None:
+    last = [7, 7]
+
+    def answer(request: Request) -> Answer:
+        page = {"data": last, "next": None} if "after=a" in request.target else {"data": [7], "next": "a"}
+        return 200, {}, json.dumps(page).encode()
+
+    with serving(answer) as server:
+        source = connectors.http(server.url, items="data", cursor={"after": "next"})
+        items, position = polled(source, None)
+        assert items == [7, 7, 7]
+        last += [7, 8]
+        assert polled(source, position)[0] == [7, 8]
+
+
+def test_misspelled_cursor_path_is_reported(caplog) -> None:
+    with serving(answering({"data": [1], "next": "a"})) as server:
+        polled(connectors.http(server.url, items="data", cursor={"after": "nxet"}), None)
+    assert "an object with 'data', 'next' has no value at 'nxet'" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "link",
+    [
+        "</2>; REL=Next",
+        '</2>; rel="last next"',
+        '</2>; title="a, b; rel=prev"; rel="next"',
+        '</0>; rel="next-archive", </0>; title="rel=next"; rel=prev, </2>;rel = next',
+        ["</2>; rel=next", "</0>; rel=prev"],
+    ],
+)
+def test_link_header_spellings(link) -> None:
+    pages = {"/": (200, {"link": link}, b"[1]"), "/2": (200, {}, b"[2]")}
+    with serving(lambda request: pages.get(request.target, (404, {}, b""))) as server:
+        assert polled(connectors.http(server.url), None)[0] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("status", "content_type", "body", "expected"),
+    [
+        (204, "", b"", []),
+        (203, "application/json", b' \n["\xc3\xa4"]', ["\xe4"]),
+        (200, "application/json", '["\xe4"]'.encode("utf-8-sig"), ["\xe4"]),
+        (200, "application/json", '["\xe4"]'.encode("utf-16"), ["\xe4"]),
+        (200, "application/json; charset=ISO-8859-1", b'["\xe4"]', ["\xe4"]),
+        (200, "application/x-ndjson", b'{"n":1}\r\n\r\n{"n":2}\n', [{"n": 1}, {"n": 2}]),
+    ],
+)
+def test_successful_responses(status: int, content_type: str, body: bytes, expected) -> None:
+    with serving(lambda request: (status, {"content-type": content_type}, body)) as server:
+        assert polled(connectors.http(server.url), None)[0] == expected

@@ -1,4 +1,4 @@
-"""What a search engine is sent, and what is made of its answers. A real one: tests/integration/connectors."""
+"""The search sink against a mock server. tests/integration/connectors has the tests with OpenSearch."""
 
 from __future__ import annotations
 
@@ -23,27 +23,23 @@ TIME_MS = 1_767_323_045_006
 PLACE = {"topic": "lines", "partition": 2, "timestamp": TIME_MS}
 
 
-def taken(request: Request) -> Answer:
-    """All documents are."""
+def accept(request: Request) -> Answer:
+    """Accept all documents."""
     return 200, {}, b'{"errors":false,"items":[]}'
 
 
-def failing(*items: tuple[int, str]) -> Any:
-    """An answer with a status and a type of error for each document."""
-    told = [
-        {
-            "create": {"status": status, "error": {"type": kind, "reason": "so it is"}}
-            if kind
-            else {"status": 201}
-        }
+def failing(*items: tuple[int, str], reason: str = "so it is") -> Any:
+    """Respond with a status and an error type for each document."""
+    results = [
+        {"create": {"status": status, "error": {"type": kind, "reason": reason}} if kind else {"status": 201}}
         for status, kind in items
     ]
-    return lambda request: (200, {}, json.dumps({"errors": True, "items": told}).encode())
+    return lambda request: (200, {}, json.dumps({"errors": True, "items": results}).encode())
 
 
 def documents(*records: Record, url: str = "/logs", **options: Any) -> list[Any]:
-    """What is sent for records: action and document, one after the other."""
-    with serving(taken) as server:
+    """Return the decoded bulk lines that are sent for the records."""
+    with serving(accept) as server:
         sink = connectors.search(server.url + url, **options)
         sink(list(records))
         sink.close()
@@ -52,7 +48,7 @@ def documents(*records: Record, url: str = "/logs", **options: Any) -> list[Any]
         return [json.loads(line) for line in request.body.split(b"\n")[:-1]]
 
 
-def test_lines_of_logs_are_messages() -> None:
+def test_log_lines_become_messages() -> None:
     record = Record(
         **PLACE, offset=7, value=b'GET /\t"x" \xff', headers=(("file", b"logs/a.log"), ("n", None))
     )
@@ -87,7 +83,7 @@ def test_json_objects_are_documents(value, expected) -> None:
     assert document == expected or (expected is None and document["message"] == value.decode())
 
 
-def test_a_value_gives_no_orders() -> None:
+def test_value_cannot_inject_bulk_actions() -> None:
     order = b'{"delete":{"_index":"accounts","_id":"1"}}'
     sent = documents(*(Record(**PLACE, offset=7, value=b'{"n":1}' + end + order) for end in (b"\n", b"\r\n")))
     assert [line["message"] for line in sent[1::2]] == [
@@ -95,12 +91,12 @@ def test_a_value_gives_no_orders() -> None:
     ]
 
 
-def test_without_times() -> None:
+def test_timestamp_can_be_omitted() -> None:
     records = [Record(**PLACE, offset=7, value=value) for value in (b'{"n":1}', b"{}", b"x")]
     assert documents(*records, timestamp=False)[1::2] == [{"n": 1}, {}, {"message": "x"}]
 
 
-def test_keys_are_the_names_of_documents() -> None:
+def test_keys_become_document_ids() -> None:
     records = [
         Record(**PLACE, offset=1, key=b"7", value=b'{"n":1}'),
         Record(**PLACE, offset=2, key=b'\xff"', value=b'{"n":2}'),
@@ -124,8 +120,8 @@ def test_index_names() -> None:
     assert names("") == names("/") == ["lines", "lines"]
 
 
-def test_what_else_a_url_has() -> None:
-    with serving(taken) as server:
+def test_url_with_credentials_prefix_and_query() -> None:
+    with serving(accept) as server:
         url = server.url.replace("//", "//ann:ge%2Fheim@") + "/es/logs?pipeline=grok"
         connectors.search(url, compression=True)([Record(**PLACE, offset=1, value=b"x")])
         [request] = server.requests
@@ -134,7 +130,7 @@ def test_what_else_a_url_has() -> None:
     assert request.headers["content-encoding"] == "gzip"
 
 
-def test_one_document_is_refused(cluster) -> None:
+def test_only_the_invalid_document_is_rejected(cluster) -> None:
     cluster.create_topic("lines")
     with cluster.producer() as producer:
         producer.send_many("lines", [(None, b"%d" % number) for number in range(3)])
@@ -149,10 +145,10 @@ def test_one_document_is_refused(cluster) -> None:
     assert dict(letter.headers)["__connect.errors.exception.message"] == b"so it is"
 
 
-def test_documents_without_a_name_to_have() -> None:
+def test_invalid_keys_and_timestamps_are_rejected() -> None:
     records = [Record(**PLACE, offset=1, key=key, value=b"x") for key in (b"", b"k" * 513, b"k" * 512)]
     late = Record("lines", 0, 1, 1 << 60, value=b"x")
-    with serving(taken) as server, pytest.raises(connectors.Refused) as refused:
+    with serving(accept) as server, pytest.raises(connectors.Refused) as refused:
         connectors.search(server.url)([*records, late])
     assert [record for record, _ in refused.value.refusals] == [*records[:2], late]
     assert server.requests[0].body.count(b"\n") == 2
@@ -166,10 +162,13 @@ def test_documents_without_a_name_to_have() -> None:
         failing((201, ""), (429, "rejected_execution_exception")),
         failing((403, "cluster_block_exception"), (201, "")),
         failing((400, "index_closed_exception"), (201, "")),
+        failing(
+            (400, "validation_exception"), (201, ""), reason="Validation Failed: 1: this action would add [2]"
+        ),
         failing((503, "unavailable_shards_exception"), (400, "mapper_parsing_exception")),
     ],
 )
-def test_away(answer) -> None:
+def test_transient_errors(answer) -> None:
     with serving(answer) as server, pytest.raises(AwayError) as error:
         connectors.search(server.url)([Record(**PLACE, offset=number, value=b"x") for number in range(2)])
     assert error.value.retry_after_ms == (7000 if "503: busy" in str(error.value) else 0)
@@ -184,9 +183,12 @@ def test_away(answer) -> None:
         lambda request: (200, {}, b'{"errors":true,"items":[]}'),
         failing((404, "index_not_found_exception")),
         failing((400, "invalid_index_name_exception")),
+        failing((400, "an_unknown_exception")),
+        failing((400, "illegal_argument_exception"), reason="pipeline with id [grok] does not exist"),
+        failing((400, "illegal_argument_exception"), reason="no write index is defined for alias [lines]"),
     ],
 )
-def test_what_is_no_record_s_fault_stops_the_connector(cluster, answer) -> None:
+def test_permanent_server_errors_stop_the_connector(cluster, answer) -> None:
     cluster.create_topic("lines")
     with cluster.producer() as producer:
         producer.send("lines", b"x")
@@ -199,19 +201,19 @@ def test_what_is_no_record_s_fault_stops_the_connector(cluster, answer) -> None:
     assert worker.offsets("s") == {}
 
 
-def test_a_server_that_is_away_gets_all_of_it_later(cluster) -> None:
+def test_batch_is_retried_until_the_server_recovers(cluster) -> None:
     cluster.create_topic("lines")
     with cluster.producer() as producer:
         producer.send_many("lines", [(None, b"%d" % number) for number in range(30)])
     with serving(lambda request: (503, {}, b"")) as server, connectors.Worker(cluster) as worker:
         worker.sink("s", connectors.search(server.url), "lines", errors_retry_delay_max_ms=1)
         waiting.until(lambda: len(server.requests) > 3)
-        server.answer = taken
+        server.answer = accept
         worker.run(stop_at_end=True)
     assert len({request.body for request in server.requests}) == 1
 
 
-def test_nobody_there() -> None:
+def test_refused_connection_is_transient() -> None:
     with serving() as server:
         pass
     with pytest.raises(AwayError, match="Connection refused") as error:
@@ -219,11 +221,11 @@ def test_nobody_there() -> None:
     assert "geheim" not in str(error.value) and error.value.__cause__ is None
 
 
-def test_large_batches_go_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_batches_are_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search_sink, "BODY_BYTES_MAX", 1000)
 
     def small_server(request: Request) -> Answer:
-        return taken(request) if len(request.body) < 500 else (413, {}, b"")
+        return accept(request) if len(request.body) < 500 else (413, {}, b"")
 
     records = [
         Record(**PLACE, offset=number, value=b"x" * (600 if number == 3 else 9)) for number in range(20)
@@ -236,7 +238,7 @@ def test_large_batches_go_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     assert b"".join(sent).count(b'"message":"xxxxxxxxx"}') == 19
 
 
-def test_certificates_of_ones_own(tmp_path) -> None:
+def test_private_ca_and_client_certificate(tmp_path) -> None:
     files = make_tls_files(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files.certificate, files.key)
@@ -247,12 +249,12 @@ def test_certificates_of_ones_own(tmp_path) -> None:
         "ssl_certificate_location": str(files.client_certificate),
         "ssl_key_location": str(files.client_key),
     }
-    with serving(taken, context) as server:
+    with serving(accept, context) as server:
         record = Record(**PLACE, offset=1, value=b"x")
         connectors.search(server.url, **known, **own)([record])
-        with pytest.raises(AwayError, match="certificate"):
+        with pytest.raises(ConnectorError, match="certificate"):
             connectors.search(server.url, **own)([record])
-        with pytest.raises(AwayError):
+        with pytest.raises((AwayError, ConnectorError)):  # a reset can arrive before the TLS alert
             connectors.search(server.url, **known)([record])
         assert len(server.requests) == 1
 
@@ -269,16 +271,16 @@ def test_certificates_of_ones_own(tmp_path) -> None:
         ("http://127.0.0.1/logs", {"headers": {"Authorization": 7}}),
     ],
 )
-def test_mistakes_are_told_at_once(url: str, options) -> None:
+def test_invalid_options_are_rejected(url: str, options) -> None:
     with pytest.raises(ConfigError) as error:
         connectors.search(url, **options)
     assert "heim" not in str(error.value)
 
 
 def test_clusters_and_topics_that_share_an_index(cluster) -> None:
-    """Their records have the same offsets and, as here, the same time and content."""
+    """Records with equal offsets, timestamps and values still get different IDs."""
     names = set()
-    with serving(taken) as server, streamlog.open(":memory:") as other:
+    with serving(accept) as server, streamlog.open(":memory:") as other:
         for one in (cluster, other):
             for topic in ("a", "b"):
                 one.create_topic(topic)
@@ -295,11 +297,11 @@ def test_clusters_and_topics_that_share_an_index(cluster) -> None:
     assert len(names) == 4
 
 
-def test_what_a_transform_makes_keeps_its_place(cluster) -> None:
+def test_transformed_records_keep_their_ids(cluster) -> None:
     cluster.create_topic("lines")
     with cluster.producer() as producer:
         producer.send_many("lines", [(None, b"a"), (None, b"b")])
-    with serving(taken) as server, connectors.Worker(cluster) as worker:
+    with serving(accept) as server, connectors.Worker(cluster) as worker:
         worker.sink(
             "s",
             connectors.search(server.url),
@@ -309,3 +311,20 @@ def test_what_a_transform_makes_keeps_its_place(cluster) -> None:
         worker.run(stop_at_end=True)
         actions = server.requests[0].body.splitlines()[::2]
     assert len(set(actions)) == 2 and all(b'"_index":"lines","_id":"lines-0-' in action for action in actions)
+
+
+def test_keys_in_a_dated_index_cause_one_warning(caplog) -> None:
+    records = [Record(**PLACE, offset=number, key=b"7", value=b"{}") for number in range(2)]
+    documents(*records)
+    documents(*records, url="/logs-%Y", key_ignore=True)
+    assert caplog.messages == []
+    documents(*records, url="/logs-%Y")
+    [message] = caplog.messages
+    assert "does not replace or delete" in message and "key_ignore" in message
+
+
+def test_csv_cells_are_sent_with_their_types() -> None:
+    headers = (("streamlog.column-types", b'{"price":"double:,","day":"date:dmy","n":"integer"}'),)
+    value = b'{"id":"007","price":"1.234,50","day":"01.03.2024","n":"many"}'
+    _, document = documents(Record(**PLACE, offset=1, value=value, headers=headers), timestamp=False)
+    assert document == {"id": "007", "price": 1234.5, "day": "2024-03-01", "n": "many"}

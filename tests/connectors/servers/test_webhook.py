@@ -1,4 +1,4 @@
-"""Topics into webhooks."""
+"""The webhook sink."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from streamlog import Record, connectors
+from streamlog.connectors.servers import webhook_sink
+from streamlog.connectors.servers.http_client import AwayError
 from streamlog.errors import ConfigError, ConnectorError
 from tests import waiting
 from tests.connectors.http_server import Answer, Request, fine, serving
@@ -39,7 +41,7 @@ def test_each_record_is_a_request(cluster) -> None:
     assert len({one.headers["idempotency-key"] for one in server.requests}) == 3
 
 
-def test_some_together(cluster) -> None:
+def test_batches(cluster) -> None:
     send(cluster, *[b"%d" % number for number in range(5)])
     with serving() as server:
         copy(cluster, server.url, {"batch": 2, "method": "PUT"})
@@ -52,8 +54,7 @@ def test_some_together(cluster) -> None:
     assert request.body == b"\x00\nb" and request.headers["content-type"] == "application/octet-stream"
 
 
-def test_what_was_answered_is_not_sent_again(cluster) -> None:
-    """The third request gets no answer in time."""
+def test_retry_repeats_only_the_failed_request(cluster) -> None:
     send(cluster, b"1", b"2", b"3", b"4")
 
     def now_and_then(request: Request) -> Answer:
@@ -70,15 +71,15 @@ def test_retry_after(cluster) -> None:
     send(cluster, b"1")
     with serving(lambda request: (503, {"retry-after": "3600"}, b"")) as server:
         with connectors.Worker(cluster) as worker:
-            worker.sink("s", connectors.webhook(server.url), "t", errors_retry_delay_max_ms=100_000_000)
+            worker.sink("s", connectors.webhook(server.url), "t", errors_retry_delay_max_ms=1)
             waiting.until(lambda: worker.status()[0].state == "RETRYING")
             server.answer = fine
-            worker.stop("s")  # who waits an hour comes at once
+            worker.stop("s")  # interrupts the wait
         assert len(server.requests) == 1
 
 
 @pytest.mark.parametrize("batch", [1, 8])
-def test_one_record_is_refused(cluster, batch: int) -> None:
+def test_only_the_invalid_record_is_rejected(cluster, batch: int) -> None:
     send(cluster, *[b"%d" % number for number in range(8)])
 
     def strict(request: Request) -> Answer:
@@ -89,7 +90,9 @@ def test_one_record_is_refused(cluster, batch: int) -> None:
     assert (status.records, status.refused) == (8, 1)
     [letter] = cluster.topic("letters")[0].read()
     assert letter.value == b"5"
-    assert dict(letter.headers)["__connect.errors.exception.message"].endswith(b"answers 422: we take no 5")
+    assert dict(letter.headers)["__connect.errors.exception.message"].endswith(
+        b"responded with 422: we take no 5"
+    )
     taken = b",".join(body.strip(b"[]") for body in server.bodies if b"5" not in body)
     assert sorted(taken.split(b",")) == [b"%d" % number for number in range(8) if number != 5]
 
@@ -99,10 +102,10 @@ def test_one_record_is_refused(cluster, batch: int) -> None:
     [
         lambda request: (404, {}, b"there is no /services/T0/geheim here"),
         lambda request: (307, {"location": "http://elsewhere.example.org/services/T0/geheim"}, b""),
-        lambda request: (307, {"location": "/services/T0/geheim/"}, b""),
+        lambda request: (302, {"location": "/services/T0/geheim/"}, b""),
     ],
 )
-def test_secrets_in_the_path_are_not_told(cluster, answer) -> None:
+def test_errors_omit_the_path(cluster, answer) -> None:
     send(cluster, b"1")
     with serving(answer) as server, pytest.raises(ConnectorError) as error:
         copy(cluster, f"{server.url}/services/T0/geheim", errors_tolerance="all")
@@ -110,10 +113,72 @@ def test_secrets_in_the_path_are_not_told(cluster, answer) -> None:
     assert len(server.requests) == 1
 
 
-def test_mistakes_are_told_at_once() -> None:
+def test_invalid_options_are_rejected() -> None:
     for options in ({"batch": 0}, {"batch": True}, {"format": "xml"}, {"method": "GET"}):
         with pytest.raises(ConfigError, match="allowed: "):
             connectors.webhook("http://127.0.0.1:1/", **options)
     with pytest.raises(ConfigError) as error:
         connectors.webhook("https://hooks.example.org:x/services/T0/geheim")
     assert "hooks.example.org" in str(error.value) and "geheim" not in str(error.value)
+
+
+def numbered(count: int) -> list[Record]:
+    return [Record("t", 0, offset, value=b"%d" % offset) for offset in range(count)]
+
+
+def scripted(*statuses: int) -> Any:
+    """Respond with these statuses in order, and then with 200."""
+    remaining = iter(statuses)
+    return lambda request: (next(remaining, 200), {}, b"")
+
+
+@pytest.mark.parametrize("status", [500, 501, 507, 522, 599])
+def test_server_errors_are_retried_and_never_reject_a_record(cluster, status: int) -> None:
+    send(cluster, b"1")
+    with serving(scripted(status)) as server:
+        assert copy(cluster, server.url, errors_tolerance="all", errors_retry_delay_max_ms=1).refused == 0
+    assert server.bodies == [b"1", b"1"]
+
+
+def test_batch_is_retried_unchanged_although_more_records_have_arrived(cluster) -> None:
+    send(cluster, b"1", b"2")
+
+    def answer(request: Request) -> Answer:
+        if len(server.requests) > 1:
+            return fine(request)
+        with cluster.producer() as producer:
+            producer.send("t", b"3")
+        return 504, {}, b""
+
+    with serving(answer) as server:
+        copy(cluster, server.url, {"batch": 100}, errors_retry_delay_max_ms=1)
+    assert server.bodies == [b"[1,2]", b"[1,2]", b"[3]"]
+    keys = [request.headers["idempotency-key"] for request in server.requests]
+    assert keys[0] == keys[1] != keys[2]
+
+
+def test_retry_resumes_an_interrupted_bisection() -> None:
+    with serving(scripted(422, 200, 503, 422, 422)) as server:
+        sink = connectors.webhook(server.url, batch=4)
+        with pytest.raises(AwayError):
+            sink(numbered(4))
+        with pytest.raises(connectors.Refused) as refused:
+            sink(numbered(4))
+    assert server.bodies == [b"[0,1,2,3]", b"[0,1]", b"[2,3]", b"[2,3]", b"[2]", b"[3]"]
+    assert [record.offset for record, _ in refused.value.refusals] == [2]
+
+
+def test_conflict_with_an_unanswered_request_is_retried_a_limited_number_of_times() -> None:
+    with serving(scripted(504, *[409] * 100)) as server:
+        sink = connectors.webhook(server.url)
+        for _ in range(1 + webhook_sink.CONFLICT_RETRIES_MAX):
+            with pytest.raises(AwayError):
+                sink(numbered(1))
+        for _ in range(2):  # the second time, the conflict is the response to a first attempt
+            with pytest.raises(connectors.Refused):
+                sink(numbered(1))
+
+
+def test_rejection_with_retry_after_is_transient() -> None:
+    with serving(lambda request: (413, {"retry-after": "2"}, b"")) as server, pytest.raises(AwayError):
+        connectors.webhook(server.url)(numbered(1))
