@@ -1,4 +1,4 @@
-"""Topics into a real OpenSearch."""
+"""The search sink against a real OpenSearch."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.integration.connectors.opensearch import ask, count, found
 
 @pytest.fixture
 def url(opensearch: str, request: pytest.FixtureRequest) -> str:
-    """An index that is not there yet."""
+    """The URL of an index that does not exist yet."""
     return f"{opensearch}/{request.node.name.lower()}"
 
 
@@ -33,7 +33,7 @@ def send(cluster: Any, *records: tuple[bytes | None, bytes | None]) -> None:
 
 
 def copy(cluster: Any, url: str, sink: dict[str, Any] | None = None, **options: Any) -> Any:
-    """Once from the beginning, whatever was copied before."""
+    """Copy the whole topic, even if it was copied before."""
     cluster.consumer_group("connect-s", "t").reset_offsets("earliest")
     with connectors.Worker(cluster) as worker:
         worker.sink("s", connectors.search(url, **(sink or {})), "t", **options)
@@ -41,7 +41,7 @@ def copy(cluster: Any, url: str, sink: dict[str, Any] | None = None, **options: 
         return worker.status()[0]
 
 
-def test_what_comes_again_is_there_once(cluster, url) -> None:
+def test_redelivered_records_are_indexed_once(cluster, url) -> None:
     send(cluster, *[(None, b'{"n":%d}' % number) for number in range(3000)], (None, b"no JSON"))
     for _ in range(2):
         copy(cluster, url)
@@ -50,19 +50,19 @@ def test_what_comes_again_is_there_once(cluster, url) -> None:
     assert types["@timestamp"]["type"] == "date" and types["message"]["type"] == "text"
 
 
-def test_a_key_s_last_record_is_its_document(cluster, url) -> None:
+def test_latest_record_of_a_key_is_its_document(cluster, url) -> None:
     send(cluster, (b"a", b'{"n":1}'), (b"b", b'{"n":2}'), (b"a", b'{"n":3}'), (b"b", None), (b"c", None))
     for _ in range(2):
         copy(cluster, url, {"timestamp": False})
         assert found(url) == [{"_id": "a", "n": 3}]
-    # A topic that is made anew begins with smaller offsets.
+    # A recreated topic starts again at offset 0.
     cluster.delete_topic("t")
     send(cluster, (b"a", b'{"n":4}'))
     copy(cluster, url, {"timestamp": False})
     assert found(url) == [{"_id": "a", "n": 4}]
 
 
-def test_deletions_before_there_is_an_index(cluster, url) -> None:
+def test_tombstone_for_a_missing_index(cluster, url) -> None:
     send(cluster, (b"c", None))
     assert copy(cluster, url).records == 1
 
@@ -111,3 +111,25 @@ def test_an_index_for_each_day_and_data_streams(cluster, url) -> None:
     for _ in range(2):
         copy(cluster, f"{url}-stream", {"key_ignore": True, "compression": True})
     assert count(f"{url}-stream") == 2
+
+
+def test_faults_of_the_setup_reject_no_records(cluster, url) -> None:
+    name = url.rpartition("/")[2]
+    for number in range(2):
+        ask("PUT", f"{url}-{number}", {"aliases": {f"{name}-alias": {}}})
+    send(cluster, (None, b"x"))
+    for target, reason in [(f"{url}?pipeline=missing", "does not exist"), (f"{url}-alias", "no write index")]:
+        with pytest.raises(ConnectorError, match=reason):
+            copy(cluster, target, errors_tolerance="all")
+
+
+def test_pipeline_rejects_only_the_documents_that_fail_it(cluster, url) -> None:
+    server, _, name = url.rpartition("/")
+    steps = [
+        {"convert": {"field": "n", "type": "integer"}},
+        {"fail": {"if": "ctx.n == 3", "message": "no 3"}},
+    ]
+    ask("PUT", f"{server}/_ingest/pipeline/{name}", {"processors": steps})
+    send(cluster, *[(None, value) for value in (b'{"n":"1"}', b'{"n":"two"}', b'{"n":3}', b"{}")])
+    assert copy(cluster, f"{url}?pipeline={name}", errors_tolerance="all").refused == 3
+    assert [document["n"] for document in found(url)] == [1]
