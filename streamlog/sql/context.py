@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.runtime import new_lock
+from streamlog.sql.persistent.catching_up import CatchUp
 from streamlog.sql.persistent.catalogue import Catalogue, Entry
 from streamlog.sql.persistent.migration import migrate
 from streamlog.sql.persistent.planner import Planner
+from streamlog.sql.persistent.query_group import QueryGroup
+from streamlog.sql.persistent.status import Status, Statuses
 from streamlog.sql.persistent.workers import Workers
 from streamlog.sql.pull.materialised import Stores
 from streamlog.sql.statements.assertions import Asserted
@@ -28,7 +30,10 @@ class Context:
         self.cluster = cluster
         self.catalogue = Catalogue(cluster)
         self.planner = Planner(cluster, self.catalogue)
-        self.workers = Workers(cluster, self._application, self.catalogue.find)
+        self.statuses = Statuses(self.catalogue.log)
+        self.workers = Workers(cluster, self.catalogue, self.statuses, self._application, self.group)
+        self.catch_up_queries = CatchUp(cluster, self.catalogue, self.statuses, self.workers, self.group)
+        """Brings the given queries up to date, in order."""
         self.stores = Stores(self)
         self.asserted = Asserted()
         self.changing = new_lock()
@@ -45,21 +50,49 @@ class Context:
         Args:
             names: The names of the streams and tables, or None for all of them.
         """
-        if isinstance(self.cluster, ReaderCluster):
-            return []
         if names is None:
             names = [entry.into or entry.name for entry in self.catalogue.entries().values() if entry.query]
         return [entry for entry in self.planner.feeding(names) if not entry.is_paused]
 
-    def end(self, entry: Entry) -> None:
-        """Terminate a query and delete its state.
+    def group(self, entry: Entry) -> QueryGroup:
+        """Return the view of the processes that run a query."""
+        return QueryGroup(self.cluster, entry.name, self.planner.inputs(entry), self.planner.output(entry))
 
-        The query is paused first so that no other caller restarts it in the meantime.
+    def state_of(self, entry: Entry) -> str:
+        """Return a query's state in the whole cluster: "running", "paused", "failed" or "waiting"."""
+        if entry.is_paused:
+            return "paused"
+        worker = self.workers.get(entry.name)
+        if (worker is not None and worker.is_running) or self.group(entry).runners():
+            return "running"
+        return "waiting" if self.status_of(entry).error is None else "failed"
+
+    def status_of(self, entry: Entry) -> Status:
+        """Return a query's status, including what this process has not published yet."""
+        return self.workers.status_of(entry.name)
+
+    def pause(self, entry: Entry) -> None:
+        """Pause a query, and wait until it has stopped in every process.
+
+        Raises:
+            StreamlogTimeoutError: A process is still running the query after a minute.
         """
-        self.catalogue.put(entry.name, replace(entry, is_paused=True))
+        if not entry.is_paused:
+            self.catalogue.put(entry.name, replace(entry, is_paused=True))
         self.workers.stop([entry.name])
+
+        def is_resumed() -> bool:
+            current = self.catalogue.find(entry.name)
+            return current is not None and not current.is_paused
+
+        self.group(entry).wait_until_stopped(unless=is_resumed)
+
+    def end(self, entry: Entry) -> None:
+        """Stop a query in every process, and delete its state and status."""
+        self.pause(entry)
         self.planner.reset(entry)
+        self.statuses.delete(entry.name)
 
     def catch_up(self, names: Sequence[str]) -> None:
         """Bring the given tables up to date with their sources."""
-        self.workers.catch_up(self.queries_behind(names))
+        self.catch_up_queries(self.queries_behind(names))

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.rows import Rows
 from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.context import Context
+from streamlog.sql.conversions import collecting, null_warnings
+from streamlog.sql.execution import collecting_warnings
 from streamlog.sql.functions.functions import register
 from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
 from streamlog.sql.parsing.parser import Part, parse_parts, parse_type
 from streamlog.sql.parsing.rewriting import with_counts
+from streamlog.sql.persistent.bad_records import marking_errors
+from streamlog.sql.persistent.catalogue import ConcurrentChangeError
 from streamlog.sql.persistent.push_query import push
 from streamlog.sql.pull.prepared import Prepared
 from streamlog.sql.statements import assertions, definitions, inserts, queries, show
@@ -50,10 +55,13 @@ class Sql:
         """
         parts = parse_parts(text)
         if not parts:
-            raise SqlError("there is no statement in this text", line=1, column=1)
+            raise SqlError("the text contains no SQL statement", line=1, column=1)
         parameters = tuple(map(in_utc, parameters))
-        for part in parts:
-            rows = self._rows(text, part, parameters)
+        with collecting() as nulls, collecting_warnings() as warnings:
+            for part in parts:
+                rows = self._rows(text, part, parameters)
+        if nulls or warnings:
+            rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 
     def _rows(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
@@ -64,8 +72,9 @@ class Sql:
         run = _STATEMENTS[type(part.statement)]
         if not isinstance(part.statement, _CHANGES):
             return run(self._context, text, part, parameters)
-        with self._context.changing:
-            return run(self._context, text, part, parameters)
+        while True:
+            with suppress(ConcurrentChangeError), self._context.changing, self._context.catalogue.editing():
+                return run(self._context, text, part, parameters)
 
     def _query(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Rows:
         if query.emit is not None:
@@ -96,7 +105,7 @@ class Sql:
         type = type_of(parse_type(returns))
         if isinstance(type, str):
             raise SqlError(type, line=1, column=1)
-        register(name or given.__name__, given, type, given.__doc__ or "", hides_errors=False)
+        register(name or given.__name__, marking_errors(given), type, given.__doc__ or "", hides_errors=False)
         return given
 
     # -- persistent queries ------------------------------------------------------------------------------
@@ -109,7 +118,9 @@ class Sql:
     def run(self, stop_at_end: bool = False) -> None:
         """Run the persistent queries until Ctrl-C, SIGTERM or `stop()`.
 
-        Persistent queries are created by `CREATE ... AS SELECT` and `INSERT ... SELECT`.
+        Persistent queries are created by `CREATE ... AS SELECT` and `INSERT ... SELECT`. Queries that other
+        clients create, resume or replace during the run are started as well. Processes that run the same
+        query share its partitions.
 
         Args:
             stop_at_end: Return as soon as all existing records have been processed.
@@ -117,13 +128,13 @@ class Sql:
         Raises:
             IllegalStateError: There is no query to run and `stop_at_end` is false.
         """
-        entries = self._context.queries_behind(None)
+        entries = [] if self._context.workers.is_read_only else self._context.queries_behind(None)
         if stop_at_end:
-            self._context.workers.catch_up(entries)
+            self._context.catch_up_queries(entries)
             return
         if not entries:
-            raise IllegalStateError("there is no query to run: CREATE TABLE ... AS SELECT makes one")
-        self._context.workers.run(entries)
+            raise IllegalStateError("there is no query to run; create one with CREATE TABLE ... AS SELECT")
+        self._context.workers.run()
 
     def stop(self) -> None:
         """Stop `run()` after it commits the work in progress. This can be called from any thread."""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.rows.faults import Faults
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.profiling import Profile
@@ -63,6 +64,10 @@ class Program:
         self._opening = self.runtime.lock()
         self.exactly_once = exactly_once
         self.on_error, self.dead_letters = on_error, dead_letters
+        self.faults: Faults | None = None
+        """An error policy that replaces `on_error` and `dead_letters`."""
+        self.on_assigned: Callable[[], None] | None = None
+        """Called after each rebalance, before any record is processed. An exception ends the run."""
         self.commit_interval_ms, self.commit_records = commit_interval_ms, commit_records
         self.on_disk, self.state_dir = on_disk, state_dir
         self.session_timeout_ms = session_timeout_ms

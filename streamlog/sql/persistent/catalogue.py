@@ -3,11 +3,14 @@
     key: CLICKS     value: {"create": "CREATE STREAM clicks (...) WITH (...)", "query": null, ...}
 
 Each record holds its definition as SQL, so `streamlog consume _sql` displays it and the SQL parser loads it.
+Keys that start with `status:` hold the status of a query instead (see `status`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
@@ -15,17 +18,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import WHOLE, Found
 from streamlog.sql.functions.types import BIGINT, UNKNOWN, SqlType, type_of
 from streamlog.sql.parsing.parser import parse, parse_type
+from streamlog.sql.persistent import catalogue_log
+from streamlog.sql.persistent.catalogue_log import CatalogueLog
 from streamlog.sql.persistent.declarations import Declared, declared
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-TOPIC: Final = "_sql"
+TOPIC: Final = catalogue_log.TOPIC
+STATUS_PREFIX: Final = "status:"
+"""The keys of entries are uppercase, so none of them has this prefix."""
 SEMANTICS: Final = 2
 """The version of the SQL rules for new entries. A stored entry keeps the rules that it was created with."""
 
@@ -85,56 +91,70 @@ def from_text(found: str | dict[str, str]) -> Found:
     }
 
 
-class Catalogue:
-    """A cached view of the catalogue topic.
+class ConcurrentChangeError(Exception):
+    """Another client changed an entry while a statement was changing it. The statement must start over."""
 
-    The topic is read again whenever it has grown, because another process may have written to it.
-    """
+
+_expected: Final[ContextVar[dict[str, bytes] | None]] = ContextVar("streamlog.sql.expected", default=None)
+"""The entries as the current statement knows them."""
+
+
+class Catalogue:
+    """The current entries of the catalogue, including those that other processes have written."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._end = -1
-        """The high watermark of the topic when it was last read."""
-        self._records: dict[str, bytes] = {}
+        self.log = CatalogueLog(cluster)
 
     def entries(self) -> dict[str, Entry]:
         """Return all entries in creation order, keyed by uppercase name."""
-        if TOPIC not in self._cluster.topics:
-            return {}
-        end = self._cluster.topic(TOPIC)[0].high_watermark
-        if end != self._end:
-            self._records, self._end = self._read(), end
-        return {name: _decoded(value) for name, value in self._records.items()}
+        values = self.log.read().values
+        return {key: _decoded(value) for key, value in values.items() if not key.startswith(STATUS_PREFIX)}
 
     @property
     def end(self) -> int:
-        """The current high watermark of the topic. It changes whenever an entry changes."""
-        return self._cluster.topic(TOPIC)[0].high_watermark
-
-    def _read(self) -> dict[str, bytes]:
-        found: dict[str, bytes] = {}
-        with self._cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
-            consumer.assign([(TOPIC, 0)])
-            consumer.seek_to_beginning()
-            for record in consumer:
-                name = (record.key or b"").decode()
-                if record.value is None:
-                    found.pop(name, None)
-                else:
-                    found[name] = record.value
-        return found
+        """The end offset of the topic. It changes whenever an entry changes."""
+        return self.log.read().end
 
     def find(self, name: str) -> Entry | None:
-        return self.entries().get(name.upper())
+        return self.versioned(name)[0]
+
+    def versioned(self, name: str) -> tuple[Entry | None, int]:
+        """Return an entry and its revision, a number that changes whenever the entry is written."""
+        snapshot, key = self.log.read(), name.upper()
+        value = snapshot.values.get(key)
+        return None if value is None else _decoded(value), snapshot.offsets.get(key, -1)
+
+    def revision(self, name: str) -> int:
+        return self.log.read().offsets.get(name.upper(), -1)
+
+    @contextmanager
+    def editing(self) -> Iterator[None]:
+        """Make `put` fail in this block if another client has changed the entry since the block began."""
+        token = _expected.set(dict(self.log.read().values))
+        try:
+            yield
+        finally:
+            _expected.reset(token)
 
     def put(self, name: str, entry: Entry | None) -> None:
-        """Store an entry under `name`, or delete the entry if `entry` is None."""
-        DerivedTopics(self._cluster).ensure(TOPIC, 1, COMPACTED)
+        """Store an entry under `name` as a new revision, or delete the entry if `entry` is None.
+
+        Raises:
+            ConcurrentChangeError: See `editing`.
+        """
         if entry is not None:
             entry.name = name
-        with self._cluster.producer() as producer:
-            value = None if entry is None else _encoded(entry)
-            producer.send(TOPIC, value, key=name.upper().encode()).result()
+        key, value, expected = name.upper(), None if entry is None else _encoded(entry), _expected.get()
+        while True:
+            snapshot = self.log.read()
+            if expected is not None and snapshot.values.get(key) != expected.get(key):
+                raise ConcurrentChangeError(name)
+            if self.log.write(key, value, snapshot):
+                break
+        if expected is not None and value is not None:
+            expected[key] = value
+        elif expected is not None:
+            expected.pop(key, None)
 
 
 KINDS: Final[dict[str, type]] = {

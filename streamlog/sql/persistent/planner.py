@@ -167,6 +167,14 @@ class Planner:
             return entry.declared.topic
         return spelled(name, self._cluster.topics) or name
 
+    def inputs(self, entry: Entry) -> list[str]:
+        """Return the topics that a query reads. Unlike planning the query, this needs none of its functions."""
+        return list(dict.fromkeys(self._topic_of(source.name) for source in sources_of(query_of(entry))))
+
+    def output(self, entry: Entry) -> str:
+        """Return the topic that a query writes."""
+        return self._target(entry).topic
+
     def made_of(self, topics: Iterable[str]) -> set[str]:
         """Return the given topics and all topics that feed them, directly or indirectly, through queries."""
         queries = [entry for entry in self._catalogue.entries().values() if entry.query]
@@ -178,8 +186,8 @@ class Planner:
                 continue
             found.add(topic)
             for entry in queries:
-                if self._target(entry).topic == topic:
-                    left += [self._topic_of(source.name) for source in sources_of(query_of(entry))]
+                if self.output(entry) == topic:
+                    left += self.inputs(entry)
         return found
 
     def feeding(self, names: Sequence[str]) -> list[Entry]:

@@ -115,7 +115,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
             return plain()
 
     def rows(following: Following) -> Iterator[Row]:
-        context.workers.start(context.queries_behind(names))
+        context.workers.ensure_running(context.queries_behind(names))
         return _counted(follows(following), query.offset, query.limit)
 
     return Changes(columns, rows, context.cluster)

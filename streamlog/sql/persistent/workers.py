@@ -1,125 +1,44 @@
-"""Run persistent queries, each in its own thread that sleeps until new records arrive.
+"""Keep the persistent queries of this process in line with the catalogue.
 
-CREATE ... AS and `run()` start a `Worker`, which steps the query's application until it is stopped or its
-cluster is closed. A SELECT waits until the workers that feed its table have processed all existing records.
-If a query has no worker, the SELECT processes the records in the calling thread.
+CREATE ... AS, RESUME and `run()` start a `Worker`, and this process then keeps that query running until its
+cluster is closed. A supervisor thread follows the catalogue topic. When any client pauses, resumes, replaces
+or terminates the query, the supervisor stops the worker and starts one for the new revision.
 
-A query that fails writes nothing from the failed step, and the error is logged. Requesting its results
-restarts it, and raises the error to the caller if it fails again.
+A query that fails writes nothing from the failed batch. It is restarted by RESUME or by a SELECT.
 """
 
 from __future__ import annotations
 
-import signal
-from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.record import TopicPartition
-from streamlog.runtime import ERROR, Logger, new_lock
-from streamlog.streams.running.running import Signals, ThreadedRun, release_results, run, topics_read, wake
+from msgspec.structs import replace
+
+from streamlog.backends.local.reader_cluster import ReaderCluster
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.errors import ClosedError, StreamlogError
+from streamlog.runtime import ERROR, WARNING, Logger, new_lock
+from streamlog.sql.persistent.catalogue import TOPIC
+from streamlog.sql.persistent.query_group import START_MS_MAX, polling
+from streamlog.sql.persistent.worker import PUBLISH_MS, Worker
+from streamlog.streams.running.running import Signals, claim, claimant, give_back
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.runtime import Waiter
-    from streamlog.sql.persistent.catalogue import Entry
+    from streamlog.sql.persistent.catalogue import Catalogue, Entry
+    from streamlog.sql.persistent.query_group import QueryGroup
+    from streamlog.sql.persistent.status import Status, Statuses
     from streamlog.streams.app import Streams
-    from streamlog.streams.running.engine import Engine
 
 SLEEP_MS: Final = 10_000
-LOOK_MS: Final = 200
-"""The interval at which a waiting thread checks whether a worker has exited."""
+RETRY_MS: Final = 1_000
 
 
-class Worker:
-    """Runs one query in its own thread."""
-
-    def __init__(self, app: Streams, cluster: Cluster, name: str, ended: Callable[[], None]) -> None:
-        """Start the thread. It calls `ended` when it exits."""
-        self.name = name
-        self.failure: BaseException | None = None
-        self.is_over = False
-        self.app, self._cluster, self._ended = app, cluster, ended
-        self._runtime = runtime_of(cluster)
-        self._computed: dict[TopicPartition, int] = {}
-        """The offset up to which each input partition has been fully processed."""
-        self._asking: dict[Waiter, dict[TopicPartition, int] | None] = {}
-        """The callers waiting in `catch_up`, each with the end offsets from when the worker first saw it."""
-        self._running = ThreadedRun(app.program, False, self._rest)
-        self._task = self._runtime.spawn(f"streamlog-sql-{name}", self._live)
-
-    def _live(self) -> None:
-        try:
-            self._running.run()
-        except BaseException as error:
-            self.failure = error
-            Logger().log(ERROR, "the query %s has ended: %s", self.name, error)
-        finally:
-            self.is_over = True
-            for waiter in list(self._asking):
-                waiter.set()
-            self._ended()
-
-    def _rest(self, engine: Engine) -> None:
-        """Record progress and wake the callers whose records have been processed. Called when idle."""
-        asking = list(self._asking.items())  # first, so that `ends` covers what these callers have written
-        ends = engine.ends()
-        if asking and engine.can_hold_results:
-            release_results(engine)
-        if (asking or not engine.can_hold_results) and engine.is_caught_up(ends):
-            self._computed = ends
-        for waiter, wanted in asking:
-            if engine.is_caught_up(wanted or ends):
-                del self._asking[waiter]
-                waiter.set()
-            else:
-                self._asking[waiter] = wanted or ends
-
-    def catch_up(self) -> bool:
-        """Block until all existing records are processed. Return False if the worker has exited."""
-        if self._is_new():
-            return not self.is_over
-        waiter = self._runtime.waiter()
-        self._asking[waiter] = None
-        while not self.is_over:
-            wake(self.app.program)
-            if waiter.wait(LOOK_MS):
-                break
-        return not self.is_over
-
-    def _is_new(self) -> bool:
-        return _is_all(self._cluster, self._computed)
-
-    def stop(self) -> None:
-        """Signal the worker to stop after the current step."""
-        self._running.stop()
-
-    def join(self) -> None:
-        while not self._task.join(LOOK_MS):
-            self._running.stop()  # The run may not have started when it was first stopped.
-
-
-class Finished(NamedTuple):
-    """An application that has reached the end of its input and whose stores are still readable."""
-
-    app: Streams
-    computed: dict[TopicPartition, int]
-
-
-def _ends(cluster: Cluster, app: Streams) -> dict[TopicPartition, int]:
-    """Return the current end offsets of an application's input partitions."""
-    return {
-        TopicPartition(topic, number): cluster.topic(topic)[number].high_watermark
-        for topic in topics_read(app.program)
-        for number in range(len(cluster.topic(topic)))
-    }
-
-
-def _is_all(cluster: Cluster, computed: Mapping[TopicPartition, int]) -> bool:
-    """Return whether no records have arrived past the processed offsets."""
-    return bool(computed) and all(
-        cluster.topic(place.topic)[place.partition].high_watermark <= end for place, end in computed.items()
-    )
+def is_runnable(entry: Entry | None) -> bool:
+    """Return whether an entry is a query that has not been paused."""
+    return entry is not None and bool(entry.query) and not entry.is_paused
 
 
 class Run:
@@ -134,137 +53,285 @@ class Run:
         self._waiter.set()
 
 
+class Supervisor:
+    """A thread that calls `reconcile` whenever the catalogue changes, and at least every few seconds."""
+
+    def __init__(self, cluster: Cluster, catalogue: Catalogue, reconcile: Callable[[], None]) -> None:
+        self._cluster, self._catalogue, self._reconcile = cluster, catalogue, reconcile
+        self._is_stopping = False
+        self._consumer: Consumer | None = None
+        self._waiter = runtime_of(cluster).waiter()
+        self._task = runtime_of(cluster).spawn("streamlog-sql", self._main)
+
+    def _main(self) -> None:
+        while not self._is_stopping:
+            try:
+                with self._cluster.consumer(auto_offset_reset="latest") as self._consumer:
+                    self._follow(self._consumer)
+            except ClosedError:
+                return
+            except StreamlogError as error:
+                if self._cluster.closed:
+                    return
+                Logger().log(WARNING, "cannot follow the SQL catalogue, retrying: %s", error)
+                self._waiter.wait(RETRY_MS)
+
+    def _follow(self, consumer: Consumer) -> None:
+        consumer.assign([(TOPIC, 0)])
+        consumer.seek((TOPIC, 0), self._catalogue.end)
+        while not self._is_stopping:
+            self._reconcile()
+            consumer.poll(PUBLISH_MS / 1000)
+
+    def wake(self) -> None:
+        if self._consumer is not None:
+            self._consumer.wakeup()
+
+    def stop(self) -> None:
+        """Stop the thread and wait for it."""
+        self._is_stopping = True
+        self._waiter.set()
+        self.wake()
+        self._task.join()
+
+
 class Workers:
-    """Manages the queries of a cluster that run in this process."""
+    """Manages the queries of a cluster that run in this process. Names are case-insensitive."""
 
     def __init__(
         self,
         cluster: Cluster,
+        catalogue: Catalogue,
+        statuses: Statuses,
         application: Callable[[Entry], Streams],
-        find: Callable[[str], Entry | None],
+        group: Callable[[Entry], QueryGroup],
     ) -> None:
         """Create the manager without starting any query.
 
         Args:
             cluster: The cluster that the queries run on.
+            catalogue: Its catalogue.
+            statuses: The statuses of its queries.
             application: A function that builds the application for a catalogue entry.
-            find: A function that returns the current catalogue entry for a name.
+            group: A function that returns the consumer group of a catalogue entry.
         """
-        self._cluster, self._application, self._find = cluster, application, find
+        self._cluster, self._catalogue, self._statuses = cluster, catalogue, statuses
+        self._application, self._group = application, group
+        self.is_read_only = isinstance(cluster, ReaderCluster)
+        self.is_remote = bool(backend_of(cluster).own_name)
         self._workers: dict[str, Worker] = {}
-        self._finished: dict[str, Finished] = {}
+        """The latest worker of each query, by uppercase name. It may have exited."""
+        self._kept: dict[str, bool] = {}
+        """The queries to keep running, each with whether to run it only while no other process does."""
+        self._unplannable: dict[str, int] = {}
+        """The revision of each query that the supervisor could not build."""
         self._lock = new_lock()
-        """Held while starting, stopping or running a query inline, so that no application runs twice."""
+        """Held while starting or stopping workers, so that no application runs twice."""
         self._is_closed = False
         self._waiter = runtime_of(cluster).waiter()
         """Wakes `run` when a query exits or a stop is requested."""
         self._run: Run | None = None
+        self._supervisor: Supervisor | None = None
 
-    def run(self, entries: Iterable[Entry]) -> None:
-        """Run the queries until stopped or until one fails, in which case its exception is re-raised."""
-        runs = self._run = Run(self._waiter)
-        workers = self.start(entries)
+    def get(self, name: str) -> Worker | None:
+        """Return the latest worker of a query."""
+        return self._workers.get(name.upper())
+
+    def app(self, name: str) -> Streams | None:
+        """Return a query's application if its stores are up to date in this process, or else None."""
+        worker = self.get(name)
+        if worker is None or not worker.owns_all or not (worker.is_running or worker.is_complete):
+            return None
+        return worker.app if worker.revision == self._catalogue.revision(name) else None
+
+    def status_of(self, name: str) -> Status:
+        """Return a query's status, including what this process has not published yet."""
+        worker = self.get(name)
+        if worker is None:
+            return self._statuses.get(name)
+        status = worker.status()
+        if worker.failure is not None and worker.revision == self._catalogue.revision(name):
+            return replace(status, error=worker.error)
+        return status
+
+    # -- starting --------------------------------------------------------------------------------------------
+
+    def run(self) -> None:
+        """Run all queries until stopped or until one fails, in which case its exception is re-raised."""
+        run = Run(self._waiter)
         try:
-            with Signals(runs):
-                while not runs.stopping and not any(worker.failure for worker in workers):
-                    self._waiter.wait(SLEEP_MS)
+            with Signals(run):
+                with self._lock:
+                    self._run = run
+                    self._keep([entry for entry in self._catalogue.entries().values() if entry.query], False)
+                self._wait(run)
         except KeyboardInterrupt:
             pass
         finally:
+            failure, self._run = self._failure(), None
             self.stop()
-        for worker in workers:
-            if worker.failure is not None:
-                raise worker.failure
+        if failure is not None:
+            raise failure
+
+    def _wait(self, run: Run) -> None:
+        while not run.stopping and self._failure() is None:
+            self._waiter.wait(SLEEP_MS)
+
+    def _failure(self) -> BaseException | None:
+        return next((worker.failure for worker in list(self._workers.values()) if worker.failure), None)
 
     def end_run(self) -> None:
         """Make `run` return. This method is thread-safe."""
-        if self._run is not None:
-            self._run.stop()
+        if (run := self._run) is not None:
+            run.stop()
 
-    def start(self, entries: Iterable[Entry]) -> list[Worker]:
-        """Start the given queries unless they are already running, and return all workers."""
+    def start(self, entries: Iterable[Entry]) -> None:
+        """Keep queries running in this process, and wait until other clients can see that they run."""
+        entries = list(entries)
         with self._lock:
-            for entry in entries:
-                worker = self._workers.get(entry.name)
-                if (worker is None or worker.is_over) and not self._is_closed and self._is_wanted(entry):
-                    self._finished.pop(entry.name, None)
-                    self._workers[entry.name] = Worker(
-                        self._application(entry), self._cluster, entry.name, self._waiter.set
-                    )
-            return list(self._workers.values())
+            self._keep(entries, False)
+        for entry in entries:
+            if (worker := self.get(entry.name)) is not None:
+                self._wait_until_joined(worker, self._group(entry))
+
+    def _wait_until_joined(self, worker: Worker, group: QueryGroup) -> None:
+        for waited_ms in polling(self._cluster):
+            if worker.has_exited or worker.assignments or waited_ms >= START_MS_MAX:
+                return
+            # Read-only clients of a directory see a member only once it has its partitions.
+            if any(member.assignment or self.is_remote for member in group.runners()):
+                return
+
+    def ensure_running(self, entries: Iterable[Entry]) -> None:
+        """Run queries in this process whenever no other process does."""
+        with self._lock:
+            self._keep(list(entries), True)
+
+    def _keep(self, entries: list[Entry], is_standby: bool) -> None:
+        if self._is_closed or self.is_read_only or not entries:
+            return
+        if self._supervisor is None:
+            self._supervisor = Supervisor(self._cluster, self._catalogue, self._reconcile)
+        for entry in entries:
+            key = entry.name.upper()
+            self._kept[key] = is_standby and self._kept.get(key, True)
+            self._start(key)
+
+    def _start(self, key: str) -> None:
+        """Start a worker for the current revision of a kept query, unless it has one."""
+        entry = self._catalogue.find(key)
+        if entry is None or (self._kept[key] and self._group(entry).runners()):
+            return
+        if (worker := self._new_worker(key)) is not None:
+            try:
+                worker.start(self._waiter.set)
+            except BaseException:
+                give_back(worker.app.program, self._cluster)
+                raise
+            self._workers[key] = worker
+
+    def _new_worker(self, key: str) -> Worker | None:
+        """Prepare a worker, or return None if the query must not run or already runs in this process."""
+        self._stop_superseded(key)
+        entry, revision = self._catalogue.versioned(key)
+        if entry is None or not is_runnable(entry) or self._is_closed:
+            return None
+        other = claimant(entry.name, self._cluster)
+        if (other is not None and other.on_assigned is not None) or (
+            key in self._workers and self._workers[key].is_running
+        ):
+            return None  # The worker may belong to another `Cluster` object for the same directory.
+        app = self._application(entry)
+        if self._catalogue.revision(key) != revision:  # A migration or another client has changed the entry.
+            return self._new_worker(key)
+        worker = Worker(app, entry, revision, self._catalogue, self._statuses)
+        claim(app.program, self._cluster)
+        return worker
+
+    def run_inline(self, name: str, is_processed: Callable[[], bool]) -> Worker | None:
+        """Process a query's existing records in this thread, and return the worker unless none could start."""
+        with self._lock:
+            worker = self._new_worker(name.upper())
+            if worker is None:
+                return None
+            worker.is_inline = True
+            self._workers[name.upper()] = worker
+        try:
+            worker.run_to_end(is_processed)
+        finally:
+            if self._supervisor is not None:
+                self._supervisor.wake()
+        return worker
+
+    def _reconcile(self) -> None:
+        """Apply the changes that any client has made to the catalogue."""
+        with self._lock:
+            if self._supervisor is None:
+                return
+            entries = self._catalogue.entries()
+            if self._run is not None:
+                self._kept |= {key: False for key, entry in entries.items() if entry.query}
+            for key in list(self._workers):
+                self._stop_superseded(key)
+            for key in list(self._kept):
+                worker = self._workers.get(key)
+                if key not in entries or not entries[key].query:
+                    del self._kept[key]
+                elif worker is None or worker.is_inline or (worker.has_exited and worker.failure is None):
+                    self._restart(key)
+                elif worker.is_running:
+                    worker.check_requests()
+                    worker.publish_if_due()
+
+    def _restart(self, key: str) -> None:
+        revision = self._catalogue.revision(key)
+        if self._unplannable.get(key) == revision:
+            return
+        try:
+            self._start(key)
+        except StreamlogError as error:
+            if error.retriable or isinstance(error, ClosedError):
+                raise
+            self._unplannable[key] = revision
+            Logger().log(ERROR, "query %s cannot run in this process: %s", key.lower(), error)
+
+    # -- stopping --------------------------------------------------------------------------------------------
+
+    def _stop_superseded(self, key: str) -> None:
+        worker = self._workers.get(key)
+        if worker is not None and worker.revision != self._catalogue.revision(key):
+            self._stop([key])
+
+    def _stop(self, keys: Iterable[str]) -> None:
+        workers = {key: self._workers[key] for key in keys if key in self._workers}
+        for worker in workers.values():
+            worker.stop()
+        for key, worker in workers.items():
+            worker.join()
+            del self._workers[key]
+
+    def forget_stores(self, name: str) -> None:
+        """Discard the stores of a completed inline run, because another process has continued the query."""
+        if (worker := self.get(name)) is not None and worker.has_exited:
+            worker.is_complete = False
 
     def stop(self, names: Iterable[str] | None = None) -> None:
-        """Stop the named queries, or all of them by default, and wait for their threads."""
+        """Stop the workers of the named paused queries, or all workers for good, and wait for them."""
         with self._lock:
-            for name in list(self._finished if names is None else names):
-                self._finished.pop(name, None)
-            chosen = [
-                self._workers.pop(name, None) for name in list(self._workers if names is None else names)
-            ]
-            workers = [worker for worker in chosen if worker is not None]
-            for worker in workers:
-                worker.stop()
-            for worker in workers:
-                worker.join()
+            if names is not None:
+                self._stop(name.upper() for name in names)
+                return
+            supervisor, self._supervisor = self._supervisor, None
+            self._kept.clear()
+            self._stop(list(self._workers))
+        if supervisor is not None:
+            supervisor.stop()
 
     def close(self) -> None:
         """Stop all queries and prevent new workers from starting."""
         self._is_closed = True
         self.stop()
 
-    def state_of(self, entry: Entry) -> str:
-        """Return a query's state for display: "running", "paused", "failed" or "waiting"."""
-        worker = self._workers.get(entry.name)
-        if entry.is_paused:
-            return "paused"
-        if worker is None:
-            return "waiting"
-        return "running" if not worker.is_over else "failed" if worker.failure else "waiting"
-
-    def catch_up(self, entries: Iterable[Entry]) -> None:
-        """Block until the given queries, in order, have processed all existing records."""
-        for entry in entries:
-            worker = self._workers.get(entry.name)
-            if entry.is_paused or (worker is not None and (worker.catch_up() or self._again(worker, entry))):
-                continue
-            with self._lock:
-                if self._workers.get(entry.name) not in (None, worker):
-                    continue  # Another thread has restarted the query.
-                if not self._is_wanted(entry):
-                    continue
-                finished = self._finished.pop(entry.name, None)
-                if finished is None or not _is_all(self._cluster, finished.computed):
-                    app = self._application(entry)
-                    finished = Finished(app, _ends(self._cluster, app))
-                    struck = run(app.program, stop_at_end=True)
-                    if struck is not None:  # The results are incomplete, so interrupt the caller too.
-                        signal.raise_signal(struck)
-                self._finished[entry.name] = finished
-
-    def _is_wanted(self, entry: Entry) -> bool:
-        """Return whether a query should still run. It may have been dropped or paused during a wait."""
-        now = self._find(entry.name)
-        return now is not None and bool(now.query) and not now.is_paused
-
-    def _again(self, ended: Worker, entry: Entry) -> bool:
-        """Restart a failed query and wait for it to catch up. Re-raise its exception if it fails again.
-
-        Returns:
-            False if the query had not failed or can no longer be started.
-        """
-        if ended.failure is None:
-            return False
-        self.start([entry])
-        worker = self._workers.get(entry.name, ended)
-        if worker is ended or worker.catch_up():
-            return worker is not ended
-        if worker.failure is not None:
-            raise worker.failure
-        return False
-
-    def app(self, name: str) -> Streams | None:
-        """Return a query's running or last finished application, whose stores are readable, or None."""
-        worker, finished = self._workers.get(name), self._finished.get(name)
-        if worker is not None and not worker.is_over:
-            return worker.app
-        return None if finished is None else finished.app
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed

@@ -21,7 +21,7 @@ import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
-from streamlog.errors import IllegalStateError
+from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
@@ -209,7 +209,10 @@ class Stores:
 
     def _made(self, entry: Entry) -> Materialised | None:
         context = self._context
-        persistent = context.planner.query(entry)
+        try:
+            persistent = context.planner.query(entry)
+        except SqlError:  # Another process runs the query, with functions that this one lacks.
+            return None
         if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
             return None
         declared = entry.declared

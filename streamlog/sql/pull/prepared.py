@@ -56,7 +56,7 @@ class Prepared:
             ready = self._made_ready(text, query, Values(parameters))
         if ready is None:
             return ask(self._context, text, query, parameters)
-        self._context.workers.catch_up(ready.entries)
+        self._context.catch_up_queries(ready.entries)
         ready.table.parameters = parameters
         ready.question.bind(parameters)
         found = ready.question.answer()

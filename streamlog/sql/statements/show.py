@@ -29,7 +29,7 @@ def show(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> 
         return Rows(["topic", "partitions"], [(name, len(context.cluster.topic(name))) for name in topics])
     entries = context.catalogue.entries().values()
     if made.what == "QUERIES":
-        states = [(one, context.workers.state_of(one)) for one in entries if one.query]
+        states = [(one, context.state_of(one)) for one in entries if one.query]
         return Rows(["name", "state", "query"], [(one.name, state, one.query) for one, state in states])
     known = [one.declared for one in entries if one.create]
     return Rows(

@@ -21,7 +21,10 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.awaiting import resolved
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.tasks.task import Send
 
 _HEADER_PREFIX: Final = "__streams.errors."
 """The prefix of the error headers. If a record fails again, they are replaced."""
@@ -46,6 +49,17 @@ class Faults:
         """The number of records dropped because an aggregation, table or join requires a key."""
         self.late = 0
         """The number of records that arrived after all their windows had closed."""
+
+    def start_batch(self) -> None:
+        """Discard the dead letters of the previous batch, which was either committed or abandoned."""
+        self.letters = []
+
+    def finish_batch(self) -> None:
+        """Note that the current batch has been committed."""
+        self.culprits.clear()
+
+    def check_output(self, sends: Sequence[Send]) -> None:
+        """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
 
     def judge(
         self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True

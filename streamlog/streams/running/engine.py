@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import processing_producer, runtime_of
-from streamlog.errors import ConfigError, SerializationError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors import ConfigError, SerializationError, SqlError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.awaiting import Runner
@@ -51,6 +51,8 @@ STALL_MS: Final = 10
 """The pause when buffered records cannot be processed until another process catches up."""
 LINGER_MS: Final = 1_000
 """Longer than most transactions. The commit sends the buffered records, so no sender thread has to wake up."""
+_RECORD_ERRORS: Final = (SerializationError, SqlError)
+"""The library's own errors that a record can cause, and to which the error policy therefore applies."""
 
 
 class Engine:
@@ -77,7 +79,7 @@ class Engine:
         self._until = until
         self._runtime = runtime_of(cluster)
         self.clock = self._runtime.clock
-        self.faults = Faults(cluster, program.on_error, program.dead_letters)
+        self.faults = program.faults or Faults(cluster, program.on_error, program.dead_letters)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
         self._seen_offsets: dict[TopicPartition, int] = {}
@@ -179,6 +181,11 @@ class Engine:
         """Whether `readable` is current. After a revocation, another process may be changing those stores."""
         return self._is_restored and not self._reader.is_rebalancing
 
+    @property
+    def owns_all_partitions(self) -> bool:
+        """Whether no other process shares the work, as of the last rebalance."""
+        return self.owns_readable and len(self.tasks) == sum(plan.partitions for plan in self.plans)
+
     def close(self) -> None:
         """Leave the group. Checkpoint the stores first, unless a batch is incomplete."""
         try:
@@ -235,6 +242,11 @@ class Engine:
         return self._reader.end_offsets(
             self._partitions_of(self._timing.readers.keys() - self._timing.moves.keys())
         )
+
+    @property
+    def assignment(self) -> list[TopicPartition]:
+        """The partitions that this process reads."""
+        return list(self._reader.buffers)
 
     def _partitions_of(self, topics: Iterable[str]) -> list[TopicPartition]:
         return [
@@ -308,7 +320,7 @@ class Engine:
         if not taken and not self._is_due(wall_ms):
             has_advanced = self._has_advanced()
             if has_advanced and self._scheduler.is_shared:
-                self.faults.letters = []
+                self.faults.start_batch()
                 self._commit()
             elif self._reader.buffered:
                 self.pause(STALL_MS)
@@ -317,7 +329,7 @@ class Engine:
         return self._process(taken, wall_ms)
 
     def _process(self, taken: dict[TopicPartition, Taken], wall_ms: int) -> int:
-        self.faults.letters = []
+        self.faults.start_batch()
         begun_us = self.clock.monotonic_us()
         if not self._work(taken, wall_ms):
             return 1  # the records are read again
@@ -331,7 +343,7 @@ class Engine:
         self._commit()
         self._traffic.stepped(taken.values(), worked_us - begun_us, self.clock.monotonic_us() - worked_us)
         self._records_max = min(2 * self._records_max, self.program.commit_records)
-        self.faults.culprits.clear()
+        self.faults.finish_batch()
         for task in self.tasks.values():
             task.commit()
         self._is_consistent = True
@@ -375,6 +387,8 @@ class Engine:
             added: The committed progress of each partition that was added.
             first_offsets: The committed offsets of the partitions from which records have been polled.
         """
+        if self.program.on_assigned is not None:
+            self.program.on_assigned()
         readers, disks = self._timing.readers, self.program.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
         for gone in self.tasks.keys() - wanted:
@@ -421,10 +435,9 @@ class Engine:
             given = task.rows_of(parts, wall_ms)
             try:
                 task.run(given, parts, wall_ms)
+                self.faults.check_output(task.sends)
             except Exception as error:
-                if not given or (
-                    isinstance(error, StreamlogError) and not isinstance(error, SerializationError)
-                ):
+                if not given or (isinstance(error, StreamlogError) and not isinstance(error, _RECORD_ERRORS)):
                     raise
                 count = sum(len(some.columns) for some in parts)
                 self._records_max = max(1, count // 2)

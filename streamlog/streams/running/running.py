@@ -73,6 +73,11 @@ def claim(program: Program, cluster: Cluster) -> None:
         )
 
 
+def claimant(name: str, cluster: Cluster) -> Program | None:
+    """Return the application that has reserved a name in this process, if any."""
+    return _running.get(backend_of(cluster), {}).get(name)
+
+
 def give_back(program: Program, cluster: Cluster) -> None:
     """Release the name that `claim` reserved."""
     names = _running.get(backend_of(cluster), {})
@@ -106,11 +111,11 @@ def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | 
                 engine.expect_no_more_input()
             timeout = 0.0 if stop_at_end else POLL_SECONDS if rest is None else SLEEP_SECONDS
             while not engine.stopping:
-                if _step(engine, timeout):
+                if step(engine, timeout):
                     continue
                 if ends and engine.is_caught_up(ends):
                     # The others' last commits can advance a watermark here, which takes another batch.
-                    if engine.are_others_caught_up(ends) and not _step(engine, timeout):
+                    if engine.are_others_caught_up(ends) and not step(engine, timeout):
                         break
                     engine.pause(PAUSE_MS)
                 if rest is not None:
@@ -125,7 +130,7 @@ def release_results(engine: Engine) -> None:
     """Emit the results that only wait for idle partitions, as a run with `stop_at_end` would."""
     engine.expect_no_more_input()
     try:
-        while not engine.stopping and _step(engine, 0.0):
+        while not engine.stopping and step(engine, 0.0):
             pass
     finally:
         engine.expect_no_more_input(False)
@@ -161,7 +166,7 @@ def _check_no_loop(program: Program) -> None:
         )
 
 
-def _step(engine: Engine, timeout: float) -> int:
+def step(engine: Engine, timeout: float) -> int:
     """Process one batch. After a transient error, pause; the next call processes the batch again."""
     try:
         return engine.step(timeout)

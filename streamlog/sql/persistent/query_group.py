@@ -1,0 +1,154 @@
+"""Observe the processes that run a persistent query, through the query's consumer group.
+
+The members of the group are the processes that run it, and its committed offsets are their progress. Neither
+requires joining the group, write access, or the functions that the query calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.consumer_group import GroupMember
+
+PAUSE_MS_MAX: Final = 100
+START_MS_MAX: Final = 10_000
+STOP_MS_MAX: Final = 60_000
+"""Several times the session timeout, after which a process that was killed leaves the group."""
+
+
+def polling(cluster: Cluster) -> Iterator[int]:
+    """Yield the time waited so far in milliseconds, endlessly and with growing pauses in between."""
+    waiter, waited_ms = runtime_of(cluster).waiter(), 0
+    while True:
+        check_cancelled()
+        yield waited_ms
+        pause_ms = min(1 + waited_ms // 4, PAUSE_MS_MAX)
+        waiter.wait(pause_ms)
+        waited_ms += pause_ms
+
+
+class QueryGroup:
+    """The consumer group of a query, and the topics that the query reads and writes."""
+
+    def __init__(self, cluster: Cluster, name: str, inputs: Sequence[str], output: str) -> None:
+        self.cluster, self.name, self.inputs, self.output = cluster, name, inputs, output
+
+    def runners(self) -> list[GroupMember]:
+        """Return the members that run the query, omitting consumers of other topics that use its name."""
+        return [
+            member
+            for member in self.cluster.consumer_group(self.name).members()
+            if not member.assignment
+            or any(tp.topic in self.inputs or self.is_repartitioned(tp.topic) for tp in member.assignment)
+        ]
+
+    def is_repartitioned(self, topic: str) -> bool:
+        return topic.startswith(f"{self.name}-") and topic.endswith("-repartition")
+
+    def offsets(self) -> dict[TopicPartition, int]:
+        return self.cluster.consumer_group(self.name).offsets()
+
+    def high_watermarks(self, topics: Sequence[str]) -> dict[TopicPartition, int]:
+        """Return the high watermark of each partition of those topics that exist."""
+        ends = {}
+        for name in topics:
+            try:
+                for partition in self.cluster.topic(name):
+                    ends[TopicPartition(name, partition.number)] = partition.high_watermark
+            except UnknownTopicOrPartitionError:
+                continue
+        return ends
+
+    def wait_until_started(self) -> bool:
+        """Wait briefly until a process runs the query, and return whether one does."""
+        waits = polling(self.cluster)
+        while not self.runners():
+            if next(waits) >= START_MS_MAX:
+                return False
+        return True
+
+    def wait_until_stopped(self, unless: Callable[[], bool]) -> None:
+        """Wait until no process runs the query, or until `unless` returns true.
+
+        Raises:
+            StreamlogTimeoutError: A process is still running the query after `STOP_MS_MAX`.
+        """
+        waits = polling(self.cluster)
+        while (runners := self.runners()) and not unless():
+            if next(waits) >= STOP_MS_MAX:
+                raise StreamlogTimeoutError(
+                    f"query {self.name} is paused, but client {runners[0].client_id!r} has not stopped it "
+                    f"within {STOP_MS_MAX // 1000} s; stop that process and repeat the statement"
+                )
+
+
+class Backlog:
+    """The records that a query must process to be up to date with its inputs as they were at the start.
+
+    Once the inputs are processed, their results may still wait in a repartition topic. Its end offsets then
+    become the next target, and so on for as many rounds as the query has such topics.
+
+    Attributes:
+        committed: The group's offsets at the last check.
+    """
+
+    def __init__(self, group: QueryGroup, consumer: Consumer) -> None:
+        """Determine the end of the inputs. `consumer` must be unassigned and read only committed records."""
+        self._group, self._consumer = group, consumer
+        partitions = list(group.high_watermarks(group.inputs))
+        self._ends: Mapping[TopicPartition, int] = consumer.end_offsets(partitions) if partitions else {}
+        self._round = 0
+        self._unprocessed: dict[TopicPartition, int] = {}
+        """For each partition, the committed offset at which a record was last found."""
+        self.committed: dict[TopicPartition, int] = {}
+
+    def is_processed(self) -> bool:
+        """Return whether the query has committed the results of all the records."""
+        group = self._group
+        while True:
+            self.committed = group.offsets()
+            self._ends = {tp: end for tp, end in self._ends.items() if self._has_records(tp, end)}
+            if self._ends:
+                return False
+            runners = group.runners()
+            assigned = [tp for member in runners for tp in member.assignment]
+            if runners and not any(tp.topic in group.inputs for tp in assigned):
+                return False  # During a rebalance, the repartition topics are unknown.
+            known = [tp.topic for tp in assigned] if runners else group.cluster.topics
+            topics = set(filter(group.is_repartitioned, known))
+            if self._round >= len(topics):
+                return True
+            self._round += 1
+            self._ends = group.high_watermarks(sorted(topics))
+
+    def recheck_repartitioned(self) -> None:
+        """Include the records that have been written to the repartition topics since they were checked."""
+        self._round = 0
+
+    def _has_records(self, tp: TopicPartition, end: int) -> bool:
+        """Return whether there may be unprocessed records before `end`.
+
+        The committed offset alone is not enough, because it can stay before trailing transaction markers and
+        aborted records.
+        """
+        offset, consumer = self.committed.get(tp, 0), self._consumer
+        if offset >= end:
+            return False
+        if self._unprocessed.get(tp) == offset:
+            return True
+        consumer.assign([tp])
+        consumer.seek(tp, max(offset, consumer.beginning_offsets([tp])[tp]))
+        records = consumer.poll(PAUSE_MS_MAX / 1000, max_records=1) if consumer.position(tp) < end else []
+        if records and records[0].offset < end:
+            self._unprocessed[tp] = offset
+            return True
+        return consumer.position(tp) < end
