@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.runtime import new_lock
+from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue import TOPIC, Catalogue, Entry
 from streamlog.sql.persistent.catching_up import CatchUp
-from streamlog.sql.persistent.catalogue import Catalogue, Entry
 from streamlog.sql.persistent.migration import migrate
 from streamlog.sql.persistent.planner import Planner
 from streamlog.sql.persistent.query_group import QueryGroup
@@ -20,6 +21,8 @@ from streamlog.sql.statements.assertions import Asserted
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.sql import syntax
+    from streamlog.sql.persistent.bad_records import Policy
     from streamlog.streams.app import Streams
 
 
@@ -70,6 +73,18 @@ class Context:
     def status_of(self, entry: Entry) -> Status:
         """Return a query's status, including what this process has not published yet."""
         return self.workers.status_of(entry.name)
+
+    def set_policy(self, text: str, node: syntax.Node, entry: Entry, policy: Policy) -> None:
+        """Set the error policy of an entry that is about to be stored.
+
+        Raises:
+            SqlError: The dead letters would be mixed with the query's input or output.
+        """
+        entry.on_error, entry.dead_letters = policy
+        used = {*self.planner.made_of(self.planner.inputs(entry)), self.planner.output(entry), TOPIC}
+        if policy.dead_letters in used:
+            message = f"dead_letters={policy.dead_letters!r} is a topic that the query reads or writes"
+            raise error_at(text, node.at, node.width, message)
 
     def pause(self, entry: Entry) -> None:
         """Pause a query, and wait until it has stopped in every process.

@@ -301,6 +301,7 @@ class InsertQuery(Node, frozen=True):
     name: str
     query: Query
     text: str
+    options: Options = ()
 
 
 class InsertValues(Node, frozen=True):
@@ -317,14 +318,16 @@ class Drop(Node, frozen=True):
 
 
 class Show(Node, frozen=True):
-    """A SHOW statement for STREAMS, TABLES, TOPICS, QUERIES or FUNCTIONS."""
+    """A SHOW statement for STREAMS, TABLES, TOPICS, QUERIES, FUNCTIONS or PROPERTIES."""
 
     what: str
+    is_extended: bool = False
 
 
 class Describe(Node, frozen=True):
     name: str
     is_function: bool = False
+    is_extended: bool = False
 
 
 class Explain(Node, frozen=True):
@@ -337,6 +340,7 @@ class Print(Node, frozen=True):
     from_beginning: bool = False
     limit: int | None = None
     counts: tuple[tuple[str, Parameter], ...] = ()
+    interval: int = 1
 
 
 class Control(Node, frozen=True):
@@ -344,6 +348,7 @@ class Control(Node, frozen=True):
 
     what: str
     name: str | None
+    options: Options = ()
 
 
 class Assert(Node, frozen=True):
@@ -354,6 +359,9 @@ class Assert(Node, frozen=True):
     exists: bool = True
     columns: tuple[str, ...] | None = None
     values: tuple[Expression, ...] = ()
+    schema: tuple[Column, ...] | None = None
+    options: Options = ()
+    timeout_ms: int = 0
 
 
 Statement = Union[  # noqa: UP007

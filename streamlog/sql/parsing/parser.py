@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from streamlog.sql.lexer import Word, error_at
 from streamlog.sql.parsing import phrases
 from streamlog.sql.parsing.clauses import check_clauses
-from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, NO_ALIAS, ExpressionParser
+from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, NO_ALIAS, RESERVED, ExpressionParser
 from streamlog.sql.parsing.rewriting import has_counts
 from streamlog.sql.syntax import (
     Assert,
@@ -402,10 +402,11 @@ class _Parser(ExpressionParser):
         self._need("INTO")
         name = self._name("a stream or table")
         columns = self._list(lambda: self._name("a column"), ")") if self._take("(") else None
-        if columns is None and self._is("SELECT"):
+        options = self._options() if columns is None and self._take("WITH") else ()
+        if options or (columns is None and self._is("SELECT")):
             begin = self._word
             query = self._query()
-            return InsertQuery(name, query, self._text_from(begin), at=word.at, width=word.width)
+            return InsertQuery(name, query, self._text_from(begin), options, at=word.at, width=word.width)
         self._need("VALUES") if columns is not None else self._need("SELECT", "VALUES")
 
         def row() -> tuple[Expression, ...]:
@@ -422,51 +423,72 @@ class _Parser(ExpressionParser):
         return Drop(kind, name, if_exists, deletes_topic, at=word.at, width=word.width)
 
     def _show(self, word: Word) -> Statement:
-        what = self._need("STREAMS", "TABLES", "TOPICS", "QUERIES", "FUNCTIONS", "ALL")
+        if self._is("CONNECTORS", "SOURCE", "SINK"):
+            message = "connectors are not managed in SQL; use `streamlog connect`"
+            raise error_at(self._text, self._word.at, self._word.width, message)
+        what = self._need("STREAMS", "TABLES", "TOPICS", "QUERIES", "FUNCTIONS", "PROPERTIES", "ALL")
         if what == "ALL":
             what = f"ALL {self._need('TOPICS')}"
-        return Show(what, at=word.at, width=word.width)
+        is_extended = what not in ("FUNCTIONS", "PROPERTIES") and self._take("EXTENDED") is not None
+        return Show(what, is_extended, at=word.at, width=word.width)
 
     def _describe(self, word: Word) -> Statement:
-        is_function = self._take("FUNCTION") is not None
+        if self._take("FUNCTION"):
+            name = self._take(*RESERVED) or self._name("a function")
+            return Describe(name, True, at=word.at, width=word.width)
         name = self._topic_name("a stream, table or topic")
-        self._take("EXTENDED")
-        return Describe(name, is_function, at=word.at, width=word.width)
+        is_extended = self._take("EXTENDED") is not None
+        if name.upper() == "EXTENDED" and not is_extended and not self._ends_query():
+            name, is_extended = self._topic_name("a stream, table or topic"), True
+        return Describe(name, False, is_extended, at=word.at, width=word.width)
 
     def _explain(self, word: Word) -> Statement:
-        if self._is("SELECT"):
-            return Explain(self._query(), at=word.at, width=word.width)
-        if self._is("CREATE"):
-            self._place += 1
-            made = self._create(word)
-            if isinstance(made, CreateAs):
-                return Explain(made.query, at=word.at, width=word.width)
-        return Explain(None, self._name("SELECT, or a query's name"), at=word.at, width=word.width)
+        begin = self._word
+        if not self._is("SELECT", "WITH", "CREATE", "INSERT"):
+            return Explain(None, self._topic_name("SELECT, or a query's name"), at=word.at, width=word.width)
+        statement = self._statement()
+        if isinstance(statement, (CreateAs, InsertQuery)):
+            statement = statement.query
+        if not isinstance(statement, Query):
+            raise error_at(self._text, begin.at, begin.width, "this statement has no query to explain")
+        return Explain(statement, at=word.at, width=word.width)
 
     def _print(self, word: Word) -> Statement:
         topic = self._string() if self._word.kind == "text" else self._topic_name("a topic")
         from_beginning = self._take("FROM") is not None and self._need("BEGINNING") == "BEGINNING"
-        return Print(topic, from_beginning, **self._counts("LIMIT"), at=word.at, width=word.width)
+        interval = self._count() if self._take("INTERVAL", "SAMPLE") else 1
+        if interval < 1:
+            raise error_at(self._text, word.at, word.width, "INTERVAL must be at least 1")
+        counts = self._counts("LIMIT")
+        return Print(topic, from_beginning, **counts, interval=interval, at=word.at, width=word.width)
 
     def _control(self, word: Word) -> Statement:
         self._take("QUERY")
-        name = None if self._take("ALL") else self._name("a query's name, or ALL")
-        return Control(word.upper, name, at=word.at, width=word.width)
+        name = None if self._take("ALL") else self._topic_name("a query's name, or ALL")
+        options = self._options() if word.upper == "RESUME" and self._take("WITH") else ()
+        return Control(word.upper, name, options, at=word.at, width=word.width)
 
     def _assert(self, word: Word) -> Statement:
         exists = not (self._take("NOT") and self._need("EXISTS"))
         kind = self._need("TOPIC", "STREAM", "TABLE", *(["VALUES", "NULL"] if exists else []))
         if kind == "NULL":
             self._need("VALUES")
-        name = self._string() if self._word.kind == "text" else self._name()
-        columns: tuple[str, ...] | None = None
-        values: tuple[Expression, ...] = ()
+        name = self._string() if self._word.kind == "text" else self._topic_name("a name")
+        fields: dict[str, Any] = {}
         if kind in ("VALUES", "NULL"):
-            columns = self._list(lambda: self._name("a column"), ")") if self._take("(") else None
+            if self._take("("):
+                fields["columns"] = self._list(lambda: self._name("a column"), ")")
             self._need("VALUES" if kind == "VALUES" else "KEY")
             self._need("(")
-            values = self._list(self._expression, ")")
-        return Assert(kind, name, exists, columns, values, at=word.at, width=word.width)
+            fields["values"] = self._list(self._expression, ")")
+        else:
+            if exists and kind != "TOPIC" and self._take("("):
+                fields["schema"] = self._list(self._column, ")")
+            if exists and self._take("WITH"):
+                fields["options"] = self._options()
+            if self._take("TIMEOUT"):
+                fields["timeout_ms"] = self._duration_ms()
+        return Assert(kind, name, exists, **fields, at=word.at, width=word.width)
 
     _STATEMENTS: Final[dict[str, Callable[[_Parser, Word], Statement]]] = {
         "CREATE": _create, "INSERT": _insert, "DROP": _drop, "SHOW": _show, "LIST": _show, "DESCRIBE": _describe,

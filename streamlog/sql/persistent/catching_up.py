@@ -135,7 +135,8 @@ class _Wait:
 
     def until_processed(self) -> bool:
         """Wait until the existing records are processed. Return False if they will not be."""
-        for self._waited_ms in polling(self._cluster):
+        for waited_ms in polling(self._cluster):
+            self._waited_ms = waited_ms
             if self._workers.is_closed:
                 raise ClosedError("the cluster was closed while a statement was waiting for a query")
             if self._catalogue.revision(self._entry.name) != self._revision:

@@ -68,6 +68,14 @@ class QueryGroup:
                 continue
         return ends
 
+    def lag(self) -> int:
+        """Return the number of offsets in the inputs, including transaction markers, that are not committed."""
+        committed, cluster = self.offsets(), self.cluster
+        return sum(
+            max(0, end - max(committed.get(tp, 0), cluster.topic(tp.topic)[tp.partition].log_start_offset))
+            for tp, end in self.high_watermarks(self.inputs).items()
+        )
+
     def wait_until_started(self) -> bool:
         """Wait briefly until a process runs the query, and return whether one does."""
         waits = polling(self.cluster)

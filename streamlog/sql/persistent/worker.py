@@ -123,9 +123,9 @@ class Worker:
                 self.failure = error
                 raise
         finally:
-            self._exit()
+            self._on_exit()
 
-    def _exit(self) -> None:
+    def _on_exit(self) -> None:
         try:
             give_back(self.app.program, self._cluster)
             with suppress(StreamlogError):  # The cluster itself may be what failed.

@@ -13,6 +13,7 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
+from streamlog.sql.persistent.bad_records import split_policy
 from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
 from streamlog.sql.persistent.declarations import OF_KEYS, Declared, check_options, declared, options_of
 from streamlog.sql.persistent.persistent_query import PersistentQuery, spelled_out
@@ -65,7 +66,8 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     if kind != made.kind:
         told = f"this query makes a {kind.lower()}: write CREATE {kind}"
         raise error_at(text, made.at, made.width, told)
-    options = options_of(text, made, made.options)
+    policy, others = split_policy(text, made, made.options)
+    options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
     for option in OF_KEYS:  # The query determines these options.
@@ -85,10 +87,12 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = spelled_out(made.text, query, persistent.shown)
     entry = Entry(written, query_text, values, persistent.found, name=name)
+    context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
-        context.workers.stop([name])
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
+    if before is not None:
+        context.pause(before)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"{'created' if before is None else 'replaced'} {kind.lower()} {made.name}; its query runs")

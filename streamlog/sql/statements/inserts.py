@@ -12,10 +12,12 @@ from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import TIMESTAMP, cast
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
+from streamlog.sql.persistent.bad_records import split_policy
 from streamlog.sql.persistent.catalogue import Entry
 from streamlog.sql.persistent.persistent_query import spelled_out
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.statements.definitions import done, find_written, refuse_loop
+from streamlog.sql.statements.queries import insert_query_name
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -95,11 +97,11 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
         raise error_at(made.text, by.at, by.width, told)
     refuse_loop(context, text, made, target.topic, persistent)
     persistent.application(context.cluster, "check", target, inserts=True)
-    entries = context.catalogue.entries()
-    number = next(n for n in range(1, len(entries) + 2) if f"INSERT-{made.name}-{n}".upper() not in entries)
-    name = f"insert-{made.name}-{number}"
+    policy, options = split_policy(text, made, made.options)
+    name = insert_query_name(context, text, made, options)
     query_text = spelled_out(made.text, query, persistent.shown)
     entry = Entry(None, query_text, values, persistent.found, into=target.name, name=name)
+    context.set_policy(text, made, entry, policy)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from itertools import count
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part
+from streamlog.sql.persistent.bad_records import OPTIONS, split_policy
 from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
+from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.statements.definitions import done
 
 if TYPE_CHECKING:
@@ -31,7 +37,7 @@ def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) 
         if statement.what == "PAUSE":
             context.pause(entry)
         elif statement.what == "RESUME":
-            _resume(context, entry)
+            _resume(context, text, statement, entry)
         else:
             context.end(entry)
             entry.query, entry.parameters = None, []
@@ -40,17 +46,52 @@ def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) 
     return done(f"{_DONE[statement.what]} {names}")
 
 
-def _resume(context: Context, entry: Entry) -> None:
+def _resume(context: Context, text: str, statement: syntax.Control, entry: Entry) -> None:
     """Restart a query in the processes that ran it before, and start it in this one."""
-    if context.state_of(entry) != "running":
-        entry.is_paused = False
-        context.catalogue.put(entry.name, entry)
+    policy, others = split_policy(text, statement, statement.options)
+    if others:
+        raise _unknown_option(text, statement, others[0][0], OPTIONS)
+    resumed = replace(entry, is_paused=False)
+    if statement.options:
+        context.set_policy(text, statement, resumed, policy)
+        context.pause(entry)
+    if statement.options or context.state_of(entry) != "running":
+        context.catalogue.put(entry.name, resumed)
     try:
         context.workers.start([entry])
     except SqlError:
         # The query may call a function that only the process which ran it has registered.
         if not context.workers.is_remote or not context.group(entry).wait_until_started():
             raise
+
+
+def insert_query_name(
+    context: Context, text: str, statement: syntax.InsertQuery, options: syntax.Options
+) -> str:
+    """Return the name of a new INSERT query: the option `query_id`, or the first unused default name.
+
+    Raises:
+        SqlError: An option is unknown, or the name is invalid or in use.
+    """
+    entries = context.catalogue.entries()
+    for option, _ in options:
+        if option != "query_id":
+            raise _unknown_option(text, statement, option, ("query_id", *OPTIONS))
+    if not options:
+        names = (f"insert-{statement.name}-{number}" for number in count(1))
+        return next(name for name in names if name.upper() not in entries)
+    name = options[-1][1]
+    if not isinstance(name, str) or not re.fullmatch("[A-Za-z0-9_.-]{1,100}", name):
+        message = f"invalid query_id={name!r:.120}: expected up to 100 letters, digits, '.', '_' and '-'"
+        raise error_at(text, statement.at, statement.width, message)
+    if name.upper() in entries or spelled(name, context.cluster.topics) is not None:
+        message = f"query_id={name!r} is already the name of a query, stream, table or topic"
+        raise error_at(text, statement.at, statement.width, message)
+    return name
+
+
+def _unknown_option(text: str, node: syntax.Node, option: str, allowed: Sequence[str]) -> SqlError:
+    return error_at(text, node.at, node.width, f"unknown option {option!r}; expected {', '.join(allowed)}")
 
 
 def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Entry:
@@ -68,12 +109,12 @@ def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Ent
 
 def explain(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
     """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning."""
-    made = part.statement
-    assert isinstance(made, syntax.Explain)
-    if made.query is None:
-        app = context.planner.application(find_query(context, text, made, made.name or ""))
+    statement = part.statement
+    assert isinstance(statement, syntax.Explain)
+    if statement.query is None:
+        app = context.planner.application(find_query(context, text, statement, statement.name or ""))
     else:
-        persistent = context.planner.persistent_query(text, made.query, parameters)
+        persistent = context.planner.persistent_query(text, statement.query, parameters)
         kind = "TABLE" if persistent.is_table else "STREAM"
         target = declared_in(create_text(kind, "result", persistent.columns, [], "result"))
         app = persistent.application(context.cluster, "explain", target)

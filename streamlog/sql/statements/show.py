@@ -2,60 +2,186 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
+from streamlog.sql.execution import warn
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.functions import FUNCTIONS
+from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part
-from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.bad_records import dead_letters_of
+from streamlog.sql.persistent.explode import NAMES as TABLE_FUNCTIONS
+from streamlog.sql.persistent.planner import query_of, sources_of, spelled
 from streamlog.sql.pull.pull_query import answer
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
+    from streamlog.sql.persistent.catalogue import Entry
+
+_OF_QUERIES: Final = ("sink", "clients", "lag", "skipped", "nulls", "dead_letters", "error")
+_OF_SOURCES: Final = ("key_format", "partitions", "read_queries", "write_queries", "statement")
 
 
 def show(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    made = part.statement
-    assert isinstance(made, syntax.Show)
-    if made.what == "FUNCTIONS":
-        kinds = [*((name, "scalar") for name in FUNCTIONS), *((name, "aggregate") for name in AGGREGATES)]
-        return Rows(["function", "kind"], sorted(kinds))
-    if made.what in ("TOPICS", "ALL TOPICS"):
-        topics = context.cluster.topics if made.what == "ALL TOPICS" else context.planner.topics
-        return Rows(["topic", "partitions"], [(name, len(context.cluster.topic(name))) for name in topics])
-    entries = context.catalogue.entries().values()
-    if made.what == "QUERIES":
-        states = [(one, context.state_of(one)) for one in entries if one.query]
-        return Rows(["name", "state", "query"], [(one.name, state, one.query) for one, state in states])
-    known = [one.declared for one in entries if one.create]
+    """Execute SHOW or LIST."""
+    statement = part.statement
+    assert isinstance(statement, syntax.Show)
+    what, is_extended = statement.what, statement.is_extended
+    if what == "FUNCTIONS":
+        kinds = {"scalar": FUNCTIONS, "aggregate": AGGREGATES, "table": TABLE_FUNCTIONS}
+        return Rows(["function", "kind"], sorted((name, kind) for kind in kinds for name in kinds[kind]))
+    if what == "PROPERTIES":
+        return Rows(["property", "value"], sorted(context.cluster.config.items()))
+    if what in ("TOPICS", "ALL TOPICS"):
+        topics = context.cluster.topics if what == "ALL TOPICS" else context.planner.topics
+        return _topics(context, topics, is_extended)
+    if what == "QUERIES":
+        return _queries(context, is_extended)
+    return _sources(context, what, is_extended)
+
+
+def _topics(context: Context, topics: Sequence[str], is_extended: bool) -> Rows:
+    cluster = context.cluster
+    if not is_extended:
+        return Rows(["topic", "partitions"], [(name, len(cluster.topic(name))) for name in topics])
+    readers: dict[str, list[str]] = {name: [] for name in topics}
+    for group_id in cluster.groups:
+        for member in cluster.consumer_group(group_id).members():
+            for name in readers.keys() & {tp.topic for tp in member.assignment}:
+                readers[name].append(group_id)
+    rows = [
+        (name, len(cluster.topic(name)), cluster.topic(name).replication_factor, len(ids), len(set(ids)))
+        for name, ids in readers.items()
+    ]
+    return Rows(["topic", "partitions", "replicas", "consumers", "consumer_groups"], rows)
+
+
+def _queries(context: Context, is_extended: bool) -> Rows:
+    entries = [entry for entry in context.catalogue.entries().values() if entry.query]
+    rows: list[tuple[Any, ...]] = [(entry.name, context.state_of(entry), entry.query) for entry in entries]
+    if not is_extended:
+        return Rows(["name", "state", "query"], rows)
+    details = [_query_details(context, entry) for entry in entries]
     return Rows(
-        ["name", "topic", "format"],
-        [(one.name, one.topic, one.value_format) for one in known if f"{one.kind}S" == made.what],
+        ["name", "state", "query", *_OF_QUERIES],
+        [row + more for row, more in zip(rows, details, strict=True)],
+    )
+
+
+def _query_details(context: Context, entry: Entry) -> tuple[Any, ...]:
+    """Return the values for `_OF_QUERIES`."""
+    group, status = context.group(entry), context.status_of(entry)
+    warn(status.warnings(entry.name))
+    return (
+        group.output,
+        [member.client_id for member in group.runners()],
+        group.lag(),
+        sum(problem.count for problem in status.skipped.values()),
+        sum(problem.count for problem in status.nulls.values()),
+        dead_letters_of(entry),
+        status.error,
+    )
+
+
+def _sources(context: Context, what: str, is_extended: bool) -> Rows:
+    entries = [
+        entry
+        for entry in context.catalogue.entries().values()
+        if entry.create and f"{entry.declared.kind}S" == what
+    ]
+    rows = [
+        (entry.name, entry.declared.topic, entry.declared.value_format)
+        + (_source_details(context, entry) if is_extended else ())
+        for entry in entries
+    ]
+    return Rows(["name", "topic", "format", *(_OF_SOURCES if is_extended else ())], rows)
+
+
+def _source_details(context: Context, entry: Entry) -> tuple[Any, ...]:
+    """Return the values for `_OF_SOURCES`."""
+    declared, key, cluster = entry.declared, entry.name.upper(), context.cluster
+    queries = [one for one in context.catalogue.entries().values() if one.query]
+    return (
+        declared.keys.format,
+        len(cluster.topic(declared.topic)) if declared.topic in cluster.topics else None,
+        [one.name for one in queries if key in {source.name.upper() for source in sources_of(query_of(one))}],
+        [one.name for one in queries if (one.into or one.name).upper() == key],
+        entry.create,
     )
 
 
 def describe(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
-    made = part.statement
-    assert isinstance(made, syntax.Describe)
-    if made.is_function:
-        function = FUNCTIONS.get(made.name.upper())
-        if function is None:
-            raise error_at(text, made.at, made.width, f"there is no function {made.name!r}")
-        return Rows(["function", "least", "most"], [(function.name, function.least, function.most)])
-    source = context.planner.source(text, syntax.Source(made.name, at=made.at, width=made.width))
-    return Rows(["column", "type"], [(name, str(type)) for name, type in source.columns.items()])
+    """Execute DESCRIBE. With EXTENDED, the message of the result has the topic, queries and their problems."""
+    statement = part.statement
+    assert isinstance(statement, syntax.Describe)
+    name = statement.name
+    if statement.is_function:
+        return _function(text, statement)
+    entry = context.catalogue.find(name)
+    if name.upper() in ("STREAMS", "TABLES") and entry is None and not spelled(name, context.cluster.topics):
+        return _all_columns(context, text, name.upper(), statement.is_extended)
+    source = context.planner.source(text, syntax.Source(name, at=statement.at, width=statement.width))
+    message = "\n".join(_description(context, entry, source.name)) if statement.is_extended else ""
+    return Rows(["column", "type"], [(name, str(type)) for name, type in source.columns.items()], message)
+
+
+def _all_columns(context: Context, text: str, what: str, is_extended: bool) -> Rows:
+    """Execute DESCRIBE STREAMS or DESCRIBE TABLES."""
+    rows, descriptions = [], []
+    for name, *_ in _sources(context, what, False):
+        source = context.planner.source(text, syntax.Source(name))
+        rows += [(name, column, str(source.columns[column])) for column in source.shown]
+        if is_extended:
+            descriptions.append("\n".join(_description(context, context.catalogue.find(name), source.name)))
+    return Rows(["name", "column", "type"], rows, "\n\n".join(descriptions))
+
+
+def _description(context: Context, entry: Entry | None, topic: str) -> Iterator[str]:
+    """Yield the lines that DESCRIBE EXTENDED adds."""
+    stored = context.cluster.topic(topic)
+    yield f"topic: {topic} (partitions: {len(stored)}, replicas: {stored.replication_factor})"
+    if entry is None or entry.create is None:
+        return
+    key_format, _, readers, writers, create = _source_details(context, entry)
+    yield f"key format: {key_format}, value format: {entry.declared.value_format}"
+    yield f"statement: {create}"
+    if readers:
+        yield f"read by: {', '.join(readers)}"
+    for writer in filter(None, map(context.catalogue.find, writers)):
+        _, _, lag, skipped, nulls, _, error = _query_details(context, writer)
+        counts = f"lag: {lag}, skipped records: {skipped}, values turned into NULL: {nulls}"
+        yield f"written by: {writer.name} ({context.state_of(writer)}, {counts}): {writer.query}"
+        if error is not None:
+            yield f"error: {error}"
+
+
+def _function(text: str, statement: syntax.Describe) -> Rows:
+    """Return the minimum and maximum number of arguments of a function, with its description as the message."""
+    name = statement.name.upper()
+    function = FUNCTIONS.get(name) or FUNCTIONS.get(SYNONYMS.get(name, ""))
+    columns = ["function", "least", "most"]
+    if function is not None:
+        return Rows(columns, [(function.name, function.least, function.most)], function.about)
+    if (aggregate := AGGREGATES.get(name)) is not None:
+        least = aggregate.columns + aggregate.needs_constant
+        return Rows(columns, [(name, least, aggregate.columns + aggregate.constants)])
+    if name in TABLE_FUNCTIONS:
+        return Rows(columns, [(name, 1, 1)])
+    raise error_at(text, statement.at, statement.width, f"there is no function {statement.name!r}")
 
 
 def print_topic(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+    """Execute PRINT, which returns the existing records of a topic, or one in every INTERVAL."""
     made = part.statement
     assert isinstance(made, syntax.Print)
     names = [syntax.Selected(syntax.Name(name)) for name in ("rowtime", "key", "value")]
     topic = spelled(made.topic, context.cluster.topics)
     if topic is None:
         raise error_at(text, made.at, made.width, f"there is no topic {made.topic!r}")
-    query = syntax.Query(tuple(names), syntax.Source(topic), limit=made.limit)
-    return answer(text, query, context.planner.topic(topic), (), names[0].expression).rows
+    limit = None if made.limit is None else made.limit * made.interval
+    query = syntax.Query(tuple(names), syntax.Source(topic), limit=limit)
+    rows = answer(text, query, context.planner.topic(topic), (), names[0].expression).rows
+    return rows[:: made.interval]

@@ -15,7 +15,13 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import processing_producer, runtime_of
-from streamlog.errors import ConfigError, SerializationError, SqlError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors import (
+    ConfigError,
+    SerializationError,
+    SqlError,
+    StreamlogError,
+    UnknownTopicOrPartitionError,
+)
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.awaiting import Runner

@@ -82,7 +82,7 @@ def test_who_fails_is_told_about_and_begins_again(cluster, caplog):
     cluster.sql("CREATE STREAM checked AS SELECT CAREFUL(page) AS page FROM clicks")
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     until(lambda: [row.state for row in cluster.sql("SHOW QUERIES")] == ["failed"])
-    assert "the query checked has ended" in caplog.text
+    assert "query checked has failed" in caplog.text
     with pytest.raises(StreamProcessingError, match="not yet"):
         cluster.sql("SELECT * FROM checked")
     broken = False
@@ -105,7 +105,7 @@ def test_who_waits_for_a_query_that_is_ended_does_not_begin_it_again(cluster, st
     cluster.sql(statement)
     before = cluster.topics
     cluster.sql("INSERT INTO clicks VALUES ('/')")
-    context.workers.catch_up(waiting)
+    context.catch_up_queries(waiting)
     assert cluster.topics == before
     assert "per_page" not in cluster.topics or written(cluster) == []
 
@@ -129,7 +129,8 @@ def test_an_interrupt_is_for_who_asks(tmp_path):
 
         def interrupted(entry):
             app = application(entry)
-            app.stream("clicks").peek(lambda _: asked or asked.append(os.kill(os.getpid(), signal.SIGINT)))
+            if not asked:
+                asked.append(app.stream("clicks").peek(lambda _: signal.raise_signal(signal.SIGINT)))
             return app
 
         cluster.sql._context.workers._application = interrupted
@@ -228,17 +229,15 @@ def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(clu
     (worker,) = cluster.sql._context.workers._workers.values()
     worker.stop()
     worker.join()
-    waiter = ThreadedRuntime().waiter()
+    early, late = ThreadedRuntime().waiter(), ThreadedRuntime().waiter()
+    worker._is_stopping, worker._asking[early] = False, None
 
     class Engine:
-        can_hold_results = False
+        can_hold_results, owns_all_partitions, assignment = False, True, ()
 
         def ends(self):
-            worker._asking[waiter] = None
+            worker._asking[late] = None
             return {}
 
-        def is_caught_up(self, ends):
-            return True
-
     worker._rest(Engine())
-    assert waiter in worker._asking
+    assert (early.wait(0), late.wait(0)) == (True, False)
