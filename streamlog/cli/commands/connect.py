@@ -16,6 +16,7 @@ from streamlog.cli.commands.connect_control import KAFKA_CONFIG, add_parsers
 from streamlog.cli.failures import CommandError, Terminated, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import connected
+from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest, plural
@@ -53,7 +54,8 @@ Managing connectors, including those that run in another process:
   streamlog connect pause|resume|restart|stop NAME      control a connector
   streamlog connect resend TOPIC                        replay a dead-letter topic
 
-If the command is stopped or killed, run it again to resume where it left off."""
+If the command is stopped or killed, run it again to resume where it left off.
+Unreadable files and oversized lines are named and skipped, and the exit code is then 1."""
 
 FILE_DESCRIPTION: Final = """\
 FILE is a TOML or JSON file with one table per connector, containing `from`, `to` and any options:
@@ -90,8 +92,9 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--format",
         choices=["json", "csv"],
-        help="parse input files as JSON (documents may span lines or be in an array) or as CSV with a header row",
+        help="parse input files as JSON (documents may span lines or be in an array) or as CSV",
     )
+    add_file_arguments(parser)
     parser.add_argument(
         "--complete",
         action="store_true",
@@ -180,8 +183,24 @@ def _copy(
         _print_summary(worker, steps, terminal)
         for path in sorted({path for end in ends for path in getattr(end, "unfinished", ())}):
             terminal.note(f"streamlog: the end of {path} was left for the next run: {UNFINISHED}")
+        _report_skipped(ends, terminal, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
+
+
+def _report_skipped(ends: list[Any], terminal: Terminal, is_fatal: bool) -> None:
+    """Fail the command if a file source has skipped any input. Its warnings have named each item."""
+    from streamlog.connectors.files.file_source import FileSource
+
+    sources = [end for end in ends if isinstance(end, FileSource) and end.skipped]
+    if terminal.quiet:  # the warnings were suppressed
+        for source in sources:
+            for item in source.details()["skipped"]:
+                terminal.warn(f"streamlog: skipped {item}")
+    if sources and is_fatal:
+        count = sum(source.skipped for source in sources)
+        items = "1 file or line was" if count == 1 else f"{count} files or lines were"
+        raise CommandError(f"the copy is incomplete: {items} skipped")
 
 
 def _wait(worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
@@ -273,6 +292,7 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             if arguments.format is not None:
                 options["format"] = arguments.format
+            options.update(file_options(arguments))
         if arguments.dead_letters is not None:
             options["errors_deadletterqueue_topic_name"] = arguments.dead_letters
         if endpoints.takes(target, "auto_evolve"):
@@ -285,6 +305,11 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
 def _check_files(source: str) -> None:
     from glob import glob, has_magic
 
+    from streamlog.connectors.files.file_listing import Listing
+
     path = os.path.expanduser(source)
-    if not os.path.exists(path) and not (has_magic(path) and glob(path, recursive=True)):
-        raise CommandError(f"no such file: {source}")
+    if os.path.exists(path) or (has_magic(path) and glob(path, recursive=True)):
+        return
+    for other, reason in Listing([path]).unreadable.items():
+        raise CommandError(f"cannot read {other}: {reason}")
+    raise CommandError(f"no such file: {source}")

@@ -115,7 +115,8 @@ def run_status(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.table(columns, [[one.get(column) for column in columns] for one in rows])
     for one in rows:
         for name, value in one.get("details", {}).items():
-            terminal.line(f"{one['name']}: {name} {value}")
+            for item in value if isinstance(value, list) and value else [value]:
+                terminal.line(f"{one['name']}: {name} {item}")
     return 0
 
 
@@ -221,6 +222,7 @@ def _explain_no_worker(arguments: argparse.Namespace) -> str:
 
 def _stored_connectors(cluster: Cluster) -> dict[str, dict[str, Any]]:
     """Return the stored state of the cluster's connectors, by name."""
+    from streamlog.connectors.files.file_reports import SKIPPED_FIELD
     from streamlog.connectors.running.positions import paused_connectors, stored_positions
 
     found: dict[str, dict[str, Any]] = {}
@@ -230,6 +232,8 @@ def _stored_connectors(cluster: Cluster) -> dict[str, dict[str, Any]]:
             name, {"name": name, "kind": "source", "topics": [], "state": None, "offsets": {}}
         )
         one["topics"] = sorted({*one["topics"], topic})
+        if SKIPPED_FIELD in position:
+            one["details"] = {"skipped": position.pop(SKIPPED_FIELD)}
         one["offsets"].update({part: position} if part else position)
     for group_id in cluster.groups:
         if (

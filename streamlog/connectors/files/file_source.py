@@ -1,67 +1,50 @@
-"""Tail log files across rotation, truncation and compression.
+"""The file source, which tails log files across rotation, truncation and compression.
 
-    logs/app.log  --rename--> app.log.1 --gzip--> app.log.2.gz     the same log: resume at its position
-                  --copy----> app.log.1, then truncated            the copy is the old log; the file is new
+    file_listing.py --> file_identity.py --> file_reader.py --> batches of about 1 MiB, from one or many files
+    which files exist   which log each is    its new records
 
-A log is identified by its inode as long as the 256 bytes before its position are unchanged. If they differ,
-the file was truncated or the inode was reused, and the file is read from the start as a new log.
+A file that cannot be read is skipped and reported (`file_reports.py`), and the other files are still copied.
+Its position does not move, so it is read once it has been repaired.
 
-A file with an unknown inode continues a known log if it contains the same bytes at a recorded position and
-its name could result from rotation. That name is either longer than the old one or identical to it (a file
-replaced by a longer version of itself). Each log keeps several marks, pairs of a position and a digest,
-because a copy may be shorter than the data read before the truncation.
+With copytruncate rotation, lines written between the copy and the truncation are lost.
 
-    position: {"7": {"path": "logs/app.log", "inode": 1234, "marks": [[bytes, digest], ...]}, ...}
-
-A line is complete once its newline is written. With copytruncate rotation, lines written between the copy and
-the truncation are lost.
-
-Sources: `streamlog.files` for compressed and UTF-16 input; logrotate(8) for file names and rotation methods.
+Sources: `streamlog.files` for compressed and UTF-16 input.
 """
 
 from __future__ import annotations
 
-import io
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from glob import glob, has_magic
-from hashlib import blake2b
-from stat import S_ISREG
-from typing import Any, BinaryIO, Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
 
-from streamlog.connectors.files.csv_records import CsvRecords, check_encoding
+from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
+from streamlog.connectors.files.file_identity import CHUNK_BYTES, Copy, Log, Logs, open_listed
+from streamlog.connectors.files.file_listing import ListedFile, Listing, reason_of
+from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
     LINE_BYTES_MAX,
     Split,
-    documents,
+    json_documents,
     lines,
     lines_from,
     rows,
 )
+from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, StreamlogError
-from streamlog.files import FilePath, Report, line_ending_warning, open_binary
+from streamlog.files import FilePath, line_ending_warning
 from streamlog.files.csv_cells import SPREADSHEETS
+from streamlog.files.csv_options import CsvOptions, csv_options
 from streamlog.record import Record
-from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.runtime.clock import SystemClock
 
-MARK_BYTES: Final = 256
-MARKS_MAX: Final = 4
-CHUNK_BYTES: Final = 1 << 20
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""
+BATCH_FILES_MAX: Final = 1_000
 _CSV: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
-INODES: Final = 1 << 64
-"""An upper bound on inode numbers, used to combine a device and an inode into one integer."""
-GONE_MAX: Final = 100
-"""The number of logs to remember after their files disappear, since a compressed copy may appear later."""
-
-Log = dict[str, Any]
-Signature = tuple[int, int, int]
-"""A file's inode, size and modification time."""
 
 
 def files(
@@ -71,8 +54,18 @@ def files(
     format: str | None = None,
     complete: bool = False,
     encoding: str | None = None,
+    header: bool | None = None,
+    columns: Sequence[str] | None = None,
+    delimiter: str | None = None,
+    decimal: str | None = None,
+    date_order: str | None = None,
+    types: Mapping[str, str] | None = None,
+    envelopes: bool = True,
 ) -> FileSource:
     """Create a source that tails files.
+
+    Unreadable and corrupt files are skipped, as are lines that are too large for the topic unless
+    `errors_tolerance` is `"none"`. Each is logged as a warning and listed in `Status.details["skipped"]`.
 
     Args:
         paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
@@ -85,32 +78,59 @@ def files(
             being written.
         encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
             Windows-1252, which covers Latin-1.
+        header: Whether the first row of a CSV file names its columns. Detected by default.
+        columns: The column names, for a CSV file without a header row or to replace its names.
+        delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
+        decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
+        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for CSV dates such as 01/02/2024. Detected by default.
+        types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
+            matches all other columns. By default the types are inferred.
+        envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
+            describes a record. If false, every document is stored whole as the value.
 
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
     """
     if format not in (None, "json", "csv") or (format and first_line):
-        allowed = "'json', 'csv'; without it also first_line"
+        allowed = "'json', 'csv'; first_line requires that no format is set"
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
-    if encoding is not None:
-        check_encoding(encoding, format)
+    csv = csv_options(
+        format,
+        encoding=encoding,
+        header=header,
+        columns=columns,
+        delimiter=delimiter,
+        decimal=decimal,
+        date_order=date_order,
+        types=types,
+    )
     listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
     names = [os.path.expanduser(os.fspath(path)) for path in listed]
     for name in names:
         if format == "csv" and name.lower().endswith(SPREADSHEETS):
-            told = f"{name}: a spreadsheet's own format is not read; save it as CSV"
-            raise ConfigError(told, option="paths", value=name)
+            message = f"{name}: a spreadsheet's own format is not read; save it as CSV"
+            raise ConfigError(message, option="paths", value=name)
     try:
-        pattern = None if first_line is None else re.compile(first_line.encode())
+        start = None if first_line is None else re.compile(first_line.encode())
     except re.error as error:
         raise ConfigError(
             f"first_line={first_line!r} is no regular expression: {error}",
             option="first_line",
             value=first_line,
         ) from error
-    return FileSource(names, pattern, format, complete, encoding)
+    return FileSource(names, FileOptions(format, complete, start, csv, envelopes))
+
+
+class FileOptions(NamedTuple):
+    """The validated options of `files`."""
+
+    format: str | None
+    complete: bool
+    first_line: re.Pattern[bytes] | None
+    csv: CsvOptions
+    envelopes: bool
 
 
 class FileSource:
@@ -120,289 +140,187 @@ class FileSource:
         unfinished: The files that ended in an incomplete record when they were last read.
     """
 
-    def __init__(
-        self,
-        paths: list[str],
-        first_line: re.Pattern[bytes] | None,
-        format: str | None,
-        complete: bool,
-        encoding: str | None,
-    ) -> None:
+    def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
         self._paths = paths
-        self._is_json, self._is_csv, self._encoding = format == "json", format == "csv", encoding
-        self._waits = first_line is not None
-        """Whether a record may continue on the next line."""
-        self._split: Split = lines
-        if self._is_json:
-            self._split = documents(lambda why: self._tell(f"has a line that became a value as it is: {why}"))
-        elif first_line is not None:
-            self._split = lines_from(first_line)
-        self._path = ""
-        self._has_told = False
-        self._complete = complete
+        self._options = options
         self._clock = SystemClock()
-        self._logger = Logger("streamlog.connectors")
-        self._begin({})
+        self._reports = Reports()
+        self._logs = Logs({})
+        self._done: dict[str, ListedFile] = {}
+        """The files that need not be read again until they change."""
+        self._copies: dict[str, tuple[ListedFile, int]] = {}
+        """The same for copies, which are also checked again when `Logs.releases` changes."""
+        self._segments: list[Segment] = []
+        """The current batch."""
 
-    def _begin(self, position: Mapping[str, Log]) -> None:
-        self._logs = dict(position)
-        self._by_inode = {log["inode"]: log for log in self._logs.values() if log["inode"]}
-        self._live: dict[int, str] = {}
-        self._seen: dict[str, Signature] = {}
-        """Files to skip until they change or another log loses its file."""
+    @property
+    def skipped(self) -> int:
+        """The number of files and lines that were skipped."""
+        return self._reports.count
 
-    def __call__(self, position: Mapping[str, Log] | None) -> Iterator[Batch]:
+    def details(self) -> dict[str, Any]:
+        """Return the skipped files and lines, for the connector's status."""
+        summary = self._reports.summary()
+        return {"skipped": summary} if summary else {}
+
+    def origin(self, record: Record) -> str:
+        """Return the file name and line number of a record in the current batch."""
+        segment = next(one for one in self._segments if any(other is record for other in one.records))
+        return segment.origin(record)
+
+    def report_skipped(self, origin: str, reason: str) -> None:
+        """Report that the topic did not accept a record."""
+        self._reports.skip_line(origin, reason)
+
+    def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        self._begin(position or {})
-        while True:
-            is_news = False
-            found = self._look()
-            live = {signature[0]: path for path, signature in found}
-            if self._live.keys() - live.keys():
-                self._seen = {}  # a skipped copy may now be the only remaining file of a log
-            self._live, seen = live, self._seen
-            for path, signature in found:
-                if self._seen.get(path) == signature:
-                    continue
-                try:
-                    for records in self._read(path, signature):
-                        is_news = True
-                        yield records, self._logs
-                except FileNotFoundError:
-                    is_news = True  # rotated during the read, so scan again
-                except (OSError, StreamlogError) as error:  # the file may be in the middle of compression
-                    self._seen[path] = signature
-                    self._logger.log(INFO, "%s is left out until it changes: %s", path, error)
-            if not is_news and self._seen is seen:
-                self._forget()
-                yield [], self._logs
-
-    def _look(self) -> list[tuple[str, Signature]]:
-        """Return all matching files, ordered by modification time with the oldest first."""
-        found = []
-        devices: dict[int, int] = {}
-        for path in _expanded(self._paths):
-            try:
-                status = os.stat(path)
-            except OSError:
-                continue
-            if S_ISREG(status.st_mode):
-                inode = status.st_ino
-                if devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
-                    inode += status.st_dev * INODES
-                found.append((status.st_mtime_ns, path, inode, status.st_size))
-        return [(path, (inode, size, changed_ns)) for changed_ns, path, inode, size in sorted(found)]
-
-    # -- reading ---------------------------------------------------------------------------------------------
-
-    def _read(self, path: str, signature: Signature) -> Iterator[list[Record]]:
-        """Yield a file's records after the position of its log."""
-        inode, _, changed_ns = signature
-        log = self._log_of(path, inode)
-        self.unfinished.discard(path)
-        if log is None:
-            self._seen[path] = signature
-            return
-        log["path"] = self._path = path
-        headers = (("file", os.fsencode(path)),)
-        is_csv = self._is_csv or (self._split is lines and _CSV.search(path) is not None)
-        split = rows if is_csv else self._split
-        if self._is_csv:
-            split = self._csv_records(path, inode, log)
-        is_quiet = self._clock.wall_ms() - changed_ns // 1_000_000 >= QUIET_MS
-        packed: list[str] = []
-        with _opened(path, inode, lambda _, done: packed.append(done)) as file:
-            position = log["marks"][-1][0]
-            file.seek(max(0, position - MARK_BYTES))
-            before = file.read(min(position, MARK_BYTES))
-            rest = b""
+        self._logs = Logs(position or {})
+        self._done, self._copies, self._segments = {}, {}, []
+        try:
+            listing = self._scan()
+            for path in listing.unmatched:
+                self._reports.warn(path, "does not match any file yet")
             while True:
-                # Double the buffer so that a long record is not rescanned many times.
-                chunk = file.read(max(CHUNK_BYTES, len(rest)))
-                if not _is_behind(file, position + len(rest), (before + rest)[-MARK_BYTES:]):
-                    raise FileNotFoundError(f"{path} was truncated while it was read")
-                rest += chunk
-                # Compressed files are never appended to.
-                is_whole = self._complete or "decompressed" in "".join(packed)
-                bytes_max = DOCUMENT_BYTES_MAX if self._is_json else LINE_BYTES_MAX
-                is_cut = len(rest) > bytes_max or (not chunk and is_whole)
-                records, size = split(rest, headers, is_cut, is_cut or (not chunk and is_quiet))
-                if size:
-                    if not position and not self._is_csv:
-                        self._tell_line_end(rest)
-                    position += size
-                    before = (before + rest[max(0, size - MARK_BYTES) : size])[-MARK_BYTES:]
-                    marks = log["marks"]
-                    log["marks"] = [*marks[:1], *marks[1:][2 - MARKS_MAX :], [position, _digest(before)]]
-                    rest = rest[size:]
-                    yield records
-                if not chunk:
-                    break
-        if rest:
-            self.unfinished.add(path)
-        if not rest or not (self._waits or is_csv) or is_quiet:
-            self._seen[path] = signature
+                yield from self._batches(listing)
+                listing = self._scan()
+        finally:
+            self._reports.flush()
 
-    def _csv_records(self, path: str, inode: int, log: Log) -> CsvRecords:
-        """Return a CSV splitter that uses the file's stored header, detecting it if necessary."""
-        found = CsvRecords(log, self._encoding, self._tell)
-        if log["marks"][-1][0] and "layout" not in log:
-            with _opened(path, inode) as file:
-                found.look(file.read(CHUNK_BYTES))
-        return found
-
-    def _tell_line_end(self, content: bytes) -> None:
-        line, newline, _ = content.partition(b"\n")
-        told = line_ending_warning(line, not newline)
-        if told is not None and not (self._is_json and newline):
-            self._tell(told)
-        elif self._split is lines and line.strip() in (b"[", b"{"):
-            self._tell(
-                "has JSON over several lines, and each line became a record: format='json' takes documents"
+    def _scan(self) -> Listing:
+        listing = Listing(self._paths)
+        paths = {file.path for file in listing.files}
+        self._logs.set_live({file.inode: file.path for file in listing.files})
+        self._reports.keep_files(paths | listing.unreadable.keys())
+        self.unfinished &= paths
+        for known in (self._done, self._copies):
+            for path in known.keys() - paths:
+                del known[path]
+        for path, reason in listing.unreadable.items():
+            self._reports.skip_file(path, f"{path}: {reason}")
+        for path in listing.linked_directories:
+            self._reports.warn(
+                path, "is a link to a directory and is not followed; name it to read its files"
             )
+        return listing
 
-    def _tell(self, text: str) -> None:
-        """Log a warning about the current file. Each source logs only its first warning."""
-        if not self._has_told:
-            self._has_told = True
-            self._logger.log(WARNING, "%s %s", self._path, text)
-
-    # -- log identity ----------------------------------------------------------------------------------------
-
-    def _log_of(self, path: str, inode: int) -> Log | None:
-        """Return the log that a file continues, or a new log.
-
-        Return `None` if the file is a copy of another file that still exists.
-        """
-        own = self._by_inode.get(inode)
-        if own is not None:
-            if _holds(path, inode, own):
-                return own
-            self._release(own)
-        older = [log for log in self._logs.values() if log is not own and _may_become(log["path"], path)]
-        if older:
-            positions = [position for log in older for position, _ in log["marks"]]
-            digests = _digests(path, inode, positions)
-            for log in sorted(older, key=lambda log: -int(log["marks"][-1][0])):
-                if not _continues(log, path, digests):
-                    continue
-                if (original := self._live.get(log["inode"])) and _holds(original, log["inode"], log):
-                    if _is_beginning(path, inode, original, log["inode"]):
-                        return None
-                    continue
-                self._release(log)
-                log["inode"] = inode
-                self._by_inode[inode] = log
-                return log
-        new: Log = {"path": path, "inode": inode, "marks": [[0, ""]]}
-        self._logs[str(max(map(int, self._logs), default=0) + 1)] = new
-        self._by_inode[inode] = new
-        return new
-
-    def _release(self, log: Log) -> None:
-        """Detach a log from its inode, which now belongs to another log."""
-        if self._by_inode.pop(log["inode"], None) is not None:
-            self._seen = {}
-        log["inode"] = 0
-
-    def _forget(self) -> None:
-        """Evict the oldest logs whose files were deleted.
-
-        Nothing is evicted while all files are missing, because their disk may only be unmounted.
-        """
-        gone = [name for name, log in self._logs.items() if log["inode"] not in self._live]
-        if self._live:
-            for name in gone[:-GONE_MAX]:
-                self._by_inode.pop(self._logs.pop(name)["inode"], None)
-
-
-def _expanded(paths: list[str]) -> Iterator[str]:
-    """Yield each matching file once. Hidden files are included only if they are named explicitly."""
-    found: dict[str, None] = {}
-    for given in paths:
-        for path in (
-            sorted(glob(given, recursive=True)) if has_magic(given) and not os.path.exists(given) else [given]
-        ):
-            if not os.path.isdir(path):
-                found[path] = None
+    def _batches(self, listing: Listing) -> Iterator[Batch]:
+        """Yield the new records of the listed files, or one empty batch if another scan would find none."""
+        releases, is_idle, size = self._logs.releases, True, 0
+        for file in listing.files:
+            if self._done.get(file.path) == file or self._copies.get(file.path) == (
+                file,
+                self._logs.releases,
+            ):
                 continue
-            for folder, folders, names in os.walk(path):
-                folders[:] = [name for name in folders if name[0] != "."]
-                found.update((os.path.join(folder, name), None) for name in sorted(names) if name[0] != ".")
-    yield from found
+            try:
+                for segment in self._read(file):
+                    is_idle = False
+                    self._segments.append(segment)
+                    size += len(segment.content)
+                    if size >= CHUNK_BYTES // 2 or len(self._segments) >= BATCH_FILES_MAX:
+                        yield from self._flush()
+                        size = 0
+            except FileNotFoundError:
+                is_idle = False  # it was rotated during the read
+            except (OSError, StreamlogError, ValueError, RecursionError) as error:
+                self._skip(file, error)
+        yield from self._flush()
+        if is_idle and releases == self._logs.releases:
+            self._logs.evict(unreadable=tuple(listing.unreadable))
+            yield [], self._position()
 
+    def _flush(self) -> Iterator[Batch]:
+        """Yield the buffered records, if there are any: an empty batch would signal the end of the data."""
+        records: list[Record] = []
+        for segment in self._segments:
+            records += segment.records
+        if records:
+            yield records, self._position()
+        self._segments = []
 
-def _opened(path: str, inode: int, report: Report | None = None) -> BinaryIO:
-    """Open a file's decoded content. Raise `FileNotFoundError` if another file has replaced it."""
-    file = open_binary(path, report)
-    if os.stat(path).st_ino != inode % INODES:
-        file.close()
-        raise FileNotFoundError(path)
-    return file
+    def _position(self) -> Mapping[str, Any]:
+        position, summary = self._logs.position, self._reports.summary()
+        if position.get(SKIPPED_FIELD, []) != summary:
+            position.changed.add(SKIPPED_FIELD)
+            position[SKIPPED_FIELD] = summary
+            if not summary:
+                del position[SKIPPED_FIELD]
+        return position
 
+    def _skip(self, file: ListedFile, error: Exception) -> None:
+        reason = reason_of(error)
+        description = reason if reason.startswith(file.path) else f"{file.path}: {reason}"
+        if reason.startswith(("is ", "has ")):
+            description = f"{file.path} {reason}"
+        if isinstance(error, StreamlogError) or not isinstance(error, OSError):
+            is_quiet = self._is_older(file, QUIET_MS)  # otherwise it may be in the middle of compression
+            self._reports.skip_file(file.path, description, may_recover=not is_quiet)
+            if is_quiet:
+                self._done[file.path] = file
+        else:  # retried in each scan, because a change of permissions does not show in the listing
+            self._reports.skip_file(file.path, description)
 
-def _digest(content: bytes) -> str:
-    return blake2b(content, digest_size=8).hexdigest()
+    def _is_older(self, file: ListedFile, ms: int) -> bool:
+        return self._clock.wall_ms() - file.modified_ns // 1_000_000 >= ms
 
+    def _read(self, file: ListedFile) -> Iterator[Segment]:
+        """Yield a file's records after the position of its log."""
+        path, options = file.path, self._options
+        self.unfinished.discard(path)
+        number = self._logs.identify(path, file.inode)
+        if isinstance(number, Copy):
+            self._reports.clear_file(path)
+            self._copies[path] = file, self._logs.releases
+            if self._is_older(file, QUIET_MS):  # otherwise this is probably a rotation in progress
+                self._reports.warn(path, f"is a copy of {number.original}, so its lines are not read again")
+            return
+        is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
+        split = self._splitter(file, self._logs[number], is_finished)
+        bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
+        rules = Rules(split, bytes_max, options.complete, is_quiet, skips_holes=options.format != "csv")
+        reader = FileReader(file, self._logs, number, rules, self._reports)
+        is_first = not reader.start
+        for segment in reader.segments():
+            if is_first and options.format != "csv":
+                self._check_first_line(path, segment.content, split is lines)
+            is_first = False
+            yield segment
+        self._reports.clear_file(path)
+        if reader.remainder:
+            self.unfinished.add(path)
+            if is_first and options.format is None:
+                self._check_first_line(path, reader.remainder, False)
+        may_wait = split is not lines and options.format != "json"  # the last record may only need more time
+        if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
+            self._done[path] = file
 
-def _digests(path: str, inode: int, positions: Iterable[int]) -> dict[int, str]:
-    """Return the digest of the bytes before each position that the file reaches, in one forward pass."""
-    found: dict[int, str] = {}
-    before, at = b"", 0
-    with _opened(path, inode) as file:
-        for position in sorted({*positions} - {0}):
-            if position - MARK_BYTES > at:
-                before, at = b"", position - MARK_BYTES
-                if file.seek(at) != at:
-                    break
-            content = file.read(position - at)
-            before, at = (before + content)[-MARK_BYTES:], at + len(content)
-            if at < position:
-                break
-            found[position] = _digest(before)
-    return found
+    def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
+        options, warn = self._options, partial(self._reports.warn, file.path)
+        if options.format == "json":
+            return json_documents(warn, options.envelopes)
+        if options.format == "csv":
+            records = CsvRecords(log, options.csv, warn, is_finished)
+            if log["marks"][-1][0] and "layout" not in log:  # the file was read as plain lines so far
+                with open_listed(file.path, file.inode) as content:
+                    records.look(content.read(CHUNK_BYTES))
+            return records
+        if options.first_line is not None:
+            return lines_from(options.first_line)
+        return rows if _CSV.search(file.path) else lines
 
-
-def _is_behind(file: BinaryIO, position: int, before: bytes) -> bool:
-    """Return whether the bytes just before `position` still equal `before`.
-
-    This is always true for compressed files, which are not appended to.
-    """
-    try:
-        return os.pread(file.fileno(), len(before), position - len(before)) == before
-    except io.UnsupportedOperation:
-        return True
-
-
-def _holds(path: str, inode: int, log: Log) -> bool:
-    """Return whether a file contains the bytes that were last read from `log`."""
-    position, digest = log["marks"][-1]
-    return not position or _digests(path, inode, [position]).get(position) == digest
-
-
-def _may_become(path: str, other: str) -> bool:
-    """Return whether rotation could rename `path` to `other`, as in app.log.1 or app-20260102.log.gz."""
-    if path == other:
-        return True
-    folder, name = os.path.split(path)
-    root = os.path.join(folder, name.split(".")[0])
-    return len(other) > len(path) and other.startswith(root) and not other[len(root)].isalnum()
-
-
-def _continues(log: Log, path: str, digests: Mapping[int, str]) -> bool:
-    """Return whether a file matches the last of the log's marks that it is long enough to reach."""
-    reached = [mark for mark in log["marks"] if mark[0] in digests]
-    if not reached or digests[reached[-1][0]] != reached[-1][1]:
-        return False
-    # Under the same name the file must contain the whole log: two logs may share a first line.
-    return log["path"] != path or (reached[-1] is log["marks"][-1] and reached[-1][0] >= MARK_BYTES)
-
-
-def _is_beginning(path: str, inode: int, other: str, other_inode: int) -> bool:
-    """Return whether the whole content of a file is a prefix of another file."""
-    with _opened(path, inode) as file:
-        size = 0
-        while content := file.read(CHUNK_BYTES):
-            size += len(content)
-    return _digests(path, inode, [size]).get(size) == _digests(other, other_inode, [size]).get(size)
+    def _check_first_line(self, path: str, content: bytes, is_plain: bool) -> None:
+        """Warn if the start of a file suggests that it is not read as its owner expects."""
+        line, newline, _ = content.partition(b"\n")
+        warning = line_ending_warning(line, not newline)
+        if b"\0" in line:
+            self._reports.warn(
+                path, "has NUL bytes in its first line; it may be binary, or UTF-16 without a byte order mark"
+            )
+        elif warning is not None and not (self._options.format == "json" and newline):
+            self._reports.warn(path, warning, once_per_source=bool(newline))
+        elif is_plain and line.strip() in (b"[", b"{"):
+            self._reports.warn(
+                path,
+                "has JSON over several lines, and each line became a record: format='json' takes documents",
+            )

@@ -108,7 +108,7 @@ def test_run_executes_a_config_file(cli: Any, folder: Path, monkeypatch: pytest.
         "csv": {"from": "topic:run", "to": "./${env:REPORT}.csv"},
     }
     Path("steps.json").write_text(json.dumps(steps))
-    cli("connect", "run", "steps.json").failed(2, "${env:REPORT} is not there")
+    cli("connect", "run", "steps.json").failed(2, "${env:REPORT} cannot be resolved")
     monkeypatch.setenv("REPORT", "out")
     assert cli("connect", "run", "steps.json", "--quiet").code == 0
     assert Path("out.csv").read_text().split() == ["value", "one", "two", "thr"]
@@ -181,7 +181,7 @@ def test_invalid_arguments_are_reported(cli: Any, store: str) -> None:
     cli("connect", "statsu").failed(2, "did you mean `streamlog connect status`?")
     cli("connect", "a", "b").failed(2, "both topics", "./NAME")
     cli("connect", "./a", "./b").failed(1, "no such file: ./a")
-    cli("connect", "logs/a.log", "./b").failed(2, "neither a topic")
+    cli("connect", "logs/a.log", "./b").failed(2, "both external")
     cli("connect", "logs/a.log", "lines", "--first-line", "(").failed(2, "no regular expression")
     assert not os.path.exists(store)
     cli("connect", "lines", "./b").failed(1, "does not exist; create it with")

@@ -1,0 +1,100 @@
+"""List the files that paths, directories and glob patterns refer to, and those that cannot be listed."""
+
+from __future__ import annotations
+
+import errno
+import os
+from glob import glob, has_magic
+from stat import S_ISDIR, S_ISREG, S_ISSOCK
+from typing import Final, NamedTuple
+
+INODES: Final = 1 << 64
+"""An upper bound on inode numbers, used to combine a device and an inode into one integer."""
+
+
+class ListedFile(NamedTuple):
+    """A regular file. Instances sort by modification time, and compare equal until the file changes."""
+
+    modified_ns: int
+    path: str
+    inode: int
+    size: int
+
+
+class Listing:
+    """One scan of the file system. Hidden files are included only if they are named explicitly.
+
+    Attributes:
+        files: Each matching file once, the oldest first.
+        unreadable: The reason for each path that matches but is not in `files`.
+        linked_directories: Symbolic links to directories that were found in a directory and not followed.
+        unmatched: The given paths and patterns that match nothing.
+    """
+
+    def __init__(self, paths: list[str]) -> None:
+        self.unreadable: dict[str, str] = {}
+        self.linked_directories: list[str] = []
+        self.unmatched: list[str] = []
+        self._files: dict[str, ListedFile] = {}
+        self._devices: dict[int, int] = {}
+        for given in paths:
+            if has_magic(given) and not os.path.exists(given):
+                matches = sorted(glob(given, recursive=True))
+                self._check_parents(given)
+            else:
+                matches = [given]
+            if not sum([self._add(path) for path in matches]):
+                self.unmatched.append(given)
+        self.files = sorted(self._files.values())
+
+    def _add(self, path: str) -> bool:
+        """Add a file, or the files below a directory. Return whether the path exists."""
+        try:
+            status = os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            if not os.path.islink(path):
+                return False
+            self.unreadable[path] = "it is a broken symbolic link"
+            return True
+        except OSError as error:
+            self.unreadable[path] = reason_of(error)
+            return True
+        if S_ISREG(status.st_mode):
+            inode = status.st_ino
+            if self._devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
+                inode += status.st_dev * INODES
+            self._files[path] = ListedFile(status.st_mtime_ns, path, inode, status.st_size)
+        elif S_ISDIR(status.st_mode):
+            self._add_directory(path)
+        elif not S_ISSOCK(status.st_mode):
+            self.unreadable[path] = "it is not a regular file; use `streamlog produce` for pipes and devices"
+        return True
+
+    def _add_directory(self, top: str) -> None:
+        def report(error: OSError) -> None:
+            if not isinstance(error, FileNotFoundError):
+                self.unreadable[error.filename] = reason_of(error)
+
+        for directory, directories, names in os.walk(top, onerror=report):
+            directories[:] = [name for name in directories if name[0] != "."]
+            paths = (os.path.join(directory, name) for name in directories)
+            self.linked_directories += filter(os.path.islink, paths)
+            for name in sorted(names):
+                if name[0] != ".":
+                    self._add(os.path.join(directory, name))
+
+    def _check_parents(self, pattern: str) -> None:
+        """Find the directories that a pattern needs but may not search, which `glob` omits silently."""
+        parent, name = os.path.split(pattern)
+        while parent and parent != pattern:
+            mode = os.R_OK | os.X_OK if has_magic(name) else os.X_OK
+            searched = pattern if name == "**" else parent
+            for path in glob(searched, recursive=True):
+                if os.path.isdir(path) and not os.access(path, mode):
+                    self.unreadable[path.rstrip(os.sep)] = os.strerror(errno.EACCES)
+            pattern, (parent, name) = parent, os.path.split(parent)
+
+
+def reason_of(error: Exception) -> str:
+    """Return an error's message, without the number and file name that an `OSError` adds."""
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__

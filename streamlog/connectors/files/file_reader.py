@@ -1,0 +1,213 @@
+"""Read one file from the position of its log, and split it into records.
+
+A line is complete once its newline is written. Two kinds of content are passed over:
+
+* A run of NUL bytes at the start of a line. It is a hole, which logrotate's copytruncate leaves if the writer
+  does not append, or which a crash leaves. It holds no data.
+* A line that is too long to buffer. It is reported as skipped.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterator
+from typing import BinaryIO, Final, NamedTuple
+
+from streamlog.connectors.files.file_identity import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, Logs, open_listed
+from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.connectors.files.file_records import Split
+from streamlog.connectors.files.file_reports import Reports
+from streamlog.errors import StreamlogError
+from streamlog.record import Record
+
+LEADING_HOLE: Final = bytes(4)
+HOLE: Final = bytes(512)
+"""The shortest runs of NUL bytes that count as a hole, at the start of a file and after a newline."""
+
+
+class Rules(NamedTuple):
+    """How to read a file."""
+
+    split: Split
+    bytes_max: int
+    """The amount of content to buffer for one record."""
+    is_complete: bool
+    """Whether a last line without a newline is a record."""
+    is_quiet: bool
+    """Whether the file has stopped growing, so that its last multiline record is complete."""
+    skips_holes: bool
+
+
+class Segment(NamedTuple):
+    """Consecutive records of a file."""
+
+    reader: FileReader
+    records: list[Record]
+    content: bytes
+    """The content that the records were split from."""
+    lines_before: int
+    """The number of lines that the reader had consumed before them."""
+
+    def origin(self, record: Record) -> str:
+        """Return the file name and line number of a record, or the range of lines that contains it."""
+        value, start = record.value or b"", 0
+        for other in self.records:  # pass over equal lines that come earlier
+            if other is record:
+                break
+            if other.value == value:
+                start = self.content.find(value, start) + len(value)
+        at = self.content.find(value, start)
+        if at >= 0:
+            return self.reader.origin(self.lines_before + self.content.count(b"\n", 0, at))
+        return self.reader.origin(self.lines_before, self.content.count(b"\n", 0, -1))
+
+
+class FileReader:
+    """One pass over the new content of a file. It advances the log's position before each segment.
+
+    Attributes:
+        start: The position at which the pass began.
+        position: The number of bytes consumed, counted from the beginning of the file.
+    """
+
+    def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
+        self._path, self._inode = file.path, file.inode
+        self._logs, self._number = logs, number
+        self._rules = rules
+        self._reports = reports
+        self.start = self.position = int(logs[number]["marks"][-1][0])
+        self._head = b""
+        self._before = b""
+        """The last bytes before `position`."""
+        self._buffer = b""
+        """The content after `position` that has been read."""
+        self._lines = 0
+        self._lines_before_start: int | None = None
+
+    @property
+    def remainder(self) -> bytes:
+        """The incomplete record at the end of the file, once all segments have been read."""
+        return self._buffer if self._buffer.strip(b"\0") else b""
+
+    def segments(self) -> Iterator[Segment]:
+        """Yield the complete records.
+
+        Raises:
+            FileNotFoundError: The file was rotated or truncated in the meantime.
+        """
+        conversions: list[str] = []
+        with open_listed(self._path, self._inode, lambda _, done: conversions.append(done)) as file:
+            file.seek(max(0, self.position - MARK_BYTES))
+            self._before = file.read(min(self.position, MARK_BYTES))
+            has_more = True
+            while has_more:
+                # Double the buffer so that a long record is not rescanned many times.
+                has_more = self._fill(file, max(CHUNK_BYTES, len(self._buffer)))
+                # Compressed files are never appended to.
+                is_complete = self._rules.is_complete or "decompressed" in "".join(conversions)
+                if self._rules.skips_holes and b"\0" in self._buffer:
+                    yield from self._pass_holes(is_final=is_complete and not has_more)
+                takes_line = is_complete and not has_more
+                takes_record = takes_line or (self._rules.is_quiet and not has_more)
+                yield from self._split(self._buffer, takes_line, takes_record)
+                if len(self._buffer) > self._rules.bytes_max:  # end the record at its last complete line
+                    yield from self._split(self._buffer[: self._buffer.rfind(b"\n") + 1], True, True)
+                if len(self._buffer) > self._rules.bytes_max:
+                    has_more = self._skip_line(file, is_complete)
+
+    def origin(self, lines: int, more: int = 0) -> str:
+        """Describe the line that follows the first `lines` lines of this pass, and `more` lines after it."""
+        try:
+            if self._lines_before_start is None:
+                self._lines_before_start = self._count_lines(self.start)
+        except (OSError, StreamlogError):
+            return f"{self._path}, line {lines + 1} after byte {self.start}"
+        first = self._lines_before_start + lines + 1
+        return f"{self._path}, " + (f"one of lines {first} to {first + more}" if more else f"line {first}")
+
+    def _count_lines(self, size: int) -> int:
+        count = 0
+        with open_listed(self._path, self._inode) as file:
+            while size and (content := file.read(min(size, CHUNK_BYTES))):
+                count += content.count(b"\n")
+                size -= len(content)
+        return count
+
+    def _fill(self, file: BinaryIO, size: int) -> bool:
+        """Read more content into the buffer. Return whether there was any."""
+        chunk = file.read(size)
+        known = (self._before + self._buffer[-MARK_BYTES:])[-MARK_BYTES:]
+        try:
+            current = os.pread(file.fileno(), len(known), self.position + len(self._buffer) - len(known))
+        except io.UnsupportedOperation:  # compressed or converted content cannot be read at an offset
+            current = known
+        if current != known:
+            raise FileNotFoundError(f"{self._path} was truncated while it was read")
+        self._buffer += chunk
+        return bool(chunk)
+
+    def _split(self, content: bytes, takes_line: bool, takes_record: bool) -> Iterator[Segment]:
+        """Consume the complete records in `content`, which is a prefix of the buffer."""
+        if not content:
+            return
+        headers = (("file", os.fsencode(self._path)),)
+        records, size = self._rules.split(content, headers, takes_line, takes_record)
+        if size:
+            segment = Segment(self, records, content[:size], self._lines)
+            self._lines += content.count(b"\n", 0, size)
+            self._consume(size)
+            self._store_position()
+            yield segment
+
+    def _consume(self, size: int) -> None:
+        if self.position < HEAD_BYTES:
+            self._head += self._buffer[: min(size, HEAD_BYTES)]
+        self._before = (self._before + self._buffer[max(0, size - MARK_BYTES) : size])[-MARK_BYTES:]
+        self._buffer = self._buffer[size:]
+        self.position += size
+
+    def _store_position(self) -> None:
+        if not self._logs[self._number]["marks"][-1][0]:
+            self._logs.set_head(self._number, self._head)
+        self._logs.advance(self._number, self.position, self._before)
+
+    def _pass_holes(self, is_final: bool) -> Iterator[Segment]:
+        """Consume the holes in the buffer and the records before them.
+
+        A hole alone does not move the stored position, because a preallocated file is filled in later.
+        """
+        while True:
+            if self._buffer.startswith(HOLE if self.position else LEADING_HOLE):
+                size = len(self._buffer) - len(self._buffer.lstrip(b"\0"))
+                if size == len(self._buffer) and not is_final:  # keep enough to recognize the same hole
+                    self._consume(max(0, size - len(HOLE)))
+                    return
+                self._consume(size)
+                self._reports.warn(
+                    self._path,
+                    "contains a run of NUL bytes, as left by copytruncate or a crash; it is ignored",
+                )
+            end = self._buffer.find(b"\n" + HOLE) + 1
+            before = self.position
+            yield from self._split(self._buffer[:end], True, True)
+            if self.position == before:
+                return
+
+    def _skip_line(self, file: BinaryIO, is_complete: bool) -> bool:
+        """Discard the line at the start of the buffer. Return False if its end has not been written yet."""
+        start = self.position
+        while b"\n" not in self._buffer:
+            self._consume(max(0, len(self._buffer) - 1))
+            if not self._fill(file, CHUNK_BYTES):
+                if not is_complete:
+                    return False
+                break
+        self._consume(self._buffer.find(b"\n") + 1 or len(self._buffer))
+        self._store_position()
+        self._reports.skip_line(
+            self.origin(self._lines),
+            f"its {self.position - start} bytes exceed the limit of {self._rules.bytes_max >> 20} MiB per line",
+        )
+        self._lines += 1
+        return True
