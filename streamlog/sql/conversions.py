@@ -15,6 +15,7 @@ import msgspec
 
 from streamlog.client.rows import ResultWarning
 from streamlog.errors.wording import plural
+from streamlog.sql.columns.provenance import tracing
 
 VALUE_CHARS_MAX: Final = 60
 Position = tuple[str, int, int]
@@ -74,7 +75,8 @@ def collecting(problems: Problems | None = None) -> Iterator[Problems]:
     collected = {} if problems is None else problems
     token = _collected.set(collected)
     try:
-        yield collected
+        with tracing():
+            yield collected
     finally:
         _collected.reset(token)
 

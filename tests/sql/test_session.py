@@ -245,7 +245,7 @@ def test_streams_meet_within_a_time(cluster):
 def test_functions_may_return_arrays(cluster):
     cluster.sql.function(str.split, name="words", returns="ARRAY<STRING>")
     assert rows(cluster, "SELECT EXPLODE(words('a b'))") == [("a",), ("b",)]
-    with pytest.raises(SqlError, match="TXT is no type"):
+    with pytest.raises(SqlError, match="unknown type TXT"):
         cluster.sql.function(str.split, name="words", returns="TXT")
 
 
@@ -411,17 +411,17 @@ def test_looking_around(cluster):
 @pytest.mark.parametrize(
     ("statement", "told"),
     [
-        (CLICKS, "clicks is there already; DROP it first"),
-        ("CREATE STREAM s (a INT, A INT)", "A is there twice"),
-        ("CREATE TABLE t (a INT)", "write PRIMARY KEY behind its column"),
-        ("CREATE STREAM s (a INT PRIMARY KEY)", "the key of a stream is its KEY"),
-        ("CREATE STREAM s (a INTT)", "INTT is no type; did you mean INT?"),
+        (CLICKS, "clicks already exists; DROP it first"),
+        ("CREATE STREAM s (a INT, A INT)", "A appears twice"),
+        ("CREATE TABLE t (a INT)", "write PRIMARY KEY after its column"),
+        ("CREATE STREAM s (a INT PRIMARY KEY)", "the key of a stream is declared with KEY"),
+        ("CREATE STREAM s (a INTT)", "unknown type INTT; did you mean INT?"),
         ("CREATE STREAM s (a INT) WITH (partitons=3)", "did you mean partitions?"),
         ("CREATE STREAM s (a INT) WITH (value_format='AVRO')", "allowed: JSON, DELIMITED, KAFKA, NONE"),
-        ("CREATE STREAM s AS SELECT page, COUNT(*) FROM clicks GROUP BY page", "this query makes a table"),
+        ("CREATE STREAM s AS SELECT page, COUNT(*) FROM clicks GROUP BY page", "this query produces a table"),
         ("CREATE STREAM s AS SELECT page FROM clicks LIMIT 3", "LIMIT is not possible"),
         ("INSERT INTO clicks VALUES ('ann', '/')", "2 values for 3 columns"),
-        ("INSERT INTO clicks VALUES ('ann', '/', 'x')", "ms is INTEGER, and this is none"),
+        ("INSERT INTO clicks VALUES ('ann', '/', 'x')", "ms is INTEGER, and this value cannot be cast to it"),
         ("INSERT INTO clicks SELECT page FROM clicks", "clicks takes 3 columns"),
         ("INSERT INTO click VALUES (1)", "there is no stream or table 'click'"),
         ("DROP TABLE clicks", "clicks is a stream"),

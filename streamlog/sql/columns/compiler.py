@@ -10,35 +10,37 @@ NULL propagates through everything except AND, OR, IS and the functions that han
     1 / 0          NULL
     NULL = NULL    NULL; use IS NOT DISTINCT FROM to compare NULLs
     'a' < 1        an error if the types are known
+
+See `coercion` for operands of different types.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from typing import Any, Final
 
-import msgspec
-
-from streamlog.errors import SqlError
-from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
-from streamlog.sql.columns.topic_source import OF_RECORDS
+from streamlog.sql.columns.coercion import Coercion, is_parsed
+from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
+from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
 from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
+from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
     OPERATORS,
     between,
     distinct,
+    divide_decimals,
     divide_parts,
     is_in,
     item,
     like,
-    like_pattern,
     opposite,
 )
 from streamlog.sql.functions.time_functions import TAKE_UNITS
-from streamlog.sql.functions.timestamps import to_moment, to_timestamp, unit_of
+from streamlog.sql.functions.timestamps import unit_of
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
@@ -48,108 +50,22 @@ from streamlog.sql.functions.types import (
     SqlType,
     cast,
     common,
+    decimal_error,
     type_of,
     type_of_arithmetic,
+    type_of_decimal,
     type_of_moving,
     type_of_value,
 )
 from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.rewriting import columns_in
+
+__all__ = ["Compiled", "Compiler", "Known", "Scope", "Values", "value_of"]
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
+_NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
+"""The types for which Python's arithmetic operators have SQL semantics."""
 _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
-
-
-class Values(list[Any]):
-    """The values of a statement's `?` placeholders, which may differ between executions."""
-
-    are_fixed = False
-    """Whether a value was used as a compile-time constant, so that it cannot be rebound."""
-
-
-class Known(msgspec.Struct, frozen=True):
-    """A column that expressions can refer to, with its type and the Python source that reads it."""
-
-    name: str
-    """The name in its original letter case."""
-    source: str
-    type: SqlType = UNKNOWN
-    has_null: bool = True
-
-
-class Scope:
-    """The columns visible to a query, looked up by case-insensitive name and optional source name."""
-
-    def __init__(
-        self, text: str, columns: Sequence[tuple[str | None, Known]], parameters: Sequence[Any] = ()
-    ) -> None:
-        self.text = text
-        self.parameters = parameters
-        self.columns = columns
-        self._by_name: dict[str, list[tuple[str | None, Known]]] = {}
-        for source, known in columns:
-            self._by_name.setdefault(known.name.upper(), []).append((source, known))
-
-    def find(self, name: syntax.Name) -> Known:
-        """Resolve a column reference.
-
-        Raises:
-            SqlError: The column is ambiguous or unknown. The message lists the available columns.
-        """
-        found = [
-            known
-            for source, known in self._by_name.get(name.name.upper(), [])
-            if name.source is None or (source or "").upper() == name.source.upper()
-        ]
-        if not found and name.source is not None:  # Users often write `address.city` for `address->city`.
-            holders = self._by_name.get(name.source.upper())
-            if holders and holders[0][1].type.name in ("STRUCT", "MAP", ANY):
-                raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
-        if len(found) > 1:  # Prefer the name whose case matches exactly.
-            found = [known for known in found if known.name == name.name] or found
-        if len(found) > 1 and len({known.source for known in found}) > 1:
-            sources = " or ".join(f"{source}.{name.name}" for source, _ in self._by_name[name.name.upper()])
-            raise self.error(name, f"{name.name} may be a column of each source: write {sources}")
-        if not found:
-            raise self._unknown(name)
-        return found[0]
-
-    def _unknown(self, name: syntax.Name) -> SqlError:
-        names = list(dict.fromkeys(known.name for _, known in self.columns))
-        near = closest(name.name.upper(), [one.upper() for one in names])
-        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
-        told = f"there is no column {name.name!r}{hint}; there are {', '.join(names) or 'none'}"
-        if self.text[name.at : name.at + 1] == '"':
-            told = f"there is no column {name.name!r}; a text stands in single quotes"
-        elif names and not near and set(names) == set(OF_RECORDS):
-            told += (
-                ". Others are found in JSON and in log lines of a known format, once there are records; for lines of CSV "
-                "write CREATE STREAM name (column type, ...) WITH (kafka_topic='...', value_format='DELIMITED')"
-            )
-        return self.error(name, told)
-
-    def error(self, node: syntax.Node, message: str) -> SqlError:
-        return error_at(self.text, node.at, node.width, message)
-
-
-class Compiled(msgspec.Struct):
-    """An expression compiled to Python source, which refers to values through `Compiler.names`."""
-
-    source: str
-    type: SqlType
-    has_null: bool = True
-    """Whether the result can be NULL. If not, NULL checks are omitted."""
-    is_sure: bool = True
-    """Whether all values are guaranteed to have `type`. An undeclared column may supply other types."""
-
-    @property
-    def sure_type(self) -> SqlType:
-        """The type with which a column of these values can safely be declared."""
-        return self.type if self.is_sure else UNKNOWN
-
-    @property
-    def may_be_anything(self) -> bool:
-        """Whether the result can have any type. This is false for the NULL literal."""
-        return self.type.name == ANY and self.source != "None"
 
 
 class Compiler:
@@ -161,6 +77,8 @@ class Compiler:
         self._locals: list[dict[str, str]] = []
         """The parameters of the lambdas that enclose the current expression."""
         self._temporary = 0
+        self.coercion = Coercion(self)
+        self._conversions: list[Conversion] = []
 
     def compile(self, expression: syntax.Expression) -> Compiled:
         """Compile an expression to Python source.
@@ -183,10 +101,11 @@ class Compiler:
         names = ", ".join(sources)
         rows = f"zip({', '.join(f'{name}s' for name in sources)})" if len(sources) > 1 else f"{names}s"
         arguments = ", ".join(f"{name}s" for name in sources)
+        body = f"[{result} for {names} in {rows}]"
+        if self._conversions:
+            body = f"{self.value(reported)}({body}, {self.value(self._conversions)})"
         try:
-            made: Callable[..., list[Any]] = eval(
-                f"lambda {arguments}: [{result} for {names} in {rows}]", self.names
-            )
+            made: Callable[..., list[Any]] = eval(f"lambda {arguments}: {body}", self.names)
         except (SyntaxError, MemoryError, RecursionError):  # Python limits the nesting of parentheses.
             raise error_at(self.scope.text, 0, 1, "too many operators in one expression") from None
         return made
@@ -206,13 +125,15 @@ class Compiler:
     # -- nodes -------------------------------------------------------------------------------------------
 
     def literal(self, node: syntax.Literal) -> Compiled:
+        if node.digits and self.coercion.is_exact:
+            number = Decimal(node.digits)
+            return Compiled(self.value(number), type_of_decimal(number), False)
         return Compiled(self.value(node.value), type_of_value(node.value), node.value is None)
 
     def parameter(self, node: syntax.Parameter) -> Compiled:
         if node.number >= len(self.scope.parameters):
-            raise self.scope.error(
-                node, f"there is no value for this ?; {len(self.scope.parameters)} were passed"
-            )
+            message = f"there is no value for this ?; {len(self.scope.parameters)} were passed"
+            raise self.scope.error(node, message)
         name, value = f"p{node.number}", self.scope.parameters[node.number]
         self.names[name] = value
         return Compiled(name, type_of_value(value), value is None)
@@ -225,7 +146,7 @@ class Compiler:
         return Compiled(known.source, known.type, known.has_null)
 
     def star(self, node: syntax.Star) -> Compiled:
-        raise self.scope.error(node, "* stands alone behind SELECT, or in COUNT(*)")
+        raise self.scope.error(node, "* is only allowed as an item of the select list, or in COUNT(*)")
 
     def unary(self, node: syntax.Unary) -> Compiled:
         operand = self.compile(node.operand)
@@ -234,50 +155,40 @@ class Compiler:
             call = "not {}" if operand.type.name == "BOOLEAN" else f"{self.value(opposite)}({{}})"
             return self._made([operand], call.format, BOOLEAN, makes_null=operand.type.name == ANY)
         self._check_numbers(node, operand.type)
-        call = "-{}" if operand.type.is_number else f"{self.value(OPERATORS['-'])}(0, {{}})"
+        call = "-{}" if operand.type.name in _NATIVE else f"{self.value(OPERATORS['-'])}(0, {{}})"
         return self._made([operand], call.format, operand.type, makes_null=operand.type.name == ANY)
 
     def binary(self, node: syntax.Binary) -> Compiled:
         sign = node.operator
         if sign in ("AND", "OR"):
             return self._connected(node, sign)
-        left, right = self.compile(node.left), self.compile(node.right)
-        if sign in _SIGNS:
-            left, right = self._as_moment(node.left, left, right), self._as_moment(node.right, right, left)
-        both = [left, right]
+        nodes = node.left, node.right
+        both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
+        if sign == "+" and STRING in (both[0].type, both[1].type):
+            both = [self.coercion.as_string(one) for one in both]
+        left, right = both
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
             if _is_same_kind(left.type, right.type):
                 return self._made(both, f"{{}} {_SIGNS[sign]} {{}}".format, BOOLEAN)
             return self._made(both, call, BOOLEAN, makes_null=True)
-        if sign == "||":
+        if sign == "||" or (sign == "+" and left.type == right.type == STRING):
             return self._made(both, call, STRING)
         moving = type_of_moving(sign, left.type, right.type)
         if moving is not None:
             return self._made(both, call, moving, makes_null=True)
+        if sign == "+" and {left.type.name, right.type.name} == {"STRING", ANY}:
+            return self._made(both, call, UNKNOWN, makes_null=True)
         self._check_numbers(node, left.type, right.type)
         type = type_of_arithmetic(sign, left.type, right.type)
-        if sign in "+-*" and {left.type.name, right.type.name} <= {"INTEGER", "BIGINT", "DOUBLE"}:
+        if sign in "+-*" and left.type.name in _NATIVE and right.type.name in _NATIVE:
             return self._made(both, f"{{}} {sign} {{}}".format, type)
         if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
             call = f"{self.value(divide_parts)}({{}}, {{}})".format
+        elif sign == "/" and type.scale is not None:
+            call = f"{self.value(divide_decimals)}({{}}, {{}}, {self.value(type)})".format
         return self._made(both, call, type, makes_null=True)
-
-    def _as_moment(self, node: syntax.Expression, found: Compiled, other: Compiled) -> Compiled:
-        """Parse a string constant that is compared with a date or timestamp once, instead of per row."""
-        if found.type != STRING or other.type.name not in MOMENTS:
-            return found
-        value = self.constant(node)
-        if not isinstance(value, str):
-            return found
-        try:
-            moment = to_moment(value)
-        except ValueError:
-            told = f"{value!r:.80} is no time; write it as '2026-01-05 10:00:00'"
-            raise self.scope.error(node, told) from None
-        moment = moment if other.type.name == "DATE" else to_timestamp(moment)
-        return Compiled(self.value(moment), type_of_value(moment), False)
 
     def constant(self, node: syntax.Expression) -> object:
         """Return the value of a literal or parameter, or None for any other expression."""
@@ -331,8 +242,7 @@ class Compiler:
         return Compiled(f"({source})", BOOLEAN, bool(nulls))
 
     def between(self, node: syntax.Between) -> Compiled:
-        operand, low, high = (self.compile(part) for part in (node.operand, node.low, node.high))
-        low, high = self._as_moment(node.low, low, operand), self._as_moment(node.high, high, operand)
+        operand, low, high = self.coercion.compared((node.operand, node.low, node.high))
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
         if _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type):
@@ -344,10 +254,9 @@ class Compiler:
         return Compiled(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
     def contained(self, node: syntax.In) -> Compiled:
-        operand = self.compile(node.operand)
+        operand, *values = self.coercion.compared((node.operand, *node.values))
         if not node.values:  # A subquery returned no rows.
             return Compiled(f"({node.is_not})", BOOLEAN, False)
-        values = [self._as_moment(value, self.compile(value), operand) for value in node.values]
         constants = [self.constant(value) for value in node.values]
         for value, found in zip(node.values, values, strict=True):
             self._check_comparable(value, operand.type, found.type)
@@ -358,7 +267,7 @@ class Compiler:
         return Compiled(f"{self.value(is_in)}({operand.source}, ({sources},), {node.is_not})", BOOLEAN)
 
     def like(self, node: syntax.Like) -> Compiled:
-        operand, pattern = self.compile(node.operand), self.compile(node.pattern)
+        operand, pattern = self.coercion.as_string(self.compile(node.operand)), self.compile(node.pattern)
         self._check(node.operand, operand, "STRING")
         self._check(node.pattern, pattern, "STRING")
         escape = "None" if node.escape is None else self.compile(node.escape).source
@@ -377,22 +286,22 @@ class Compiler:
         return Compiled(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> Compiled:
-        left, right = self.compile(node.left).source, self.compile(node.right).source
+        left, right = (one.source for one in self.coercion.together((node.left, node.right)))
         return Compiled(f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False)
 
     def case(self, node: syntax.Case) -> Compiled:
-        branches = []
-        for condition, result in node.branches:
+        tests = []
+        for condition, _ in node.branches:
             if node.subject is not None:
                 condition = syntax.Binary(
                     "=", node.subject, condition, at=condition.at, width=condition.width
                 )
-            branches.append((self.compile(condition), self.compile(result)))
-        otherwise = Compiled("None", UNKNOWN) if node.otherwise is None else self.compile(node.otherwise)
-        source = otherwise.source
-        for test, found in reversed(branches):
+            tests.append(self.compile(condition))
+        nodes = [*(result for _, result in node.branches), node.otherwise or syntax.Literal(None)]
+        results = self.coercion.together(nodes)
+        source = results[-1].source
+        for test, found in reversed(list(zip(tests, results, strict=False))):
             source = f"({found.source} if {test.source} is True else {source})"
-        results = [*(found for _, found in branches), otherwise]
         is_sure = all(one.is_sure and not one.may_be_anything for one in results)
         return Compiled(source, common([one.type for one in results]), is_sure=is_sure)
 
@@ -400,7 +309,24 @@ class Compiler:
         type = type_of(node.to)
         if isinstance(type, str):
             raise self.scope.error(node.to, type)
-        return Compiled(f"{self.value(cast)}({self.compile(node.operand).source}, {self.value(type)})", type)
+        if error := decimal_error(type):
+            raise self.scope.error(node.to, error)
+        is_exact = type.contains("DECIMAL")
+        operand = self.coercion.exactly(node.operand) if is_exact else self.compile(node.operand)
+        arguments = f"{operand.source}, {self.value(type)}"
+        if self.scope.text[node.at : node.at + node.width].upper() == "TRY_CAST":  # NULLs are expected.
+            return Compiled(f"{self.value(cast)}({arguments})", type)
+        conversion, inputs = self._conversion(node, node.operand)
+        return Compiled(f"{self.value(conversion.cast)}({arguments}{inputs})", type)
+
+    def _conversion(
+        self, node: syntax.Cast | syntax.Call, operand: syntax.Expression
+    ) -> tuple[Conversion, str]:
+        """Start counting the NULLs of a conversion. Also return the source that passes it its input columns."""
+        parameters = frozenset(name for names in self._locals for name in names)
+        columns = [self.scope.find(name) for name in columns_in(operand, parameters)]
+        self._conversions.append(Conversion(node, [known.name for known in columns]))
+        return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
     def item(self, node: syntax.Item) -> Compiled:
         operand, index = self.compile(node.operand), self.compile(node.index)
@@ -412,17 +338,18 @@ class Compiler:
         types = {name.upper(): (name, type) for name, type in operand.type.fields}
         if types and node.name.upper() not in types:
             names = ", ".join(name for name, _ in types.values())
-            raise self.scope.error(node, f"there is no field {node.name!r}; there are {names}")
+            raise self.scope.error(node, f"there is no field {node.name!r}; the fields are {names}")
         name, type = types.get(node.name.upper(), (node.name, UNKNOWN))
         return Compiled(f"{self.value(item)}({operand.source}, {self.value(name)})", type)
 
     def array(self, node: syntax.MakeArray) -> Compiled:
-        made = [self.compile(value) for value in node.values]
+        made = self.coercion.together(node.values)
         source = "[" + ", ".join(one.source for one in made) + "]"
         return Compiled(source, SqlType("ARRAY", common([one.type for one in made])))
 
     def map(self, node: syntax.MakeMap) -> Compiled:
-        pairs = [(self.compile(key), self.compile(value)) for key, value in node.entries]
+        values = self.coercion.together([value for _, value in node.entries])
+        pairs = [(self.compile(key), value) for (key, _), value in zip(node.entries, values, strict=True)]
         source = "{" + ", ".join(f"{key.source}: {value.source}" for key, value in pairs) + "}"
         return Compiled(source, SqlType("MAP", common([value.type for _, value in pairs])))
 
@@ -442,13 +369,20 @@ class Compiler:
         given = list(node.arguments)
         if node.name in PATTERN_FIRST and len(given) > 1 and not isinstance(given[0], _CONSTANTS):
             given[:2] = given[1], given[0]  # Other databases take the string first.
-        arguments = [self.compile(argument) for argument in given]
+        name = SYNONYMS.get(node.name, node.name)
+        arguments = self.coercion.arguments(name, given)
         found = find_function(node.name, [argument.type for argument in arguments])
         if isinstance(found, str):
             raise self.scope.error(node, found)
-        self._check_constants(SYNONYMS.get(node.name, node.name), given)
+        self._check_constants(name, given)
         is_sure = found.is_always or all(one.is_sure and not one.may_be_anything for one in arguments)
-        source = f"{self.value(found.call)}({', '.join(argument.source for argument in arguments)})"
+        sources = ", ".join(argument.source for argument in arguments)
+        source = f"{self.value(found.call)}({sources})"
+        if is_parsed(name, arguments[0].type if arguments else UNKNOWN):
+            source = f"{self.value(cast)}({arguments[0].source}, {self.value(found.type)})"
+        elif name in PARSING_FUNCTIONS:
+            conversion, inputs = self._conversion(node, given[0])
+            source = f"{self.value(conversion.call)}({self.value(found.call)}, ({sources},){inputs})"
         return Compiled(source, found.type, is_sure=is_sure)
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
@@ -464,7 +398,7 @@ class Compiler:
             elif isinstance(constants[place], str):
                 re.compile(str(constants[place]))
         except re.error as error:
-            raise self.scope.error(arguments[place], f"this is no regular expression: {error}") from None
+            raise self.scope.error(arguments[place], f"invalid regular expression: {error}") from None
         except ValueError as error:
             raise self.scope.error(arguments[0], str(error)) from None
 
@@ -479,18 +413,18 @@ class Compiler:
         return Compiled("None", found)
 
     def subquery(self, node: syntax.Subquery) -> Compiled:
-        raise self.scope.error(node, "a query in brackets is not possible here")
+        raise self.scope.error(node, "a subquery is not allowed here")
 
     # -- types -------------------------------------------------------------------------------------------
 
     def _check(self, node: syntax.Node, found: Compiled, wanted: str) -> None:
         if found.type.name not in (wanted, ANY):
-            raise self.scope.error(node, f"{wanted} is needed here, not {found.type}")
+            raise self.scope.error(node, f"expected {wanted}, not {found.type}")
 
     def _check_numbers(self, node: syntax.Binary | syntax.Unary, *types: SqlType) -> None:
         for type in types:
             if not type.is_number and type.name != ANY:
-                hint = "; texts are joined by ||" if type.name == "STRING" and node.operator == "+" else ""
+                hint = "; use || to concatenate" if type.name == "STRING" and node.operator == "+" else ""
                 raise self.scope.error(node, f"{node.operator} takes numbers, not {type}{hint}")
 
     def _check_comparable(self, node: syntax.Node, left: SqlType, right: SqlType) -> None:
@@ -503,19 +437,24 @@ class Compiler:
         raise self.scope.error(node, f"{left} and {right} cannot be compared; CAST one of them")
 
 
-def value_of(text: str, expression: syntax.Expression, parameters: Sequence[Any]) -> Any:
-    """Evaluate an expression that refers to no columns.
+def value_of(
+    text: str, expression: syntax.Expression, parameters: Sequence[Any], target: SqlType = UNKNOWN
+) -> Any:
+    """Evaluate an expression that refers to no columns. If `target` has a DECIMAL, literals are exact.
 
     Raises:
         SqlError: The expression is invalid.
     """
     compiler = Compiler(Scope(text, [], parameters))
-    (found,) = compiler.loop(["row"], compiler.compile(expression).source)([0])
+    compile = compiler.coercion.exactly if target.contains("DECIMAL") else compiler.compile
+    (found,) = compiler.loop(["row"], compile(expression).source)([0])
     return found
 
 
 def _is_same_kind(left: SqlType, right: SqlType) -> bool:
     """Return whether Python's comparison operators have SQL semantics for these types."""
+    if "DECIMAL" in (left.name, right.name) and (left.name == "DOUBLE" or right.name == "DOUBLE"):
+        return False
     return (left.is_number and right.is_number) or (left.name == right.name != ANY)
 
 

@@ -5,23 +5,31 @@ Operands are never None unless a function explicitly handles NULL.
 
 from __future__ import annotations
 
-import re
+import operator
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from functools import lru_cache
+from decimal import ROUND_DOWN, Context, Decimal
 from typing import Any, Final
 
 from streamlog.sql.functions.identity import written_out
+from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
-from streamlog.sql.functions.types import text_of
+from streamlog.sql.functions.types import DIGITS_MAX, EXACT, SqlType, cast, text_of
 
 _NUMBERS: Final = (int, float, Decimal)
 _SPANS: Final = (timedelta, Months)
+_EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
+    operator.add: EXACT.add,
+    operator.sub: EXACT.subtract,
+    operator.mul: EXACT.multiply,
+    operator.truediv: Context(prec=2 * DIGITS_MAX).divide,
+}
 
 
 def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
-    """Coerce a date or time and a string or epoch milliseconds to one type. Other pairs are unchanged."""
+    """Coerce DECIMAL and DOUBLE, or a date or time and a string or epoch milliseconds, to one type."""
+    if type(left) is Decimal or type(right) is Decimal:
+        return (float(left), float(right)) if {type(left), type(right)} == {Decimal, float} else (left, right)
     for one, other, is_swapped in ((left, right, False), (right, left, True)):
         if isinstance(one, (date, time)) and isinstance(other, (str, int)):
             other = time.fromisoformat(other) if isinstance(one, time) else to_timestamp(other)  # type: ignore[arg-type]
@@ -58,6 +66,8 @@ def _equal(left: Any, right: Any) -> bool:
 def _sum(left: Any, right: Any) -> Any:
     if isinstance(left, _SPANS) and isinstance(right, (str, date)):
         left, right = right, left
+    if isinstance(left, str) and isinstance(right, str):
+        return left + right
     return _moved(left, right, 1)
 
 
@@ -81,7 +91,7 @@ def _moved(left: Any, right: Any, sign: int) -> Any:
             return Months(left.count + sign * right.count)
     except (ValueError, OverflowError):
         return None
-    return _numbers(left, right, lambda one, other: one + other if sign > 0 else one - other)
+    return _numbers(left, right, operator.add if sign > 0 else operator.sub)
 
 
 def _apart(left: Any, right: Any) -> timedelta | int | None:
@@ -101,7 +111,7 @@ def _product(left: Any, right: Any) -> Any:
             return one * float(other)
         if isinstance(one, Months) and isinstance(other, int):
             return Months(one.count * other)
-    return _numbers(left, right, lambda one, other: one * other)
+    return _numbers(left, right, operator.mul)
 
 
 def _divide(left: Any, right: Any) -> Any:
@@ -111,32 +121,43 @@ def _divide(left: Any, right: Any) -> Any:
         by = float(right) if isinstance(right, _NUMBERS) else right
         return left / by if isinstance(by, (float, timedelta)) else None
     if isinstance(left, int) and isinstance(right, int):
-        whole = abs(left) // abs(right)
-        return whole if (left < 0) == (right < 0) else -whole
-    return _numbers(left, right, lambda one, other: one / other)
+        quotient = abs(left) // abs(right)
+        return quotient if (left < 0) == (right < 0) else -quotient
+    return _numbers(left, right, operator.truediv)
+
+
+def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
+    """Divide exact numbers, and round the quotient to the scale of its type."""
+    if not right:
+        return None
+    return cast(
+        Context(prec=(type.precision or DIGITS_MAX) + 2, rounding=ROUND_DOWN).divide(left, right), type
+    )
 
 
 def divide_parts(left: Any, right: Any) -> Any:
     """Divide without truncating, even if both operands are integers."""
-    return _numbers(left, right, lambda one, other: one / other) if right else None
+    return _numbers(left, right, operator.truediv) if right else None
 
 
-def _rest(left: Any, right: Any) -> Any:
+def _remainder(left: Any, right: Any) -> Any:
     """Return the remainder with the sign of the dividend, as in Java and SQL. Python uses the divisor's."""
     if not right or not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
         return None
-    rest = _numbers(abs(left), abs(right), lambda one, other: one % other)
-    return -rest if left < 0 else rest
+    if Decimal in (type(left), type(right)) and float not in (type(left), type(right)):
+        return EXACT.remainder(left, right)  # type: ignore[arg-type]
+    remainder = _numbers(abs(left), abs(right), operator.mod)
+    return -remainder if left < 0 else remainder
 
 
 def _numbers(left: Any, right: Any, operate: Callable[[Any, Any], Any]) -> Any:
-    if isinstance(left, Decimal) and isinstance(right, float):
-        left = float(left)
-    elif isinstance(right, Decimal) and isinstance(left, float):
-        right = float(right)
     if not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
-        return None  # Python would concatenate strings or repeat lists from undeclared columns.
-    return operate(left, right)
+        return None  # Python would concatenate or repeat lists from undeclared columns.
+    if not isinstance(left, Decimal) and not isinstance(right, Decimal):
+        return operate(left, right)
+    if isinstance(left, float) or isinstance(right, float):
+        return operate(float(left), float(right))
+    return _EXACTLY[operate](left, right)
 
 
 def _join(left: Any, right: Any) -> Any:
@@ -156,7 +177,7 @@ OPERATORS: Final[dict[str, Callable[[Any, Any], Any]]] = {
     "-": _difference,
     "*": _product,
     "/": _divide,
-    "%": _rest,
+    "%": _remainder,
     "||": _join,
 }
 
@@ -189,22 +210,6 @@ def distinct(left: Any, right: Any) -> bool:
     if left is None or right is None:
         return left is not right
     return not OPERATORS["="](left, right)
-
-
-@lru_cache(1024)
-def like_pattern(
-    pattern: str | None, escape: str | None, ignores_case: bool = False
-) -> re.Pattern[str] | None:
-    """Compile a LIKE pattern to a regular expression. `%` matches any string and `_` any one character."""
-    if pattern is None:
-        return None
-    parts, letters = [], iter(pattern)
-    for letter in letters:
-        if letter == escape:
-            parts.append(re.escape(next(letters, letter)))
-        else:
-            parts.append({"%": ".*", "_": "."}.get(letter) or re.escape(letter))
-    return re.compile("".join(parts), re.DOTALL | (re.IGNORECASE if ignores_case else 0))
 
 
 def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool) -> bool | None:

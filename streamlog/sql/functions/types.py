@@ -10,17 +10,18 @@ are in milliseconds.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
-from decimal import ROUND_HALF_UP, Context, Decimal, InvalidOperation
-from functools import reduce
+from decimal import ROUND_HALF_UP, Context, Decimal
+from functools import lru_cache, reduce
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.functions.timestamps import Months, to_timestamp
+from streamlog.sql.functions.timestamps import EPOCH, Months, in_utc, to_timestamp
 
 ANY: Final = "ANY"
 NUMBERS: Final = ("INTEGER", "BIGINT", "DECIMAL", "DOUBLE")
@@ -32,6 +33,8 @@ SYNONYMS: Final = {
 NAMES: Final = (
     *("BOOLEAN", *NUMBERS, "STRING", "BYTES", "DATE", "TIME", "TIMESTAMP", "ARRAY", "MAP", "STRUCT", ANY),
 )
+TEMPORAL: Final = ("DATE", "TIME", "TIMESTAMP")
+NESTED: Final = ("ARRAY", "MAP", "STRUCT")
 _INT32, _INT64 = 2**31, 2**63
 
 
@@ -45,6 +48,8 @@ class SqlType(msgspec.Struct, frozen=True):
     scale: int | None = None
     may_have_fractions: bool = False
     """Whether this BIGINT was inferred from the integers seen so far, so other values may be fractional."""
+    is_from_text: bool = False
+    """Whether this number, date or time was read from a CSV cell. It can then also be used as a string."""
 
     def __str__(self) -> str:
         if self.element is None and not self.fields and self.precision is None:
@@ -63,6 +68,12 @@ class SqlType(msgspec.Struct, frozen=True):
     def is_number(self) -> bool:
         return self.name in NUMBERS
 
+    def contains(self, *names: str) -> bool:
+        """Return whether this type, or any type nested in it, has one of the given names."""
+        if self.name in names or (self.element is not None and self.element.contains(*names)):
+            return True
+        return any(type.contains(*names) for _, type in self.fields)
+
 
 UNKNOWN: Final = SqlType(ANY)
 BOOLEAN, INTEGER, BIGINT, DOUBLE, STRING = map(SqlType, ("BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "STRING"))
@@ -76,15 +87,15 @@ def type_of(written: syntax.Type) -> SqlType | str:
     name = SYNONYMS.get(written.name, written.name)
     if name not in NAMES:
         near = closest(name, [*NAMES, *SYNONYMS])
-        return f"{written.name} is no type" + (
-            f"; did you mean {near}?" if near else f"; allowed: {', '.join(NAMES)}"
+        return f"unknown type {written.name}" + (
+            f"; did you mean {near}?" if near else f"; expected one of {', '.join(NAMES)}"
         )
     if name == "DECIMAL":
         precision, scale = (*written.numbers, 0, 0)[:2] if written.numbers else (38, 10)
         return SqlType(name, precision=precision, scale=scale)
     if name in ("ARRAY", "MAP"):
         if len(written.arguments) != (1 if name == "ARRAY" else 2):
-            return f"{name} says what is in it: " + (
+            return f"{name} needs the type of its elements, as in " + (
                 "ARRAY<STRING>" if name == "ARRAY" else "MAP<STRING, INT>"
             )
         element = type_of(written.arguments[-1])
@@ -96,6 +107,14 @@ def type_of(written: syntax.Type) -> SqlType | str:
             return found
         fields.append((field, found))
     return SqlType(name, fields=tuple(fields))
+
+
+def decimal_error(type: SqlType) -> str | None:
+    """Return an error message if a new declaration has a DECIMAL with an invalid precision or scale."""
+    if type.precision is not None and not max(1, type.scale or 0) <= type.precision <= PRECISION_MAX:
+        return f"invalid type {type}: the precision must be from 1 to {PRECISION_MAX}, and at least the scale"
+    nested = [*([] if type.element is None else [type.element]), *(one for _, one in type.fields)]
+    return next(filter(None, map(decimal_error, nested)), None)
 
 
 def type_of_value(value: object) -> SqlType:
@@ -117,6 +136,12 @@ def type_of_value(value: object) -> SqlType:
     return UNKNOWN
 
 
+def type_of_decimal(value: Decimal) -> SqlType:
+    """Return the narrowest DECIMAL type of a literal, such as DECIMAL(3, 2) for 7.95."""
+    scale = max(0, -int(value.as_tuple().exponent))
+    return SqlType("DECIMAL", precision=max(0, value.adjusted() + 1) + scale or 1, scale=scale)
+
+
 def wider(left: SqlType, right: SqlType) -> SqlType:
     """Return a numeric type that can hold both types, or ANY if either is not numeric."""
     if _are_exact(left, right) and left != right:
@@ -131,7 +156,11 @@ def wider(left: SqlType, right: SqlType) -> SqlType:
 
 
 DIGITS_MAX: Final = 38
-"""The maximum precision of a DECIMAL, counting the digits on both sides of the decimal point."""
+"""The default precision of a DECIMAL, and the precision of sums. Operators can produce more digits."""
+PRECISION_MAX: Final = 1_000
+"""The largest precision that a DECIMAL can be declared with."""
+EXACT: Final = Context(prec=PRECISION_MAX, rounding=ROUND_HALF_UP)
+"""The context for DECIMAL arithmetic. Python's default context rounds to 28 digits."""
 
 
 def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
@@ -164,9 +193,9 @@ def _digits_of(type: SqlType) -> Any:
 
 
 def _decimal(whole: int, scale: int) -> SqlType:
-    """Create a DECIMAL type, reducing the scale if the precision would exceed `DIGITS_MAX`."""
-    scale = max(min(scale, DIGITS_MAX - whole), min(scale, 6))
-    return SqlType("DECIMAL", precision=min(DIGITS_MAX, whole + scale), scale=scale)
+    """Create a DECIMAL type with the given numbers of digits before and after the decimal point."""
+    scale = min(scale, PRECISION_MAX // 2)
+    return SqlType("DECIMAL", precision=min(PRECISION_MAX, whole + scale), scale=scale)
 
 
 def common(types: Iterable[SqlType]) -> SqlType:
@@ -178,6 +207,8 @@ def common(types: Iterable[SqlType]) -> SqlType:
 def _either(left: SqlType, right: SqlType) -> SqlType:
     if {left.name, right.name} == {"DATE", "TIMESTAMP"}:
         return TIMESTAMP
+    if left.name == right.name and left.name in TEMPORAL:
+        return SqlType(left.name)
     if left.name == right.name and left.name in ("ARRAY", "MAP"):
         return SqlType(left.name, _either(left.element or UNKNOWN, right.element or UNKNOWN))
     return left if left == right else wider(left, right)
@@ -218,18 +249,45 @@ def cast(value: Any, to: SqlType) -> Any:
         return value
     try:
         return _CASTS[to.name](value, to)
-    except (ValueError, TypeError, InvalidOperation, OverflowError, AttributeError, KeyError):
+    except (ValueError, TypeError, ArithmeticError, AttributeError, KeyError):
         return None
 
 
-def _to_whole(value: Any, to: SqlType) -> int | None:
+def loses_values(given: Any, converted: Any) -> bool:
+    """Return whether a cast turned a value, or any of its elements or fields, into NULL."""
+    if converted is None:
+        return given is not None
+    if isinstance(given, list) and isinstance(converted, list):
+        return any(map(loses_values, given, converted))
+    if isinstance(given, dict) and isinstance(converted, dict):
+        by_name = {str(name).upper(): one for name, one in given.items()}
+        return any(
+            loses_values(given.get(name, by_name.get(name.upper())), one) for name, one in converted.items()
+        )
+    return False
+
+
+def _to_integer(value: Any, to: SqlType) -> int | None:
     if isinstance(value, str):
         value = Decimal(_digits(value))
     if isinstance(value, (datetime, date, time)):
         return None
-    whole = int(value)  # Truncates towards zero.
     limit = _INT32 if to.name == "INTEGER" else _INT64
-    return whole if -limit <= whole < limit else None
+    return int(value) if -limit - 1 < value < limit else None  # `int` truncates towards zero.
+
+
+def _to_double(value: Any, to: SqlType) -> float:
+    number = float(_digits(value) if isinstance(value, str) else value)
+    return number if number == number else math.nan  # One NaN object, so that all of them form one group.
+
+
+def _to_time(value: Any, to: SqlType) -> time:
+    if isinstance(value, datetime):
+        return value.time()
+    if not isinstance(value, time):
+        value = time.fromisoformat(value.strip().replace("Z", "+00:00"))
+    utc: datetime = in_utc(datetime.combine(EPOCH, value))
+    return utc.time()
 
 
 def _digits(text: str) -> str:
@@ -261,6 +319,10 @@ def _to_text(value: Any, to: SqlType) -> str:
         return f"{value.count} months"
     if isinstance(value, (list, dict)):
         return msgspec.json.encode(value).decode()
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(Decimal(value))  # NaN, Infinity or -Infinity
+    if isinstance(value, Decimal) and abs(value.adjusted()) <= PRECISION_MAX:
+        return format(value, "f")
     return str(value)
 
 
@@ -277,16 +339,25 @@ def _to_boolean(value: Any, to: SqlType) -> bool | None:
     return bool(value) if isinstance(value, (bool, int)) else None
 
 
-_EXACT: Final = Context(prec=2 * DIGITS_MAX)
-"""By itself Python has 28 digits."""
-
-
 def _to_decimal(value: Any, to: SqlType) -> Decimal | None:
-    found = Decimal(_digits(str(value)))
+    found = value if type(value) is Decimal else Decimal(_digits(str(value)))
+    if not found.is_finite():
+        return None
     if to.scale is None or to.precision is None:
         return found
-    found = found.quantize(Decimal(1).scaleb(-to.scale), ROUND_HALF_UP, _EXACT)
-    return found if len(found.as_tuple().digits) <= to.precision else None
+    found = EXACT.quantize(found, _unit(to.scale))
+    if not found:
+        return found.copy_abs()  # There is no negative zero.
+    return found if found.adjusted() < to.precision - to.scale else None
+
+
+@lru_cache(None)
+def _unit(scale: int) -> Decimal:
+    return Decimal((0, (1,), -scale))
+
+
+def _to_bytes(value: Any) -> bytes | None:
+    return None if isinstance(value, int) else bytes(value)  # Python would allocate that many zero bytes.
 
 
 def _to_list(value: Any, to: SqlType) -> list[Any]:
@@ -308,14 +379,14 @@ def _to_struct(value: Any, to: SqlType) -> dict[str, Any]:
 
 _CASTS: Final[dict[str, Callable[[Any, SqlType], Any]]] = {
     "BOOLEAN": _to_boolean,
-    "INTEGER": _to_whole,
-    "BIGINT": _to_whole,
-    "DOUBLE": lambda value, to: float(_digits(value) if isinstance(value, str) else value),
+    "INTEGER": _to_integer,
+    "BIGINT": _to_integer,
+    "DOUBLE": _to_double,
     "DECIMAL": _to_decimal,
     "STRING": _to_text,
-    "BYTES": lambda value, to: value.encode() if isinstance(value, str) else bytes(value),
+    "BYTES": lambda value, to: value.encode() if isinstance(value, str) else _to_bytes(value),
     "DATE": lambda value, to: to_timestamp(value).date(),
-    "TIME": lambda value, to: value if isinstance(value, time) else time.fromisoformat(str(value).strip()),
+    "TIME": _to_time,
     "TIMESTAMP": lambda value, to: to_timestamp(value),
     "ARRAY": _to_list,
     "MAP": _to_map,

@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.topic_source import WHOLE, Found
-from streamlog.sql.functions.types import BIGINT, UNKNOWN, SqlType, type_of
+from streamlog.sql.columns.inference import WHOLE, Found
+from streamlog.sql.functions.types import DECIMAL, UNKNOWN, SqlType, type_of
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent import catalogue_log
 from streamlog.sql.persistent.catalogue_log import CatalogueLog
 from streamlog.sql.persistent.declarations import Declared, declared
+from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -32,8 +33,9 @@ if TYPE_CHECKING:
 TOPIC: Final = catalogue_log.TOPIC
 STATUS_PREFIX: Final = "status:"
 """The keys of entries are uppercase, so none of them has this prefix."""
-SEMANTICS: Final = 2
-"""The version of the SQL rules for new entries. A stored entry keeps the rules that it was created with."""
+
+_FROM_TEXT: Final = " FROM TEXT"
+"""The suffix of an inferred type that was read from CSV."""
 
 
 class Entry(msgspec.Struct):
@@ -51,8 +53,8 @@ class Entry(msgspec.Struct):
     """The target of an INSERT INTO ... SELECT query."""
     is_paused: bool = False
     name: str = ""
-    semantics: int = 1
-    """The version of the SQL rules that the entry was created with. See `SEMANTICS`."""
+    semantics: int = FIRST_SEMANTICS
+    """The version of the SQL rules that the entry was created with. See `sql.semantics`."""
     on_error: str | None = None
     """The query's policy for records that fail: "raise", "skip", or None for the default."""
     dead_letters: str | None = None
@@ -66,7 +68,7 @@ class Entry(msgspec.Struct):
             SqlError: The statement is invalid.
         """
         assert self.create is not None
-        found = declared_in(self.create)
+        found = declared_in(self.create, self.semantics)
         if (
             self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
         ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
@@ -78,16 +80,23 @@ def as_text(found: Found) -> str | dict[str, str]:
     """Convert an inferred schema to the form that a catalogue entry stores."""
     if isinstance(found, str):
         return found
-    return {name: str(_whole(type, is_key=True)) for name, type in found.items()}
+    return {
+        name: str(_whole(type, is_key=True)) + _FROM_TEXT * type.is_from_text for name, type in found.items()
+    }
 
 
 def from_text(found: str | dict[str, str]) -> Found:
     """Convert a schema stored in a catalogue entry back to an inferred schema."""
     if isinstance(found, str):
         return found
-    types = {name: type_of(parse_type(text)) for name, text in found.items()}
+    types = {name: type_of(parse_type(text.removesuffix(_FROM_TEXT))) for name, text in found.items()}
+    inferred = {"BIGINT": WHOLE, "DECIMAL": DECIMAL}  # These have no fixed precision.
     return {
-        name: WHOLE if type == BIGINT else type for name, type in types.items() if isinstance(type, SqlType)
+        name: msgspec.structs.replace(
+            inferred.get(type.name, type), is_from_text=found[name].endswith(_FROM_TEXT)
+        )
+        for name, type in types.items()
+        if isinstance(type, SqlType)
     }
 
 
@@ -183,7 +192,7 @@ def _decoded(data: bytes) -> Entry:
 
 
 @lru_cache(1024)
-def declared_in(text: str) -> Declared:
+def declared_in(text: str, semantics: int = SEMANTICS) -> Declared:
     """Parse a CREATE statement and return its declaration.
 
     Raises:
@@ -191,7 +200,7 @@ def declared_in(text: str) -> Declared:
     """
     (create,) = parse(text)
     assert isinstance(create, syntax.Create)
-    return declared(text, create)
+    return declared(text, create, semantics)
 
 
 def create_text(

@@ -10,29 +10,37 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.sql.columns.topic_source import TopicSource, can_be_field, plain
+from streamlog.sql import syntax
+from streamlog.sql.columns import provenance
+from streamlog.sql.columns.decoding import can_be_field, plain
+from streamlog.sql.columns.event_time import EventTime
+from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
-from streamlog.sql.persistent.keys import stored
+from streamlog.sql.persistent.keys import Keys, stored
 from streamlog.sql.persistent.row_expressions import Computed, Shape
+from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.streams.rows.rows import has_none
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.processing import batches
 
 if TYPE_CHECKING:
+    from streamlog.sql.persistent.declarations import Declared
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processing import Batch
     from streamlog.streams.stream import Stream
 
-_AS_THEY_ARE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
+_JSON_NATIVE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
 """Types that JSON represents natively."""
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 """Types for which equal values serialize to equal keys."""
 _NO_KEY: Final = object()
+_CONVERTED_KEYS_MAX: Final = 10_000
 
 
 class Side(msgspec.Struct):
@@ -47,17 +55,44 @@ class Side(msgspec.Struct):
     key_type: SqlType = UNKNOWN
     has_plain_key: bool = True
     """Whether the record key has the same bytes as any other key built from the same value."""
-    has_binary_key: bool = False
-    """Whether keys use the binary form of Kafka's serializers."""
+    keys: Keys = Keys()
+    """The declared layout of the record key."""
     in_keys: Sequence[str] = ()
     """The columns that make up the record key, if there are several."""
     has_values: bool = True
     """Whether a null value is a tombstone. False for value_format='NONE', where every value is null."""
+    event_time: EventTime | None = None
 
     @property
     def is_keyed(self) -> bool:
         """Whether equal values of the key column have equal keys. Tables are rekeyed to ensure this."""
         return self.key is not None and (self.has_plain_key or self.is_table)
+
+
+def side_of(node: syntax.Source, known: Declared | None, source: TopicSource, query: syntax.Query) -> Side:
+    """Describe a source of a query. `known` is its declaration, if it has one."""
+    name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
+    if known is None or known.columns is None:
+        return Side(name, source, is_table, source.key_name, event_time=source.event_time)
+    event_time = source.event_time
+    needs_time = query.window is not None or any(join.before_ms is not None for join in query.joins)
+    if event_time is None and needs_time and not is_table and source.semantics != FIRST_SEMANTICS:
+        # The windows of a pull query use whichever column is called rowtime.
+        event_time = next((EventTime(one) for one in known.order if one.lower() == "rowtime"), None)
+    key = known.key_column
+    type = UNKNOWN if key is None else source.columns.get(key, UNKNOWN)
+    return Side(
+        name,
+        source,
+        is_table,
+        key,
+        type,
+        type.name in _KEYS and (known.keys.format != "KAFKA" or type == STRING),
+        known.keys,
+        () if key is not None else known.keys.names,
+        known.value_format != "NONE",
+        event_time,
+    )
 
 
 class Flow(msgspec.Struct):
@@ -83,6 +118,7 @@ class Single:
         self.partitions = side.source.partitions
         self.topics = [side.source.name]
         self.in_keys = side.in_keys
+        self.key_columns = side.keys.names if side.keys.window_ms is None else []
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> Flow:
         """Return the rows with the given columns.
@@ -108,7 +144,7 @@ def flow_of(
         columns: Maps the query's name for each column to its name in the source.
         keeps: Whether a table stores the latest row per key.
         partitions: The partition count to repartition to, if any.
-        key: The query's name for the key column.
+        key: The query's name for the key column. It is given only for the sources of a join.
     """
     source = side.source
     not_in_values = [name for name, own in columns.items() if not source.are_fields([own])]
@@ -121,16 +157,19 @@ def flow_of(
         frozenset() if source.is_declared else frozenset(ordered),
         frozenset(not_in_values if source.is_declared else ordered),
     )
-    stream: Stream[Any, Any] = app.stream(source.name)
+    stream: Stream[Any, Any] = source.stream(app, side.event_time)
     moves = partitions not in (None, source.partitions)
-    if side.is_table and side.key is not None and not side.has_plain_key:
-        stream = stream.process(_under_plain_key(side.key_type, side.has_binary_key), value="bytes")
-        moves = True
-    if columns or not side.has_values or side.is_table:
+    converts = _needs_plain_keys(side, is_joined=key is not None)
+    if side.is_table and side.key is not None and not side.has_plain_key and not converts:
+        stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
+        side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
+    if columns or not side.has_values or side.is_table or converts:
         read = Reader(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
         stream = batches(stream, read, shape.type, is_by_row=True)
     if side.is_table and not keeps:
         stream = stream.filter(Computed("has a key", lambda rows: [row is not _NO_KEY for row in rows]))
+    if converts:
+        stream, moves = stream.process(key_converter(side.keys, side.keys.as_plain()), value=shape.type), True
     if moves and partitions is not None:
         stream = stream.repartition(partitions)
     of: Any = stream
@@ -138,6 +177,24 @@ def flow_of(
         of = stream.to_table(plain_name(f"rows-of-{side.name.lower()}"))
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
     return Flow(of, shape, side.is_table, keys, None if moves else source.partitions)
+
+
+def _needs_plain_keys(side: Side, is_joined: bool) -> bool:
+    """Return whether JSON, delimited or multi-column keys must be converted to match computed keys."""
+    if side.keys.needs_conversion:
+        return side.is_table or side.is_keyed
+    is_composite = side.is_table and is_joined and len(side.keys.columns) > 1
+    return is_composite and any(type.name not in _KEYS for _, type in side.keys.columns)
+
+
+def key_converter(keys: Keys, to: Keys) -> Callable[[Any], Any]:
+    """Return a step that converts record keys to another format."""
+    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to)[0])
+
+    def convert_key(record: Any) -> Any:
+        return convert(record.key), record.value
+
+    return convert_key
 
 
 class Reader:
@@ -166,21 +223,28 @@ class Reader:
         self._not_in_values = {columns[name]: shape.fields[name] for name in not_in_values}
         fields = [name for name in names if name not in self._not_in_values]
         is_simple = all(map(can_be_field, fields)) and (
-            not source.is_declared or all(source.columns[name].name in _AS_THEY_ARE for name in fields)
+            not source.is_declared or all(source.columns[name].name in _JSON_NATIVE for name in fields)
         )
-        self._format = source.rows_as(shape.type) if fields and is_simple else None
+        self._format = source.rows_as(shape.type, fields) if fields and is_simple else None
         self._kinds = {shape.type, type(None)}
 
     def __call__(self, batch: Batch) -> list[Any]:
-        rows = self._at_once(batch)
+        rows = self._directly(batch)
         if rows is None:
             rows = self._by_column(batch)
+        provenance.announce(
+            provenance.Origin(lambda: self._columns(rows), lambda index: _position(batch, index))
+        )
         keys = batch.stored_keys
         if self._needs_key and has_none(keys):
             return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
         return rows
 
-    def _at_once(self, batch: Batch) -> list[Any] | None:
+    def _columns(self, rows: list[Any]) -> Block:
+        fields = zip(self._names, self._shape.fields.values(), strict=True)
+        return {name: [getattr(row, field, None) for row in rows] for name, field in fields}
+
+    def _directly(self, batch: Batch) -> list[Any] | None:
         """Decode values directly to rows in one pass. Return None if this fast path does not apply."""
         if self._format is None:
             return None
@@ -208,6 +272,11 @@ class Reader:
         return rows
 
 
+def _position(batch: Batch, index: int) -> provenance.Position:
+    columns, at = batch.read_from[index]
+    return columns.topic, columns.partition, columns.offsets[at]
+
+
 def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
     """Return a step that re-encodes record keys in the PLAIN format, so that they match computed keys."""
 
@@ -216,8 +285,3 @@ def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
         return None if key is None else (stored(key, type, "PLAIN"), record.value)
 
     return under_plain_key
-
-
-def has_plain_key(type: SqlType, key_format: str) -> bool:
-    """Return whether a declared key has the same bytes as a key computed from the same value."""
-    return type.name in _KEYS and (key_format != "KAFKA" or type == STRING)

@@ -16,16 +16,18 @@ from typing import TYPE_CHECKING, Any, Protocol
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
+from streamlog.sql.columns import provenance
 from streamlog.sql.columns.plan import Named, Plan, Selected, Table
-from streamlog.sql.functions.types import INTERVAL, STRING, SqlType
+from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import shape
+from streamlog.sql.parsing.rewriting import parts_of, shape
 from streamlog.sql.parsing.writing import written
 from streamlog.sql.persistent.catalogue import quoted
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import exploded, regrouped
 from streamlog.sql.persistent.groups import Groups, check_tables
-from streamlog.sql.persistent.keys import IN_KEYS
+from streamlog.sql.persistent.inputs import Flow, Single, key_converter
+from streamlog.sql.persistent.keys import EITHER, IN_KEYS
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.rows import has_none
@@ -33,7 +35,6 @@ from streamlog.streams.table import Table as StreamsTable
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.persistent.inputs import Flow
 
 
 class Input(Protocol):
@@ -66,12 +67,15 @@ class Input(Protocol):
 class PersistentQuery:
     """A validated query that runs continuously."""
 
-    def __init__(self, text: str, query: syntax.Query, source: Input, parameters: Sequence[Any]) -> None:
+    def __init__(
+        self, text: str, query: syntax.Query, source: Input, parameters: Sequence[Any], semantics: int
+    ) -> None:
         """Plan and validate the query.
 
         Raises:
             SqlError: The query is invalid or cannot run continuously.
         """
+        self.semantics = semantics
         self._exploded = exploded(text, query)
         query = self._exploded.query
         plan = Plan(text, query, source.table, parameters)
@@ -82,21 +86,19 @@ class PersistentQuery:
         self._names = plan.rows.used([*plan.inputs, *query.partition_by])
         if query.partition_by and (plan.is_grouped or source.is_table):
             by = query.partition_by[0]
-            told = "PARTITION BY is for streams: rows of a table have their key"
-            raise error_at(text, by.at, by.width, told)
+            message = "PARTITION BY is not allowed for a table, whose rows keep their primary key"
+            raise error_at(text, by.at, by.width, message)
         if source.is_table or plan.is_grouped:
             self._exploded.refuse_groups(text)
         if query.window is not None and (not plan.is_grouped or source.is_table):
-            told = "a window is for GROUP BY over a stream"
-            raise error_at(text, query.window.at, query.window.width, told)
+            message = "WINDOW needs GROUP BY over a stream"
+            raise error_at(text, query.window.at, query.window.width, message)
         if query.emit == "FINAL" and query.window is None:
-            raise error_at(
-                text, query.at, query.width, "EMIT FINAL is for a WINDOW: it says when one is over"
-            )
+            raise error_at(text, query.at, query.width, "EMIT FINAL needs a WINDOW clause")
         for column in plan.selected:
             if plan.results.check(column.expression).type == INTERVAL:
-                told = "a span of time cannot be kept; EXTRACT(EPOCH FROM ...) gives its seconds"
-                raise error_at(text, column.expression.at, column.expression.width, told)
+                message = "an INTERVAL cannot be stored; use EXTRACT(EPOCH FROM ...) to get its seconds"
+                raise error_at(text, column.expression.at, column.expression.width, message)
         if plan.is_grouped and source.is_table:
             check_tables(plan)
         self.is_table = plan.is_grouped or source.is_table
@@ -127,30 +129,51 @@ class PersistentQuery:
         ]
         return dict(zip(self.plan.names, types, strict=True))
 
-    def keys(self, cluster: Cluster) -> list[str]:
-        """Return the result columns that form the record key, or none if the key is not fully selected."""
+    def keys(self, cluster: Cluster, is_strict: bool = False) -> list[str]:
+        """Return the result columns that form the record key, or none if the key is not fully selected.
+
+        Args:
+            cluster: The cluster that the query runs on.
+            is_strict: Follow ksqlDB, which stores no key column in the value. By default, nested keys and
+                the keys of a source with several key columns are stored in the value as well.
+
+        Raises:
+            SqlError: `is_strict` is true, but a selected column cannot be read back from the key.
+        """
         plan, by = self.plan, self.query.partition_by
         expressions: list[syntax.Expression] = [
             syntax.Name(f"group {number}") for number in range(len(plan.groups))
         ]
         if not plan.is_grouped:
             expressions = list(by)
-        if not expressions:
-            keys = self._keys_of_rows(cluster)
-            selected = zip(plan.names, plan.selected, strict=True)
-            return [
-                name
-                for name, column in selected
+        selected = list(zip(plan.names, plan.selected, strict=True))
+        if expressions:
+            by_shape = {shape(column.expression): name for name, column in selected}
+            names = [by_shape.get(shape(one), "") for one in expressions]
+            readable = (*IN_KEYS, *NESTED) if is_strict else IN_KEYS
+            is_readable = len(names) > 1 or plan.results.check(expressions[0]).type.name in readable
+        else:
+            by_column = {
+                plan.rows.used([column.expression])[0]: name
+                for name, column in reversed(selected)
                 if isinstance(column.expression, syntax.Name)
-                and plan.rows.used([column.expression])[0] in keys
-            ][:1]
-        if len(expressions) == 1 and plan.results.check(expressions[0]).type.name not in IN_KEYS:
-            return []
-        places = {
-            shape(column.expression): name for name, column in zip(plan.names, plan.selected, strict=True)
-        }
-        names = [places.get(shape(one), "") for one in expressions]
-        return [] if "" in names or len(set(names)) < len(names) else names
+            }
+            if not (is_strict and isinstance(self._source, Single) and self._source.key_columns):
+                keys = {by_column[one] for one in self._keys_of_rows(cluster) if one in by_column}
+                return [name for name in plan.names if name in keys][:1]
+            names, is_readable = [by_column.get(one, "") for one in self._source.key_columns], True
+        is_complete = is_readable and "" not in names and len(set(names)) == len(names)
+        if (
+            is_strict
+            and (not is_complete or names != [name for name in plan.names if name in names])
+            and any(names)
+        ):
+            message = (
+                "key_in_value=false needs every key column selected once, in key order, with a known type "
+                "other than BYTES"
+            )
+            raise error_at(plan.text, self.query.at, self.query.width, message)
+        return names if is_complete else []
 
     @property
     def topics(self) -> list[str]:
@@ -218,7 +241,7 @@ class PersistentQuery:
         if is_by_key:
             names = plan.rows.used([one for one in plan.inputs if one is not plan.groups[0]])
         flow = self._source.flow(app, names, keeps=plan.is_grouped)
-        rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters)
+        rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
         """If false, the rows form a stream in which None is a tombstone."""
@@ -228,19 +251,20 @@ class PersistentQuery:
             of = of.map(_or_none(where), value=flow.shape.type)
         if plan.is_grouped:
             self.groups = groups = Groups(plan, rows, target, is_by_key)
-            groups.table(of).to_stream().batches(groups.results, value="bytes").to(target.topic)
+            _write(groups.table(of).to_stream().batches(groups.results, value="bytes"), target)
             return app
         stream = of.to_stream() if has_changes else of
         columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
         keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
-        if target.keys.columns and (inserts or target.keys.format == "KAFKA") and not keeps_keys:
+        has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
+        encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
+        if encodes_keys:
             stream = stream.rekey(self._key(rows, [columns[name] for name in target.keys.names], target))
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
-        values = [column.expression for name, column in columns.items() if name not in target.keys.names]
-        selected = self._selected(rows, values, target)
+        selected = self._selected(rows, [columns[name].expression for name in target.value_names], target)
         step = stream.flat_map if self._exploded.cubes else stream.map
-        step(selected, value="bytes").to(target.topic)
+        _write(step(selected, value="bytes"), target, encodes_keys)
         return app
 
     def _key(self, rows: RowExpressions, columns: Sequence[Selected], target: Declared) -> Computed:
@@ -271,10 +295,24 @@ class PersistentQuery:
         return Computed(text, explode if self._exploded.cubes else select)
 
 
+def _write(results: Any, target: Declared, has_final_keys: bool = False) -> None:
+    """Write serialized rows to the target, converting their keys to its format if necessary."""
+    keys = target.keys
+    if keys.needs_conversion and keys.format != EITHER and not has_final_keys:
+        results = results.process(key_converter(keys.as_plain(), keys), value="bytes")
+    results.to(target.topic)
+
+
 def _is_true(condition: Computed) -> Computed:
     """Accept only SQL TRUE. An undeclared column may hold other values that are truthy in Python."""
     compute = condition._compute
-    return Computed(repr(condition), lambda rows: [one is True for one in compute(rows)])
+
+    def is_true(rows: list[Any]) -> list[Any]:
+        mask = [one is True for one in compute(rows)]
+        provenance.keep(mask)
+        return mask
+
+    return Computed(repr(condition), is_true)
 
 
 def _or_none(condition: Computed) -> Computed:
@@ -286,16 +324,24 @@ def _or_none(condition: Computed) -> Computed:
     )
 
 
-def spelled_out(text: str, query: syntax.Query, shown: Sequence[Named]) -> str:
+def spelled_out(text: str, query: syntax.Query, persistent: PersistentQuery) -> str:
     """Expand each `*` in a query's text to the current columns, so that the result schema stays fixed."""
     for one in reversed(query.select):
         if isinstance(one.expression, syntax.Star):
             wanted = one.expression.source
             names = [
                 quoted(name) if source is None else f"{quoted(source)}.{quoted(name)}"
-                for source, name in shown
+                for source, name in persistent.shown
                 if None in (wanted, source) or str(wanted).upper() == str(source).upper()
             ]
             end = text.index("*", one.at) + 1  # Skip a qualifier such as `c.`.
             text = text[: one.at] + ", ".join(names) + text[end:]
+        elif isinstance(one.expression, syntax.Field) and one.expression.name == "*":
+            field = one.expression
+            if not any(
+                isinstance(part, syntax.Parameter) for part in parts_of(field)
+            ):  # Keep their numbering.
+                fields = persistent.plan.rows.check(field.operand).type.fields
+                names = [f"{text[one.at : field.at]}->{quoted(name)}" for name, _ in fields]
+                text = text[: one.at] + ", ".join(names) + text[text.index("*", field.at) + 1 :]
     return text

@@ -10,16 +10,17 @@ from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.columns.topic_source import Found, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.rewriting import parts_of
 from streamlog.sql.persistent import catalogue
 from streamlog.sql.persistent.catalogue import Catalogue, Entry, as_text, from_text
 from streamlog.sql.persistent.declarations import Declared
-from streamlog.sql.persistent.inputs import Side, Single, has_plain_key
+from streamlog.sql.persistent.inputs import Side, Single, side_of
 from streamlog.sql.persistent.joins import Joined
 from streamlog.sql.persistent.persistent_query import PersistentQuery
+from streamlog.sql.semantics import SEMANTICS, with_semantics
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
@@ -54,12 +55,19 @@ class Planner:
         known, found = self._found(text, source)
         return found, known is not None and known.kind == "TABLE"
 
-    def topic(self, name: str, known: Declared | None = None, remembered: Found | None = None) -> TopicSource:
-        """Return the source for a topic, given its exact name."""
+    def topic(self, name: str, known: Declared | None = None, before: Entry | None = None) -> TopicSource:
+        """Return the source for a topic, given its exact name. `before` is the stored query that reads it."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
-        layout = None if known is None else known.layout(nonce)
+        remembered = None if before is None else before.found.get(name)
         return TopicSource(
-            self._cluster.consumer, name, len(self._cluster.topic(name)), nonce, layout, remembered
+            self._cluster.consumer,
+            name,
+            len(self._cluster.topic(name)),
+            nonce,
+            None if known is None else known.layout(SEMANTICS if before is None else before.semantics),
+            None if remembered is None else from_text(remembered),
+            semantics=None if before is None else before.semantics,
+            event_time=None if known is None else known.event_time,
         )
 
     def _found(
@@ -68,12 +76,11 @@ class Planner:
         entry = self._catalogue.find(source.name)
         if entry is not None and entry.create is not None:
             known = entry.declared
-            return known, self.topic(known.topic, known)
+            return known, self.topic(known.topic, known, before)
         name = spelled(source.name, self._cluster.topics)
         if name is None:
             raise self._unknown(text, source)
-        remembered = None if before is None else before.found.get(name)
-        return None, self.topic(name, remembered=None if remembered is None else from_text(remembered))
+        return None, self.topic(name, before=before)
 
     def _unknown(self, text: str, source: syntax.Source) -> SqlError:
         declared = [one.name for one in self._catalogue.entries().values() if one.create]
@@ -102,7 +109,9 @@ class Planner:
             SqlError: The query is invalid.
         """
         check_flat(text, query)
-        sides = [self._side(text, source, before) for source in sources_of(query)]
+        if before is not None:
+            query = with_semantics(query, before.semantics)
+        sides = [side_of(one, *self._found(text, one, before), query) for one in sources_of(query)]
         try:
             made = _checked(text, query, sides, parameters)
         except SqlError:
@@ -120,25 +129,6 @@ class Planner:
             SqlError: The query is invalid.
         """
         return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry)
-
-    def _side(self, text: str, one: syntax.Source, before: Entry | None) -> Side:
-        known, source = self._found(text, one, before)
-        name = one.alias or one.name
-        if known is None or known.columns is None:
-            return Side(name, source, known is not None and known.kind == "TABLE", "key")
-        key = known.key_column
-        type = source.columns.get(key or "key", source.columns["key"])
-        return Side(
-            name,
-            source,
-            known.kind == "TABLE",
-            key,
-            type,
-            has_plain_key(type, known.keys.format),
-            known.keys.format == "KAFKA",
-            () if key is not None else known.keys.names,
-            known.value_format != "NONE",
-        )
 
     def application(self, entry: Entry) -> Streams:
         """Build the application for the query of a catalogue entry."""
@@ -211,7 +201,7 @@ def _checked(
     text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
 ) -> PersistentQuery:
     source = Joined(text, query.joins, sides, parameters) if query.joins else Single(sides[0])
-    return PersistentQuery(text, query, source, parameters)
+    return PersistentQuery(text, query, source, parameters, sides[0].source.semantics)
 
 
 def query_of(entry: Entry) -> syntax.Query:

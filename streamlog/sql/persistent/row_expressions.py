@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
+from math import isfinite
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -20,12 +21,14 @@ import msgspec
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import Compiler, Known, Scope
+from streamlog.sql.columns.decoding import can_be_field, conformed, identifying
 from streamlog.sql.columns.plan import Expressions
-from streamlog.sql.columns.topic_source import Block, can_be_field, identifying
+from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.writing import written
+from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.streams.rows.expressions import Expression
 
 Compute = Callable[[list[Any]], list[Any]]
@@ -94,7 +97,15 @@ def _type(type: SqlType) -> Any:
 class RowExpressions:
     """Compiles the expressions of a query for rows of one shape."""
 
-    def __init__(self, text: str, expressions: Expressions, shape: Shape, parameters: Sequence[Any]) -> None:
+    def __init__(
+        self,
+        text: str,
+        expressions: Expressions,
+        shape: Shape,
+        parameters: Sequence[Any],
+        semantics: int = FIRST_SEMANTICS,
+    ) -> None:
+        self._semantics = semantics
         self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
 
     def of(self, expression: syntax.Expression) -> Computed:
@@ -126,6 +137,9 @@ class RowExpressions:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
             return lambda rows: _fitted(compute(rows), type)
+        if self._semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
+            # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
+            return lambda rows: _finite(storable(conformed(compute(rows), type)))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))
 
     def are_numbers(self, expression: syntax.Expression) -> bool:
@@ -144,11 +158,11 @@ class RowExpressions:
             return _past_none(self._loop(expression))
         fields = {name: _reader(self._shape.fields[name]) for name in names}
 
-        def looked_at(rows: list[Any]) -> list[Any]:
+        def inspected(rows: list[Any]) -> list[Any]:
             block: Block = {name: read(rows) for name, read in fields.items()}
             return list(self._expressions.compute(expression, block, len(rows)))
 
-        return _past_none(looked_at)
+        return _past_none(inspected)
 
     def _loop(self, expression: syntax.Expression) -> Compute:
         """Compile a single loop for all batches, which is possible because the column types are known."""
@@ -170,8 +184,13 @@ class RowExpressions:
         return compute
 
     def _error(self, expression: syntax.Expression, error: Exception) -> SqlError:
-        told = f"this cannot be computed: {error}"
-        return error_at(self._text, expression.at, expression.width, told)
+        message = f"cannot evaluate this expression: {error}"
+        return error_at(self._text, expression.at, expression.width, message)
+
+
+def _finite(column: list[Any]) -> list[Any]:
+    """Replace NaN and infinity with strings, because JSON would write them all as null."""
+    return [text_of(one) if type(one) is float and not isfinite(one) else one for one in column]
 
 
 def _fitted(column: list[Any], to: SqlType) -> list[Any]:

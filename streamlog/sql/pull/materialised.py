@@ -23,7 +23,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
-from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.topic_source import NO_PARTITION, Block, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.streams.rows.formats import written_key
@@ -127,7 +127,7 @@ class Materialised:
             keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
             values = [value for value in values if value is not None]
         if keys:
-            part = Columns(self._topic.name, 0, range(len(keys)), None, [*keys], values)
+            part = Columns(self._topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
             yield len(keys), self._topic.block(part, names)
 
     def _stored(self, view: StoreView) -> tuple[list[bytes], list[bytes | None]] | None:
@@ -216,6 +216,8 @@ class Stores:
         if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
             return None
         declared = entry.declared
+        if declared.keys.needs_conversion or declared.event_time is not None:
+            return None
         persistent.application(context.cluster, entry.name, declared)
         topic = context.planner.topic(declared.topic, declared)
         return Materialised(topic, persistent, partial(context.workers.app, entry.name))

@@ -127,7 +127,7 @@ def _assert_record(context: Context, text: str, statement: syntax.Assert, parame
             text, statement.at, statement.width, f"{len(statement.values)} values for {len(names)} columns"
         )
     wanted_values = [
-        cast(value_of(text, value, parameters), source.columns[name])
+        cast(value_of(text, value, parameters, source.columns[name]), source.columns[name])
         for name, value in zip(names, statement.values, strict=True)
     ]
     positions: list[Position] = []

@@ -6,19 +6,24 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
+from msgspec.structs import replace
+
+from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
 from streamlog.sql.persistent.bad_records import split_policy
 from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
-from streamlog.sql.persistent.declarations import OF_KEYS, Declared, check_options, declared, options_of
+from streamlog.sql.persistent.declaration_checks import check_options, event_time_error
+from streamlog.sql.persistent.declarations import Declared, declared
+from streamlog.sql.persistent.options import OF_KEYS, options_of
 from streamlog.sql.persistent.persistent_query import PersistentQuery, spelled_out
 from streamlog.sql.persistent.planner import query_of, sources_of, spelled
 from streamlog.sql.persistent.replacement import check_upgrade
+from streamlog.sql.semantics import SEMANTICS
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -31,20 +36,24 @@ def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -
     before = context.catalogue.find(made.name)
     if before is not None:
         if made.if_not_exists:
-            return done(f"{made.name} is there already")
+            return done(f"{made.name} already exists")
         if not made.or_replace:
-            raise _is_there(text, made, made.name)
+            raise _already_exists(text, made, made.name)
         if before.query:
-            told = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
-            raise error_at(text, made.at, made.width, told)
-    known, written = declared(text, made), part.text
+            message = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
+            raise error_at(text, made.at, made.width, message)
+    semantics = SEMANTICS
+    if before is not None and before.create and declared_in(before.create).keys == declared(text, made).keys:
+        semantics = before.semantics  # The keys must still be written like those in the topic.
+    known, written = declared(text, made, semantics), part.text
     check_options(text, made, known)
     there = spelled(made.name, context.cluster.topics)
     if there not in (None, made.name) and "kafka_topic" not in dict(made.options):
         written = _over_topic(written, made, str(there))
-        known = declared_in(written)
+        known = declared_in(written, semantics)
+    _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
-    context.catalogue.put(made.name, Entry(written))
+    context.catalogue.put(made.name, Entry(written, semantics=semantics))
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
@@ -54,9 +63,9 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     assert isinstance(made, syntax.CreateAs)
     before = context.catalogue.find(made.name)
     if before is not None and made.if_not_exists:
-        return done(f"{made.name} is there already")
+        return done(f"{made.name} already exists")
     if before is not None and (not made.or_replace or before.create is None):
-        raise _is_there(text, made, made.name)
+        raise _already_exists(text, made, made.name)
     name = made.name if before is None else before.name
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
@@ -64,8 +73,8 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     persistent = context.planner.persistent_query(made.text, query, values, before)
     kind = "TABLE" if persistent.is_table else "STREAM"
     if kind != made.kind:
-        told = f"this query makes a {kind.lower()}: write CREATE {kind}"
-        raise error_at(text, made.at, made.width, told)
+        message = f"this query produces a {kind.lower()}: write CREATE {kind}"
+        raise error_at(text, made.at, made.width, message)
     policy, others = split_policy(text, made, made.options)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
@@ -81,12 +90,15 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     columns = persistent.columns
     if before is not None:
         columns = _as_before(columns, before.declared.columns or {})
-    written = create_text(kind, name, columns, persistent.keys(context.cluster), topic, **options)
-    known = declared_in(written)
-    check_options(text, made, known)
+    if "format" in options:  # The query writes the keys, so there are no foreign ones to read.
+        options["value_format"] = options.pop("format")
+    keys = persistent.keys(context.cluster, is_strict=options.get("key_in_value") is False)
+    written = create_text(kind, name, columns, keys, topic, **options)
+    known = declared_in(written, persistent.semantics)
+    check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
-    query_text = spelled_out(made.text, query, persistent.shown)
-    entry = Entry(written, query_text, values, persistent.found, name=name)
+    query_text = spelled_out(made.text, query, persistent)
+    entry = Entry(written, query_text, values, persistent.found, name=name, semantics=persistent.semantics)
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
@@ -104,10 +116,22 @@ def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> 
     Those columns stay declared, and so do the columns that other queries derive from them.
     """
     known = {name.upper(): type for name, type in declared.items()}
-    return {
-        name: known[name.upper()] if str(known.get(name.upper())) == str(type) else type
-        for name, type in columns.items()
-    }
+
+    def kept(old: SqlType | None, new: SqlType) -> SqlType:
+        # Decimal results used to be limited to `DIGITS_MAX` digits.
+        was_limited = old is not None and old.precision == DIGITS_MAX < (new.precision or 0)
+        return old if old is not None and (was_limited or str(old) == str(new)) else new
+
+    return {name: kept(known.get(name.upper()), type) for name, type in columns.items()}
+
+
+def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: Declared) -> None:
+    """Raise SqlError if a stream without a column list names a timestamp column that its records lack."""
+    if known.event_time is None or known.columns is not None or known.topic not in context.cluster.topics:
+        return
+    source = context.planner.topic(known.topic)
+    if source.found and (message := event_time_error(known.event_time, source.columns)):
+        raise error_at(text, node.at, node.width, message)
 
 
 def drop(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
@@ -121,17 +145,19 @@ def drop(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> 
         raise error_at(text, made.at, made.width, f"there is no {made.kind.lower()} {made.name!r}")
     known = entry.declared
     if known.kind != made.kind:
-        told = f"{made.name} is a {known.kind.lower()}: DROP {known.kind} it"
-        raise error_at(text, made.at, made.width, told)
+        message = f"{made.name} is a {known.kind.lower()}: DROP {known.kind} it"
+        raise error_at(text, made.at, made.width, message)
     if made.deletes_topic and known.is_source:
-        told = f"{made.name} is a SOURCE {known.kind}, whose topic others write: DROP it without DELETE TOPIC"
-        raise error_at(text, made.at, made.width, told)
+        message = (
+            f"{made.name} is a SOURCE {known.kind}, whose topic is read-only: DROP it without DELETE TOPIC"
+        )
+        raise error_at(text, made.at, made.width, message)
     for other in context.catalogue.entries().values():
         if other.query and other.name != entry.name:
             used = {source.name.upper() for source in sources_of(query_of(other))}
             if made.name.upper() in used | {(other.into or "").upper()}:
-                told = f"the query {other.name} uses {made.name}: TERMINATE it first"
-                raise error_at(text, made.at, made.width, told)
+                message = f"the query {other.name} uses {made.name}: TERMINATE it first"
+                raise error_at(text, made.at, made.width, message)
     if entry.query:
         context.end(entry)
     context.catalogue.put(made.name, None)
@@ -165,16 +191,16 @@ def find_written(context: Context, text: str, node: syntax.Node, name: str) -> D
     """
     found = find_declared(context, text, node, name)
     if found.is_source:
-        told = (
-            f"{name} is a SOURCE {found.kind}, whose topic others write: CREATE it without SOURCE to INSERT"
+        message = (
+            f"{name} is a SOURCE {found.kind}, whose topic is read-only: CREATE it without SOURCE to INSERT"
         )
-        raise error_at(text, node.at, node.width, told)
+        raise error_at(text, node.at, node.width, message)
     return found
 
 
-def _is_there(text: str, node: syntax.Node, name: str) -> SqlError:
-    told = f"{name} is there already; DROP it first, or write IF NOT EXISTS or CREATE OR REPLACE"
-    return error_at(text, node.at, node.width, told)
+def _already_exists(text: str, node: syntax.Node, name: str) -> SqlError:
+    message = f"{name} already exists; DROP it first, or write IF NOT EXISTS or CREATE OR REPLACE"
+    return error_at(text, node.at, node.width, message)
 
 
 def refuse_loop(
@@ -182,8 +208,8 @@ def refuse_loop(
 ) -> None:
     """Raise SqlError if a query would read its own output, directly or through other queries."""
     if topic in context.planner.made_of(persistent.topics):
-        told = f"this query would read what it writes: the topic {topic} is among its sources"
-        raise error_at(text, node.at, node.width, told)
+        message = f"this query would read its own output: the topic {topic} is among its sources"
+        raise error_at(text, node.at, node.width, message)
 
 
 def _over_topic(text: str, made: syntax.Create, topic: str) -> str:
@@ -209,18 +235,29 @@ def _make_topic(
     """
     if known.topic in context.cluster.topics:
         topic = context.cluster.topic(known.topic)
+        has_config = known.retention_ms is not None or known.cleanup_policy is not None
+        config = readable_config(context.cluster, known.topic) if has_config else {}
         for name, wanted, found in (
             ("partitions", known.partitions, len(topic)),
             ("replicas", known.replicas, None if known.replicas is None else topic.replication_factor),
+            ("retention_ms", known.retention_ms, int(config.get("retention.ms", known.retention_ms or 0))),
+            ("cleanup_policy", known.cleanup_policy, config.get("cleanup.policy", known.cleanup_policy)),
         ):
             if wanted not in (None, found):
-                told = f"{name}={wanted}: the topic {known.topic} is there, with {found}; leave it out, or name another"
-                raise error_at(text, node.at, node.width, told)
+                message = (
+                    f"{name}={wanted}: the topic {known.topic} already exists with {name}={found}; "
+                    "omit the option, or use another topic"
+                )
+                raise error_at(text, node.at, node.width, message)
     elif inputs:
-        options = {**EVENT_TIME, "cleanup.policy": "compact" if known.kind == "TABLE" else "delete"}
+        options = {**EVENT_TIME, **known.topic_config}
         DerivedTopics(context.cluster, inputs).create(
             known.topic, known.partitions or partitions, options, known.replicas
         )
     else:
-        config = COMPACTED if known.kind == "TABLE" else None
-        context.cluster.create_topic(known.topic, known.partitions or partitions, known.replicas, config)
+        config = known.topic_config
+        if known.kind == "STREAM" and known.cleanup_policy is None:
+            del config["cleanup.policy"]  # Use the cluster's default.
+        context.cluster.create_topic(
+            known.topic, known.partitions or partitions, known.replicas, config or None
+        )

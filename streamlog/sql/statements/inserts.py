@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
+from streamlog.sql.columns.decoding import from_number
 from streamlog.sql.functions.timestamps import to_ms
-from streamlog.sql.functions.types import TIMESTAMP, cast
+from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, loses_values
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
 from streamlog.sql.persistent.bad_records import split_policy
@@ -29,15 +30,20 @@ def insert_values(context: Context, text: str, part: Part, parameters: Sequence[
     target = find_written(context, text, made, made.name)
     entry = context.catalogue.find(made.name)
     if target.kind == "TABLE" and entry is not None and entry.query:
-        told = f"{made.name} is what its query says: INSERT INTO what that reads"
-        raise error_at(text, made.at, made.width, told)
+        message = f"{made.name} is maintained by a query: INSERT INTO the query's source instead"
+        raise error_at(text, made.at, made.width, message)
     types = target.types
     names = (
-        list(types) if made.columns is None else [spelled(one, [*types, "rowtime"]) for one in made.columns]
+        list(types)
+        if made.columns is None
+        else [spelled(one, list(types)) or spelled(one, ["rowtime"]) for one in made.columns]
     )
     if None in names or len(set(names)) < len(names):
         raise error_at(
-            text, made.at, made.width, f"{made.name} has the columns {', '.join(types)}, each once"
+            text,
+            made.at,
+            made.width,
+            f"{made.name} has the columns {', '.join(types)}; name each at most once",
         )
     encode, keys = target.encoder(), target.keys.names
     records = []
@@ -45,19 +51,24 @@ def insert_values(context: Context, text: str, part: Part, parameters: Sequence[
         if len(row) != len(names):
             raise error_at(text, row[0].at, row[0].width, f"{len(row)} values for {len(names)} columns")
         values: dict[str, Any] = {}
+        timestamp = None
         for name, value in zip(names, row, strict=True):
             assert name is not None
-            found = value_of(text, value, parameters)
-            values[name] = _time_ms(found) if name == "rowtime" else cast(found, types[name])
-            if found is not None and values[name] is None:
+            type = types.get(name, TIMESTAMP)
+            found = value_of(text, value, parameters, type)
+            values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
+            if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
+                timestamp = _time_ms(found)
+                values[name] = timestamp if type.name in ("BIGINT", ANY) else values[name]
+            if loses_values(found, values[name]):
                 raise error_at(
-                    text, value.at, value.width, f"{name} is {types.get(name, TIMESTAMP)}, and this is none"
+                    text, value.at, value.width, f"{name} is {type}, and this value cannot be cast to it"
                 )
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
-            raise error_at(text, row[0].at, row[0].width, "a row of a table has a key")
-        (data,) = encode([[values.get(name)] for name in target.columns or ()], 1)
-        records.append((key, data, values.get("rowtime")))
+            raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
+        (data,) = encode([[values.get(name)] for name in target.value_names], 1)
+        records.append((key, data, timestamp))
     with context.cluster.producer() as producer:
         for key, data, timestamp in records:
             producer.send(target.topic, data, key=key, timestamp=timestamp)
@@ -81,26 +92,36 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
     persistent = context.planner.persistent_query(made.text, query, values)
     wanted = len(target.order)
     if len(persistent.columns) != wanted or persistent.plan.is_grouped:
-        told = f"{made.name} takes {wanted} columns of a query without groups, not {len(persistent.columns)}"
-        raise error_at(text, made.at, made.width, told)
+        message = (
+            f"{made.name} takes {wanted} columns from a query without GROUP BY, not {len(persistent.columns)}"
+        )
+        raise error_at(text, made.at, made.width, message)
     if persistent.is_table is not (target.kind == "TABLE"):
-        makes = "none" if persistent.is_table else "a stream"
-        told = f"{made.name} is a {target.kind.lower()}, and this query makes {makes}"
-        raise error_at(text, made.at, made.width, told)
+        result = "a table" if persistent.is_table else "a stream"
+        message = f"{made.name} is a {target.kind.lower()}, and this query produces {result}"
+        raise error_at(text, made.at, made.width, message)
     if persistent.is_table and not persistent.keeps_keys(context.cluster, target):
         keys = ", ".join(target.keys.names)
-        told = f"rows of a table are deleted by their key, so {keys} of {made.name} has to be the key of what is selected"
-        raise error_at(text, made.at, made.width, told)
+        message = f"rows of a table are deleted by key, so {keys} of {made.name} must be the key of the query's source"
+        raise error_at(text, made.at, made.width, message)
     if query.partition_by and target.keys.columns:
         by = query.partition_by[0]
-        told = f"PARTITION BY says nothing here: the key of {made.name} is {', '.join(target.keys.names)}"
-        raise error_at(made.text, by.at, by.width, told)
+        message = f"PARTITION BY has no effect here: the key of {made.name} is {', '.join(target.keys.names)}"
+        raise error_at(made.text, by.at, by.width, message)
     refuse_loop(context, text, made, target.topic, persistent)
     persistent.application(context.cluster, "check", target, inserts=True)
     policy, options = split_policy(text, made, made.options)
     name = insert_query_name(context, text, made, options)
-    query_text = spelled_out(made.text, query, persistent.shown)
-    entry = Entry(None, query_text, values, persistent.found, into=target.name, name=name)
+    query_text = spelled_out(made.text, query, persistent)
+    entry = Entry(
+        None,
+        query_text,
+        values,
+        persistent.found,
+        into=target.name,
+        name=name,
+        semantics=persistent.semantics,
+    )
     context.set_policy(text, made, entry, policy)
     context.catalogue.put(name, entry)
     context.workers.start([entry])

@@ -177,7 +177,8 @@ def print_topic(context: Context, text: str, part: Part, parameters: Sequence[An
     """Execute PRINT, which returns the existing records of a topic, or one in every INTERVAL."""
     made = part.statement
     assert isinstance(made, syntax.Print)
-    names = [syntax.Selected(syntax.Name(name)) for name in ("rowtime", "key", "value")]
+    columns = {"rowtime": "rowtime", "key": "rowkey", "value": "rowvalue"}
+    names = [syntax.Selected(syntax.Name(column), alias) for alias, column in columns.items()]
     topic = spelled(made.topic, context.cluster.topics)
     if topic is None:
         raise error_at(text, made.at, made.width, f"there is no topic {made.topic!r}")

@@ -131,7 +131,7 @@ def test_a_field_that_comes_late_is_found(cluster):
 
 def test_what_is_empty_has_no_columns_yet(cluster):
     topic(cluster, "empty", [])
-    with pytest.raises(SqlError, match="Others are found in JSON and in log lines"):
+    with pytest.raises(SqlError, match="More columns are inferred"):
         cluster.sql("SELECT level FROM empty")
 
 

@@ -21,7 +21,7 @@ FOLDED = {
     "MAX(price)": Decimal("100.00"), "MIN(price)": Decimal("9.50"), "SUM(price)": Decimal("121.85"),
     "SUM(DISTINCT price)": Decimal("121.85"), "TOPK(price, 2)": [Decimal("100.00"), Decimal("12.35")],
     "PERCENTILE_DISC(price, 0.9)": Decimal("100.00"), "MAX(price) - MIN(price)": Decimal("90.50"),
-    "SUM(CASE WHEN n > 1 THEN price ELSE 0.5 END)": 112.85,
+    "SUM(CASE WHEN n > 1 THEN price ELSE 0.5 END)": Decimal("112.85"),
     "ARG_MAX(n, at)": 3, "ARG_MIN(n, at)": 1, "ARG_MAX(n, price)": 2, "ARG_MAX(at, price)": datetime(2026, 1, 6),
     "MAX(day) + 1": date(2026, 1, 8), "MAX(day) - MIN(day)": 2, "EXTRACT(EPOCH FROM MAX(at) - MIN(at))": 172_800,
     "MAX(code)": b"\xff", "STRING_AGG(at)": "2026-01-05 00:00:00,2026-01-07 00:00:00,2026-01-06 00:00:00",
@@ -84,7 +84,7 @@ def test_amounts_that_a_table_takes_back(cluster: Cluster) -> None:
 
 def test_a_span_of_time_is_refused_by_what_can_be_kept(cluster: Cluster) -> None:
     cluster.sql("CREATE STREAM calls (id STRING, begin TIMESTAMP, finish TIMESTAMP)")
-    with pytest.raises(SqlError, match=r"a span of time cannot be kept; EXTRACT\(EPOCH FROM"):
+    with pytest.raises(SqlError, match=r"an INTERVAL cannot be stored; use EXTRACT\(EPOCH FROM"):
         cluster.sql("CREATE STREAM spans AS SELECT finish - begin AS took FROM calls")
 
 

@@ -141,7 +141,7 @@ def test_a_function_that_is_made_anew_is_called():
 def test_nobody_else_writes_to_it():
     with streamlog.open(":memory:") as cluster:
         tables_of(cluster)
-        with pytest.raises(SqlError, match="t is what its query says"):
+        with pytest.raises(SqlError, match="t is maintained by a query"):
             cluster.sql("INSERT INTO t VALUES ('c', 5)")
 
 

@@ -140,7 +140,7 @@ def test_star_has_the_columns_of_all(cluster):
     [
         (
             "SELECT id FROM orders o JOIN customers c ON customer = c.id",
-            "id may be a column of each source: write o.id or c.id",
+            "id is ambiguous: write o.id or c.id",
         ),
         ("SELECT 1 FROM orders JOIN orders ON 1 = 1", "two sources are called orders"),
         ("SELECT 1 FROM orders o JOIN customers c ON o.town = c.id", "there is no column 'town'"),
@@ -193,7 +193,7 @@ def test_star_has_the_columns_of_all(cluster):
         ),
         (
             "SELECT id FROM orders WHERE NOW() > 'yesterday'",
-            "'yesterday' is no time; write it as '2026-01-05 10:00:00'",
+            "'yesterday' is not a valid date or timestamp; write it as '2026-01-05 10:00:00'",
         ),
     ],
 )

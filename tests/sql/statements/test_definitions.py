@@ -103,25 +103,28 @@ def test_what_was_made_with_clauses_that_say_nothing_goes_on(cluster, query, wor
 @pytest.mark.parametrize(
     ("statement", "told"),
     [
-        ("STREAM s (n INT) WITH (partitions=2, partitions=3)", "partitions is there twice"),
-        ("STREAM s (n INT) WITH (format='JSON', value_format='KAFKA')", "value_format is there twice"),
-        ("STREAM s (n INT) WITH (value_delimiter='|')", "value_delimiter is of value_format='DELIMITED'"),
+        ("STREAM s (n INT) WITH (partitions=2, partitions=3)", "partitions appears twice"),
+        ("STREAM s (n INT) WITH (format='JSON', value_format='KAFKA')", "value_format appears twice"),
+        ("STREAM s (n INT) WITH (value_delimiter='|')", "value_delimiter needs value_format='DELIMITED'"),
         ("STREAM s (n INT) WITH (format='DELIMITED', value_delimiter='||')", "allowed: a character, 'TAB'"),
-        ("STREAM s (n INT) WITH (value_format='NONE')", "has no room for n"),
-        ("STREAM s (n INT) WITH (key_format='KAFKA')", "write KEY behind one"),
+        ("STREAM s (n INT) WITH (value_format='NONE')", "cannot store n"),
+        ("STREAM s (n INT) WITH (key_format='KAFKA')", "write KEY after a column"),
         ("STREAM s (n INT) WITH (key='m')", "allowed here: n"),
-        ("STREAM s (n INT) WITH (window_size='1 MINUTE')", "of window_type='TUMBLING' or 'HOPPING'"),
-        ("STREAM s WITH (kafka_topic='clicks', value_format='DELIMITED')", "write them, such as"),
-        ("STREAM s (n INT) WITH (kafka_topic='clicks', partitions=3)", "the topic clicks is there, with 1"),
-        ("STREAM s WITH (key='id') AS SELECT page FROM clicks", "none: PARTITION BY makes keys"),
-        ("STREAM s WITH (key_format='KAFKA') AS SELECT ms FROM clicks", "PARTITION BY one that is selected"),
+        ("STREAM s (n INT) WITH (window_size='1 MINUTE')", "needs window_type='TUMBLING' or 'HOPPING'"),
+        ("STREAM s WITH (kafka_topic='clicks', value_format='DELIMITED')", "needs a list of columns"),
+        (
+            "STREAM s (n INT) WITH (kafka_topic='clicks', partitions=3)",
+            "the topic clicks already exists with partitions=1",
+        ),
+        ("STREAM s WITH (key='id') AS SELECT page FROM clicks", "none; use PARTITION BY"),
+        ("STREAM s WITH (key_format='KAFKA') AS SELECT ms FROM clicks", "PARTITION BY a selected column"),
         (
             "TABLE t WITH (key_format='KAFKA') AS SELECT ms, COUNT(*) FROM clicks GROUP BY ms",
-            "their keys are texts",
+            "needs a STRING key",
         ),
         (
             "TABLE t WITH (window_type='TUMBLING', window_size='1 DAY') AS SELECT id, COUNT(*) FROM clicks GROUP BY id",
-            "WINDOW stands behind FROM",
+            "match the query's WINDOW clause",
         ),
     ],
 )
@@ -139,8 +142,8 @@ def test_the_keys_of_a_query_are_as_kafka_writes_them(cluster):
 
 def test_sources_are_not_written(cluster):
     cluster.sql("CREATE SOURCE STREAM theirs (n INT)")
-    refused(cluster, "INSERT INTO theirs VALUES (1)", "whose topic others write")
-    refused(cluster, "INSERT INTO theirs SELECT ms FROM clicks", "whose topic others write")
+    refused(cluster, "INSERT INTO theirs VALUES (1)", "whose topic is read-only")
+    refused(cluster, "INSERT INTO theirs SELECT ms FROM clicks", "whose topic is read-only")
     refused(cluster, "DROP STREAM theirs DELETE TOPIC", "DROP it without DELETE TOPIC")
     cluster.sql("DROP STREAM theirs")
     assert "theirs" in cluster.topics
@@ -155,7 +158,7 @@ def test_a_table_that_fills_another_deletes_its_rows(cluster):
     with cluster.producer() as producer:
         producer.send("users", None, key=b"eve")
     assert rows(cluster, "SELECT * FROM known") == [("ann", "Ann")]
-    refused(cluster, "INSERT INTO known SELECT name, id FROM users", "has to be the key of what is selected")
+    refused(cluster, "INSERT INTO known SELECT name, id FROM users", "must be the key of the query's source")
 
 
 def test_different_rows_come_once(cluster):
@@ -225,7 +228,7 @@ def test_what_does_not_fit_to_what_is_there_is_refused(cluster, statement, told)
 def test_what_is_there_stays_where_a_statement_says_so(cluster):
     refused(cluster, f"CREATE {COUNT}", "write IF NOT EXISTS or CREATE OR REPLACE")
     done = cluster.sql(f"CREATE {COUNT.replace('per_page', 'IF NOT EXISTS per_page')}")
-    assert done.message == "per_page is there already"
+    assert done.message == "per_page already exists"
 
 
 def test_scripts_assert_record_by_record(cluster):
@@ -307,17 +310,23 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
             "clicks is among its sources",
         ),
         ("CREATE TABLE t WITH (kafka_topic='clicks') AS SELECT page FROM per_page", "clicks is among its"),
-        ("INSERT INTO users SELECT id, page FROM clicks", "users is a table, and this query makes a stream"),
+        (
+            "INSERT INTO users SELECT id, page FROM clicks",
+            "users is a table, and this query produces a stream",
+        ),
         (
             "INSERT INTO clicks SELECT page, COUNT(*), 1 FROM clicks GROUP BY page",
-            "of a query without groups",
+            "from a query without GROUP BY",
         ),
         ("CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name", "MAX cannot take back a row"),
         (
             "CREATE TABLE t AS SELECT COUNT(*) FROM clicks GROUP BY id EMIT FINAL",
-            "EMIT FINAL is for a WINDOW",
+            "EMIT FINAL needs a WINDOW",
         ),
-        ("CREATE TABLE t AS SELECT id FROM users PARTITION BY name", "PARTITION BY is for streams"),
+        (
+            "CREATE TABLE t AS SELECT id FROM users PARTITION BY name",
+            "PARTITION BY is not allowed for a table",
+        ),
         ("CREATE STREAM s AS SELECT EXPLODE(page) FROM clicks", "EXPLODE takes an array, not STRING"),
         (
             "CREATE STREAM s AS SELECT ROW_NUMBER() OVER (ORDER BY ms) FROM clicks",
@@ -349,7 +358,7 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
             "CREATE STREAM s AS SELECT u.id FROM clicks c JOIN users u ON c.id = u.id AND c.ms > 3",
             "stand behind WHERE",
         ),
-        ("CREATE STREAM s (id STRING KEY, h INT HEADER('x'))", "a header is BYTES or STRING"),
+        ("CREATE STREAM s (id STRING KEY, h INT HEADER('x'))", "a HEADER column must be BYTES or STRING"),
         (
             "CREATE TABLE w (id STRING PRIMARY KEY) WITH (window_type='TUMBLNG')",
             "allowed: 'TUMBLING' or 'HOPPING'",

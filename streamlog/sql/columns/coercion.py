@@ -1,0 +1,146 @@
+"""Implicit conversions between the operands of an operator or function.
+
+price = 7.95           A literal with a decimal point is a DECIMAL next to a DECIMAL, and otherwise a DOUBLE.
+day > '2026-01-05'     A string constant is parsed once, as the type that it is compared with.
+day LIKE '2026-%'      A number, date or time read from CSV is converted where a string is expected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.scope import Compiled
+from streamlog.sql.functions.timestamps import to_moment, to_timestamp
+from streamlog.sql.functions.types import (
+    BOOLEAN,
+    DECIMAL,
+    MOMENTS,
+    STRING,
+    SqlType,
+    cast,
+    text_of,
+    type_of_value,
+)
+
+if TYPE_CHECKING:
+    from streamlog.sql.columns.compiler import Compiler
+
+_TAKE_STRINGS: Final = frozenset(
+    {
+        "LEN", "UCASE", "LCASE", "TRIM", "LTRIM", "RTRIM", "INITCAP", "SUBSTRING", "INSTR", "REPLACE", "LPAD", "RPAD",
+        "LEFT", "RIGHT", "REVERSE", "SPLIT", "SPLIT_PART", "CONTAINS", "STARTS_WITH", "ENDS_WITH", "REPEAT", "MASK",
+        "MASK_LEFT", "MASK_RIGHT", "MASK_KEEP_LEFT", "MASK_KEEP_RIGHT", "REGEXP_REPLACE", "REGEXP_MATCHES",
+        "REGEXP_SPLIT_TO_ARRAY", "TO_BYTES", "PARSE_DATE", "PARSE_TIME", "PARSE_TIMESTAMP", "STRPTIME",
+        "STRINGTOTIMESTAMP", "STRINGTODATE",
+    }
+)  # fmt: skip
+"""The functions whose first argument is a string."""
+_PARSE_TIMES: Final = ("PARSE_DATE", "PARSE_TIME", "PARSE_TIMESTAMP", "STRPTIME")
+_COMBINE_ARGUMENTS: Final = frozenset(
+    {
+        "COALESCE", "IFNULL", "NULLIF", "IF", "GREATEST", "LEAST", "REMAINDER", "FIELD", "ARRAY_CONTAINS",
+        "ARRAY_REMOVE", "ARRAY_CONCAT", "ARRAY_UNION", "ARRAY_EXCEPT", "ARRAY_INTERSECT", "MAP_UNION", "TRANSFORM",
+        "FILTER", "REDUCE",
+    }
+)  # fmt: skip
+"""The functions that compare their arguments or choose between them."""
+
+
+class Coercion:
+    """Compiles groups of operands so that their types fit together."""
+
+    def __init__(self, compiler: Compiler) -> None:
+        self._compiler = compiler
+        self.is_exact = False
+        """Whether literals with a decimal point are currently compiled as DECIMAL."""
+
+    def exactly(self, node: syntax.Expression) -> Compiled:
+        """Compile an expression with DECIMAL literals."""
+        before, self.is_exact = self.is_exact, True
+        try:
+            return self._compiler.compile(node)
+        finally:
+            self.is_exact = before
+
+    def together(self, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
+        """Compile operands. If one of them is a DECIMAL, so are the literals in the others."""
+        operands = [self._compiler.compile(node) for node in nodes]
+        if self.is_exact or not any(one.type.contains("DECIMAL") for one in operands):
+            return operands
+        return [
+            self.exactly(node) if one.type.contains("DOUBLE") or isinstance(node, syntax.Lambda) else one
+            for node, one in zip(nodes, operands, strict=True)
+        ]
+
+    def compared(self, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
+        """Compile an operand and the values that it is compared with."""
+        first, *others = self.together(nodes)
+        others = [self._parsed(node, one, first) for node, one in zip(nodes[1:], others, strict=True)]
+        if len(others) == 1:
+            first = self._parsed(nodes[0], first, others[0])
+        operands = [first, *others]
+        if any(one.type == STRING for one in operands):
+            return [one if one.type.name in MOMENTS else self.as_string(one) for one in operands]
+        return operands
+
+    def _parsed(self, node: syntax.Expression, operand: Compiled, other: Compiled) -> Compiled:
+        """Convert a string constant to the type of the other operand, if that type has a string form."""
+        type = other.type
+        if operand.type != STRING or not (type.name in MOMENTS or type.is_from_text or type == BOOLEAN):
+            return operand
+        text = self._compiler.constant(node)
+        value = _parse(text, type) if isinstance(text, str) else None
+        if value is not None:
+            return Compiled(self._compiler.value(value), type_of_value(value), False)
+        if isinstance(text, str) and type.name in MOMENTS and (text or not type.is_from_text):
+            message = f"{text!r:.80} is not a valid date or timestamp; write it as '2026-01-05 10:00:00'"
+            raise self._compiler.scope.error(node, message)
+        return operand
+
+    def as_string(self, operand: Compiled) -> Compiled:
+        """Convert an operand to a string if it was read from CSV. Return any other operand unchanged."""
+        if not operand.type.is_from_text:
+            return operand
+        return Compiled(f"{self._compiler.value(_string)}({operand.source})", STRING, operand.has_null)
+
+    def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
+        """Compile the arguments of a function."""
+        if function in _COMBINE_ARGUMENTS:
+            return self.together(nodes)
+        before, self.is_exact = self.is_exact, self.is_exact and function in ("ABS", "ROUND", "TRUNC")
+        try:
+            arguments = [self._compiler.compile(node) for node in nodes]
+        finally:
+            self.is_exact = before
+        if function.startswith("REGEXP_EXTRACT"):
+            return [self.as_string(one) for one in arguments[:2]] + arguments[2:]
+        if function in _TAKE_STRINGS and arguments and not is_parsed(function, arguments[0].type):
+            arguments[0] = self.as_string(arguments[0])
+        return arguments
+
+
+def is_parsed(function: str, type: SqlType) -> bool:
+    """Return whether a function such as PARSE_DATE is applied to a CSV column that is already a date or time."""
+    return function in _PARSE_TIMES and type.is_from_text and not type.is_number
+
+
+def _string(value: Any) -> str | None:
+    return None if value is None else text_of(value)
+
+
+def _parse(text: str, type: SqlType) -> Any:
+    """Parse a string for comparison with the given type, or return None if it is invalid."""
+    if type.name in MOMENTS:
+        try:
+            return to_moment(text) if type.name == "DATE" else to_timestamp(text)
+        except ValueError:
+            return None
+    if not type.is_number:
+        return cast(text, type)
+    number: Decimal | None = cast(text, DECIMAL)
+    if number is None or type.name == "DECIMAL":
+        return number
+    return int(number) if number.adjusted() < 19 and number == int(number) else float(number)

@@ -1,0 +1,70 @@
+"""Casts and parsing functions that count the values they turn into NULL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+from streamlog.sql import syntax
+from streamlog.sql.columns import provenance
+from streamlog.sql.conversions import report_nulls
+from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
+from streamlog.sql.parsing.writing import written
+
+PARSING_FUNCTIONS: Final = frozenset(
+    {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
+)
+"""The functions that convert their first argument, and return NULL if it is invalid."""
+
+
+class Conversion:
+    """One cast or parsing function in a compiled loop."""
+
+    def __init__(self, node: syntax.Cast | syntax.Call, columns: Sequence[str]) -> None:
+        """Start counting. `columns` are the names of the columns that the converted value is computed from."""
+        self._node, self._columns = node, columns
+        self.count = 0
+        self._first: tuple[Any, Sequence[Any]] = (None, ())
+
+    @cached_property
+    def _name(self) -> str:
+        node = self._node
+        if isinstance(node, syntax.Cast):
+            return f"CAST({written(node.operand)} AS {type_of(node.to)})"
+        return written(node)
+
+    def cast(self, value: Any, type: SqlType, *inputs: Any) -> Any:
+        """Cast a value. `inputs` are the row's values in the columns."""
+        result = cast(value, type)
+        if value is not None and (result is None or (type.name in NESTED and loses_values(value, result))):
+            self._fail(value, inputs)
+        return result
+
+    def call(self, function: Callable[..., Any], arguments: Sequence[Any], *inputs: Any) -> Any:
+        """Call a parsing function. `inputs` are the row's values in the columns."""
+        result = function(*arguments)
+        if result is None and None not in arguments:
+            self._fail(arguments[0], inputs)
+        return result
+
+    def _fail(self, value: Any, inputs: Sequence[Any]) -> None:
+        if not self.count:
+            self._first = value, inputs
+        self.count += 1
+
+    def report(self) -> None:
+        """Report the failures since the last report."""
+        count, (value, inputs), self.count = self.count, self._first, 0
+        position = provenance.locate_row(dict(zip(self._columns, inputs, strict=True)))
+        if position is not None:
+            count = provenance.uncounted(self._name, count)
+        report_nulls(self._name, count, value, position)
+
+
+def reported(results: list[Any], conversions: Sequence[Conversion]) -> list[Any]:
+    """Report the failures of a loop's conversions, and return the loop's results."""
+    for conversion in conversions:
+        if conversion.count:
+            conversion.report()
+    return results

@@ -1,0 +1,222 @@
+"""Convert columns of bytes, JSON values or text cells to SQL types.
+
+    Type        Accepted forms
+    DECIMAL     a number or a string, with all its digits
+    DATE        ISO 8601, or days since 1970
+    TIME        ISO 8601, or milliseconds since midnight
+    TIMESTAMP   ISO 8601, or milliseconds since 1970
+    BYTES       base64
+
+The numeric forms of dates and times are those of Kafka Connect and ksqlDB. A value that cannot be converted
+becomes NULL, and `losses` finds those values.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Callable, Sequence
+from datetime import date, timedelta
+from decimal import Decimal
+from struct import calcsize, unpack
+from types import NoneType
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.sql.functions.operators import item
+from streamlog.sql.functions.timestamps import EPOCH
+from streamlog.sql.functions.types import ANY, DOUBLE, NESTED, TEMPORAL, SqlType, cast, loses_values
+
+NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
+"""The `struct` formats of Kafka's numeric serializers."""
+INVALID: Final = object()
+"""The result of `json_values` for a value that is not JSON."""
+
+_NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?")
+_INTEGER: Final = re.compile(r"\s*-?[0-9]{1,19}\s*")
+_NOT_IN_FIELD: Final = re.compile(r'["\\\x00-\x1f]')
+_PYTHON: Final = {"INTEGER": int, "BIGINT": int, "DOUBLE": float, "STRING": str, "BOOLEAN": bool}
+_DAYS_MAX: Final = (date.max - EPOCH.date()).days
+_DATE_MS_MIN: Final = 86_400_000
+_JSON_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+_type_of: Final[Callable[[object], type]] = type
+_decode: Final = msgspec.json.Decoder().decode
+_decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+
+
+def can_be_field(name: str) -> bool:
+    """Return whether msgspec accepts this field name. Other fields require decoding the entire object."""
+    return _NOT_IN_FIELD.search(name) is None
+
+
+# -- bytes to Python values ------------------------------------------------------------------------------
+
+
+def strings(column: Sequence[bytes | None]) -> list[Any]:
+    """Decode values as UTF-8. Values that are not valid UTF-8 remain bytes."""
+    try:
+        return [None if one is None else one.decode() for one in column]
+    except UnicodeDecodeError:
+        return [one if one is None else _string(one) for one in column]
+
+
+def _string(data: bytes) -> str | bytes:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+def json_values(column: Sequence[bytes | None], is_exact: bool = False) -> list[Any]:
+    """Decode values as JSON, with `INVALID` for those that are not. If `is_exact`, fractions are Decimals."""
+    try:
+        return list(map(_decode_exactly if is_exact else _decode, column))  # type: ignore[arg-type]
+    except (TypeError, *_JSON_ERRORS):
+        return [None if data is None else json_value(data, is_exact) for data in column]
+
+
+def json_value(data: bytes, is_exact: bool = False) -> Any:
+    """Decode one value like `json_values`. NaN and Infinity are accepted, as Python's `json` writes them."""
+    try:
+        return _decode_exactly(data) if is_exact else _decode(data)
+    except _JSON_ERRORS:
+        if b"NaN" not in data and b"Infinity" not in data:
+            return INVALID
+    import json
+
+    try:
+        number = Decimal if is_exact else float
+        return json.loads(data, parse_float=number, parse_constant=lambda name: cast(name, DOUBLE))
+    except (ValueError, RecursionError):
+        return INVALID
+
+
+def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False) -> Sequence[Any]:
+    """Decode byte strings that each hold a single value.
+
+    Args:
+        column: The raw values.
+        type: The SQL type to convert them to.
+        is_binary: Prefer Kafka's binary encoding over text for numbers that have the right size.
+    """
+    if type.name == "BYTES":
+        return column
+    if type.name not in NUMBERS:
+        return from_cells(strings(column), type)
+    if not is_binary:
+        try:
+            found: Sequence[Any] = _decode(b"[" + b",".join(column) + b"]")  # type: ignore[arg-type]
+            if len(found) == len(column):
+                return identifying(found, type)
+        except (TypeError, *_JSON_ERRORS):
+            pass  # The column contains binary data or NULLs.
+    size = calcsize(NUMBERS[type.name])
+    values = [
+        unpack(NUMBERS[type.name], one)[0]
+        if one is not None and len(one) == size and (is_binary or not _NUMBER.fullmatch(one))
+        else json_or_string(one)
+        for one in column
+    ]
+    return identifying(values, type)
+
+
+def json_or_string(data: bytes | None, is_exact: bool = False) -> Any:
+    """Decode a value as JSON, falling back to plain text."""
+    if data is None:
+        return None
+    value = json_value(data, is_exact)
+    return _string(data) if value is INVALID else value
+
+
+# -- Python values to SQL types --------------------------------------------------------------------------
+
+
+def conformed(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+    """Cast values to a declared type. Return `column` itself if they all have that type."""
+    if type.name == ANY or set(map(_type_of, column)) <= {_PYTHON.get(type.name), NoneType}:
+        return column
+    return [cast(one, type) for one in column]
+
+
+def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
+    """Convert key values to a type. Keys identify rows, so 5.5 and '5.5' are not truncated to integers."""
+    found = conformed(column, to)
+    if found is column or to.name not in ("INTEGER", "BIGINT"):
+        return found
+    return [
+        key if key is None or type(one) is int else _untruncated(one, key)
+        for one, key in zip(column, found, strict=True)
+    ]
+
+
+def _untruncated(value: Any, integer: int) -> int | float:
+    """Return `integer` if it equals the original value, or else the original value as a float."""
+    number = Decimal(value.strip()) if isinstance(value, str) else value
+    return integer if number == integer else float(number)
+
+
+def from_json(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+    """Convert decoded JSON values to a declared type."""
+    return conformed(unpacked(column, type), type)
+
+
+def from_cells(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+    """Convert strings, such as the cells of delimited text, to a declared type. Nested values are JSON."""
+    if type.name in TEMPORAL:
+        column = [int(one) if isinstance(one, str) and _INTEGER.fullmatch(one) else one for one in column]
+    elif type.name in NESTED:
+        is_exact = type.contains("DECIMAL")
+        column = [json_or_string(one.encode(), is_exact) if isinstance(one, str) else one for one in column]
+    return from_json(column, type)
+
+
+def unpacked(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+    """Decode the forms that differ from those of CAST: base64 for BYTES, and numbers for DATE and TIME."""
+    return [_unpacked(one, type) for one in column] if type.contains("BYTES", "DATE", "TIME") else column
+
+
+def _unpacked(value: Any, type: SqlType) -> Any:
+    if type.name == "BYTES" and isinstance(value, str):
+        try:
+            return b64decode("".join(value.split()), validate=True)  # Some encoders wrap lines.
+        except ValueError:
+            return value
+    if type.name in TEMPORAL:
+        return from_number(value, type)
+    if type.element is not None and isinstance(value, list):
+        return [_unpacked(one, type.element) for one in value]
+    if type.element is not None and isinstance(value, dict):
+        return {name: _unpacked(one, type.element) for name, one in value.items()}
+    if type.fields and isinstance(value, dict):
+        return {name: _unpacked(item(value, name), one) for name, one in type.fields}
+    return value
+
+
+def from_number(value: Any, type: SqlType) -> Any:
+    """Convert a number to a DATE or TIME, or to None if it is out of range. Other values are unchanged."""
+    if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)) or value != value:
+        return value
+    if type.name == "TIME":
+        return (EPOCH + timedelta(milliseconds=int(value))).time() if 0 <= value < 86_400_000 else None
+    if type.name != "DATE" or not -_DATE_MS_MIN < value < _DATE_MS_MIN:
+        return value  # This is too large for a number of days, so it is in milliseconds.
+    try:
+        return EPOCH.date() + timedelta(days=int(value)) if value <= _DAYS_MAX else None
+    except OverflowError:
+        return None
+
+
+def losses(given: Sequence[Any], converted: Sequence[Any], type: SqlType) -> list[int]:
+    """Return the indexes of the values that a conversion turned into NULL, entirely or in part.
+
+    An empty string is a missing value rather than a loss.
+    """
+    if converted is given:
+        return []
+    pairs = enumerate(zip(given, converted, strict=True))
+    if type.name in NESTED:
+        return [index for index, (old, new) in pairs if old not in ("", b"") and loses_values(old, new)]
+    if None not in converted:
+        return []
+    return [index for index, (old, new) in pairs if new is None and old not in (None, "", b"")]

@@ -1,0 +1,108 @@
+"""Resolve the column names in an expression, and describe compiled expressions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from streamlog.errors import SqlError
+from streamlog.errors.wording import closest
+from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import OF_RECORDS
+from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
+from streamlog.sql.lexer import error_at
+
+
+class Values(list[Any]):
+    """The values of a statement's `?` placeholders, which may differ between executions."""
+
+    are_fixed = False
+    """Whether a value was used as a compile-time constant, so that it cannot be rebound."""
+
+
+class Known(msgspec.Struct, frozen=True):
+    """A column that expressions can refer to, with its type and the Python source that reads it."""
+
+    name: str
+    """The name in its original letter case."""
+    source: str
+    type: SqlType = UNKNOWN
+    has_null: bool = True
+
+
+class Scope:
+    """The columns visible to a query, looked up by case-insensitive name and optional source name."""
+
+    def __init__(
+        self, text: str, columns: Sequence[tuple[str | None, Known]], parameters: Sequence[Any] = ()
+    ) -> None:
+        self.text = text
+        self.parameters = parameters
+        self.columns = columns
+        self._by_name: dict[str, list[tuple[str | None, Known]]] = {}
+        for source, known in columns:
+            self._by_name.setdefault(known.name.upper(), []).append((source, known))
+
+    def find(self, name: syntax.Name) -> Known:
+        """Resolve a column reference.
+
+        Raises:
+            SqlError: The column is ambiguous or unknown. The message lists the available columns.
+        """
+        found = [
+            known
+            for source, known in self._by_name.get(name.name.upper(), [])
+            if name.source is None or (source or "").upper() == name.source.upper()
+        ]
+        if not found and name.source is not None:  # Users often write `address.city` for `address->city`.
+            holders = self._by_name.get(name.source.upper())
+            if holders and holders[0][1].type.name in ("STRUCT", "MAP", ANY):
+                raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
+        if len(found) > 1:  # Prefer the name whose case matches exactly.
+            found = [known for known in found if known.name == name.name] or found
+        if len(found) > 1 and len({known.source for known in found}) > 1:
+            sources = " or ".join(f"{source}.{name.name}" for source, _ in self._by_name[name.name.upper()])
+            raise self.error(name, f"{name.name} is ambiguous: write {sources}")
+        if not found:
+            raise self._unknown(name)
+        return found[0]
+
+    def _unknown(self, name: syntax.Name) -> SqlError:
+        names = list(dict.fromkeys(known.name for _, known in self.columns))
+        near = closest(name.name.upper(), [one.upper() for one in names])
+        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
+        message = f"there is no column {name.name!r}{hint}; the columns are {', '.join(names) or 'none'}"
+        if self.text[name.at : name.at + 1] == '"':
+            message = f"there is no column {name.name!r}; use single quotes for a string"
+        elif names and not near and set(names) == set(OF_RECORDS):
+            message += (
+                ". More columns are inferred once the topic has JSON objects or log lines in a known format. "
+                "For CSV, write CREATE STREAM name (column type, ...) WITH (kafka_topic='...', value_format='DELIMITED')"
+            )
+        return self.error(name, message)
+
+    def error(self, node: syntax.Node, message: str) -> SqlError:
+        return error_at(self.text, node.at, node.width, message)
+
+
+class Compiled(msgspec.Struct):
+    """An expression compiled to Python source, which refers to values through `Compiler.names`."""
+
+    source: str
+    type: SqlType
+    has_null: bool = True
+    """Whether the result can be NULL. If not, NULL checks are omitted."""
+    is_sure: bool = True
+    """Whether all values are guaranteed to have `type`. An undeclared column may supply other types."""
+
+    @property
+    def sure_type(self) -> SqlType:
+        """The type with which a column of these values can safely be declared."""
+        return self.type if self.is_sure else UNKNOWN
+
+    @property
+    def may_be_anything(self) -> bool:
+        """Whether the result can have any type. This is false for the NULL literal."""
+        return self.type.name == ANY and self.source != "None"

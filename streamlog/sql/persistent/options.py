@@ -1,0 +1,106 @@
+"""The properties of the WITH clause of a CREATE statement, and their allowed values."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from streamlog.errors.wording import closest
+from streamlog.sql import syntax
+from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.expression_parser import UNITS_MS
+
+FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE")
+OF_KEYS: Final = ("key", "window_type", "window_size")
+"""The options that describe the contents of the record key."""
+_CHOICES: Final = {
+    **dict.fromkeys(("value_format", "key_format", "format"), FORMATS),
+    "type_encoding": ("TEXT", "KSQLDB"),
+    "null_keys": ("KEEP", "DROP"),
+    "cleanup_policy": ("DELETE", "COMPACT", "COMPACT,DELETE"),
+}
+_BOOLEANS: Final = ("wrap_single_value", "key_in_value")
+_STRINGS: Final = ("timestamp", "timestamp_format")
+_MINIMUMS: Final = {"partitions": 1, "replicas": 1, "retention_ms": -1}
+OPTIONS: Final = (
+    *(
+        "kafka_topic",
+        *_CHOICES,
+        *_MINIMUMS,
+        "value_delimiter",
+        "key_delimiter",
+        *_STRINGS,
+        *_BOOLEANS,
+        *OF_KEYS,
+    ),
+)
+_OF_REGISTRY: Final = ("_schema_id", "_schema_full_name", "_protobuf_nullable_representation")
+"""The suffixes of ksqlDB's properties for Schema Registry."""
+_DELIMITERS: Final = {"SPACE": " ", "TAB": "\t"}
+
+
+def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str, Any]:
+    """Validate the options of a WITH clause and return them by name.
+
+    Raises:
+        SqlError: An option is unknown or has an invalid value.
+    """
+    try:
+        return {name: _checked(name, value) for name, value in given}
+    except ValueError as error:
+        raise error_at(text, node.at, node.width, str(error)) from None
+
+
+def _checked(name: str, value: Any) -> Any:
+    """Return the canonical form of an option's value, or raise ValueError."""
+    if name.endswith(_OF_REGISTRY):
+        raise ValueError(f"{name} needs Schema Registry, which is not supported; declare the columns instead")
+    if name not in OPTIONS:
+        near = closest(name, OPTIONS)
+        hint = f"did you mean {near}?" if near else f"allowed: {', '.join(OPTIONS)}"
+        raise ValueError(f"there is no option {name!r}; {hint}")
+    word = str(value).upper()
+    if name in _CHOICES:
+        if word not in _CHOICES[name]:
+            raise ValueError(f"{name}={word!r}: allowed: {', '.join(_CHOICES[name])}")
+        return word
+    if name in _BOOLEANS:
+        if word not in ("TRUE", "FALSE"):
+            raise ValueError(f"{name}={value!r}: allowed: true or false")
+        return word == "TRUE"
+    if name in _MINIMUMS and (type(value) is not int or value < _MINIMUMS[name]):
+        raise ValueError(f"{name}={value!r}: allowed: an integer of at least {_MINIMUMS[name]}")
+    if name in _STRINGS and not (isinstance(value, str) and value):
+        raise ValueError(f"{name}={value!r}: allowed: a string that is not empty")
+    return value
+
+
+def delimiter_of(options: Mapping[str, Any], name: str) -> str:
+    """Return the character that `value_delimiter` or `key_delimiter` stands for."""
+    delimiter = str(options.get(name, ","))
+    return _DELIMITERS.get(delimiter.upper(), delimiter)
+
+
+def window_ms_of(text: str, node: syntax.Node, options: Mapping[str, Any]) -> int | None:
+    """Return the size of the window in the key: 0 for session windows, None if keys are not windowed.
+
+    Raises:
+        SqlError: The type or size is invalid.
+    """
+    kind, size = options.get("window_type"), str(options.get("window_size", ""))
+    if kind is None:
+        return None
+    if str(kind).upper() == "SESSION":
+        return 0
+    count, _, unit = size.strip().upper().partition(" ")
+    if (
+        str(kind).upper() not in ("TUMBLING", "HOPPING")
+        or not count.isdecimal()
+        or unit.rstrip("S") not in UNITS_MS
+    ):
+        message = (
+            f"window_type={kind!r}, window_size={size!r}: allowed: 'TUMBLING' or 'HOPPING' with a size such as "
+            "'1 MINUTE', or 'SESSION'"
+        )
+        raise error_at(text, node.at, node.width, message)
+    return int(count) * UNITS_MS[unit.rstrip("S")]
