@@ -31,8 +31,10 @@ Example:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
@@ -45,6 +47,7 @@ HEADER: Final = "streamlog.column-types"
 NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
+INTEGERS: Final = range(-(1 << 63), 1 << 63)
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
@@ -60,6 +63,7 @@ class ColumnTypes:
 
     Attributes:
         types: The type of each column that is not a string.
+        specs: The same types with their spellings, as in the header.
         converters: For the same columns, a function from a cell to its Python value. It never raises and
             never drops data: it returns None for a missing value, and any other cell that does not fit
             unchanged.
@@ -68,6 +72,7 @@ class ColumnTypes:
     def __init__(self, specs: Mapping[str, str]) -> None:
         """Create the types from a `TYPE` or `TYPE:SPELLING` per column. Unknown ones are read as strings."""
         known = {name: spec for name, spec in specs.items() if is_spec(spec) and spec != "string"}
+        self.specs: dict[str, str] = known
         self.types: dict[str, str] = {name: spec.partition(":")[0] for name, spec in known.items()}
         self.converters: dict[str, Converter] = {name: converter(spec) for name, spec in known.items()}
 
@@ -126,7 +131,7 @@ def converter(spec: str) -> Converter:
             value = None
         if value is None and cell.strip().lower() not in MISSING:
             return cell
-        return value if value == value else None  # NaN is a missing value
+        return value
 
     return convert
 
@@ -135,8 +140,7 @@ def _parser(spec: str) -> Callable[[str], Any]:
     """Return a function that parses a cell, and returns None or raises if it does not fit."""
     kind, _, spelling = spec.partition(":")
     if kind in NUMBERS:
-        numbers: dict[str, Callable[[str], Any]] = {"integer": int, "double": float, "decimal": Decimal}
-        number = numbers[kind]
+        number = {"integer": _integer, "double": _double, "decimal": _decimal}[kind]
         if not spelling:
             return number
         return lambda cell: (found := parse_number(cell, spelling)) and number(found.literal)
@@ -145,7 +149,28 @@ def _parser(spec: str) -> Callable[[str], Any]:
         "boolean": lambda cell: _ALL_BOOLEANS.get(cell.strip().lower()),
         "date": lambda cell: parse_date(cell, spelling),
         "time": parse_time,
-        "timestamp": lambda cell: parse_timestamp(cell, spelling),
-        "timestamptz": lambda cell: parse_timestamp(cell, spelling),
+        "timestamp": lambda cell: _with_zone(parse_timestamp(cell, spelling), False),
+        "timestamptz": lambda cell: _with_zone(parse_timestamp(cell, spelling), True),
     }
     return parsers[kind]
+
+
+def _with_zone(value: datetime | None, is_aware: bool) -> datetime | None:
+    return value if value is not None and (value.tzinfo is not None) == is_aware else None
+
+
+def _integer(literal: str) -> int | None:
+    """Parse an integer, which a spreadsheet may also have written as 12.0."""
+    whole, _, fraction = literal.partition(".")
+    value = int(whole)
+    return value if value in INTEGERS and not fraction.strip().strip("0") else None
+
+
+def _double(literal: str) -> float | None:
+    value = float(literal)
+    return value if isfinite(value) else None
+
+
+def _decimal(literal: str) -> Decimal | None:
+    value = Decimal(literal)
+    return value if value.is_finite() else None

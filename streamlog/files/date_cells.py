@@ -38,6 +38,8 @@ _TIME: Final = re.compile(_CLOCK, _FLAGS)
 _TIMESTAMP: Final = re.compile(
     rf"(.{{6,40}}?)(?:T|,? {{1,2}}| at ){_CLOCK} ?(Z|UTC|GMT)?(?:([+-])(\d\d)(?::?([0-5]\d))?)?", _FLAGS
 )
+_ISO: Final = re.compile(r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{3}|\.\d{6})?Z?", re.ASCII)
+"""Timestamps that `datetime.fromisoformat` reads in the same way in all supported Python versions."""
 _FIRST_SHORT_YEAR: Final = 69
 
 
@@ -85,6 +87,11 @@ def parse_timestamp(cell: str, order: str) -> datetime | None:
 
     The result is in UTC if the cell has an offset, and naive otherwise. Digits beyond microseconds are dropped.
     """
+    if _ISO.fullmatch(cell):  # the fast path
+        try:
+            return datetime.fromisoformat(cell.replace("Z", "+00:00"))
+        except ValueError:
+            return None
     found = _TIMESTAMP.fullmatch(cell.strip())
     if found is None:
         day = parse_date(cell, order)

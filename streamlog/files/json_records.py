@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +20,7 @@ from streamlog.record import Record
 
 FIELDS: Final = frozenset(Record.__struct_fields__)
 """The field names of a record in JSON."""
+_LOCATION: Final = frozenset({"topic", "partition", "offset"})
 _SECONDS: Final = range(10**9, 10**10)
 """The years 2001 to 2286 in seconds since the epoch. As milliseconds, these would all be in early 1970."""
 
@@ -27,22 +29,33 @@ class BadLine(ValueError):
     """A line of input is not in the expected format."""
 
 
-def parse_json(text: bytes) -> Record:
+def parse_json(text: bytes, envelopes: bool = True, warn: Callable[[str], object] | None = None) -> Record:
     """Convert a JSON document to a record, or raise BadLine.
 
     An object that has only fields written by `consume --format json` describes a full record: `value` is
     required, and `key`, `headers` and `timestamp` are optional. Any other document becomes the record's
     value.
+
+    Args:
+        text: The document.
+        envelopes: If false, every document becomes a value.
+        warn: Called with a predicate if an object that describes a record looks more like data.
     """
     try:
         document = msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BadLine(f"invalid JSON: {error}{_excerpt(text, str(error))}") from None
-    if not isinstance(document, dict) or not document or document.keys() - FIELDS:
+    if not envelopes or not isinstance(document, dict) or not document or document.keys() - FIELDS:
         return Record(value=text)
+    if warn is not None and "value" in document and _resembles_data(document):
+        warn(
+            f"has objects with only the fields {', '.join(document)}, which were read as records: only their "
+            '"value" became the record\'s value. Use --no-envelopes to store such objects whole'
+        )
     if "value" not in document:
         raise BadLine(
-            f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone)'
+            f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone, '
+            "or --no-envelopes to store the object whole)"
         )
     return Record(
         key=_data("key", document.get("key")),
@@ -50,6 +63,17 @@ def parse_json(text: bytes) -> Record:
         timestamp=_timestamp(document),
         headers=_headers(document.get("headers")),
     )
+
+
+def _resembles_data(document: dict[str, Any]) -> bool:
+    """Return whether an object with only record fields is more likely a reading or a table row."""
+    if document.keys() >= _LOCATION:
+        return False  # written by `consume`
+    if document.keys() & _LOCATION:
+        return True  # these fields are dropped
+    if "key" in document or "headers" in document:
+        return False
+    return "timestamp" in document or isinstance(document["value"], (int, float))
 
 
 def _excerpt(text: bytes, error: str) -> str:

@@ -25,18 +25,22 @@ from streamlog.cli.commands.produce_run import Production
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import reject_internal, topic_to_write, writing
+from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.records.formats import PRODUCE_FORMATS
 from streamlog.cli.records.input_lines import STDIN, Source
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.topic import Topic
+from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
+from streamlog.files.csv_options import CsvOptions, csv_options
 
 DESCRIPTION: Final = """\
 Reads stdin if FILE is omitted or is -. Each line is written as a record as soon as it is complete.
 
 Examples:
   streamlog produce logs app.log web.log --create --partitions 4 --key-regex '^(\\S+)'
+  streamlog produce orders orders.csv --create --format csv
   tail -F app.log | streamlog produce logs
   streamlog consume old --format json | streamlog produce new --format json
 
@@ -68,6 +72,7 @@ def add_parser(commands: Commands) -> None:
         metavar="TEXT",
         help="the key-value separator for --format key-value (default: a tab)",
     )
+    add_file_arguments(parser)
     keys = parser.add_mutually_exclusive_group()
     keys.add_argument("--key", metavar="TEXT", help="use this key for every record")
     keys.add_argument(
@@ -117,7 +122,7 @@ def add_parser(commands: Commands) -> None:
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Produce all input, stopping at the first line that fails."""
     reject_internal(arguments.topic)
-    maker = _record_maker(arguments)
+    maker, options = _record_maker(arguments), _csv_options(arguments)
     is_raw = arguments.raw or arguments.key_file or arguments.whole_file
     report = _Report(terminal)
     sources = [Source(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
@@ -132,7 +137,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     ):
         _check_topic(cluster, topic, arguments)
         maker.needs_keys = "compact" in topic.config["cleanup.policy"]
-        production = Production(cluster, topic, arguments, maker, interrupts, terminal)
+        production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
         production.report()
@@ -168,7 +173,19 @@ def _check_topic(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> N
         )
 
 
+def _csv_options(arguments: argparse.Namespace) -> CsvOptions:
+    options = file_options(arguments)
+    if options.pop("envelopes", None) is not None and arguments.format != "json":
+        raise UsageError("--no-envelopes requires --format json")
+    try:
+        return csv_options(arguments.format, **options)
+    except ConfigError as error:
+        raise UsageError(str(error)) from None
+
+
 def _record_maker(arguments: argparse.Namespace) -> RecordMaker:
+    if arguments.format == "csv" and (arguments.key_regex is not None or arguments.key_file):
+        raise UsageError("--key-regex and --key-file cannot be used with --format csv")
     if arguments.format != "value" and (arguments.key_regex is not None or arguments.key_file):
         raise UsageError(
             f"--key-regex and --key-file cannot be used with --format {arguments.format}, which reads keys "

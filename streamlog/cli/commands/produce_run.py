@@ -17,7 +17,7 @@ from typing import Any, Final
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import RECORD_BYTES_MAX
-from streamlog.cli.records.input_lines import Source, split_lines
+from streamlog.cli.records.input_lines import LineTooLong, Source, split_lines
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal, duration, size, when
 from streamlog.client.cluster.topic import Topic
@@ -25,6 +25,8 @@ from streamlog.client.producing.outgoing import headers_bytes
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.files import line_ending_warning
+from streamlog.files.column_types import HEADER
+from streamlog.files.csv_options import CsvOptions
 from streamlog.files.documents import Documents, Entries
 from streamlog.files.json_records import BadLine
 from streamlog.record import Record
@@ -34,6 +36,8 @@ GROUP_RECORDS_MAX: Final = 4096
 GROUP_BYTES_MAX: Final = 1 << 20
 GROUP_SHARE: Final = 6
 """A group is limited to max.message.bytes / GROUP_SHARE, so it fits in one batch even with its keys."""
+LINE_BYTES_MAX: Final = 1 << 26
+"""Reading stops at a longer line, unless the topic could store it."""
 RECORD_OVERHEAD_BYTES: Final = 16
 LINGER_MS: Final = 60_000
 """Long enough that the producer's thread does not send part of a group before it is flushed."""
@@ -48,6 +52,7 @@ class Production:
         topic: Topic,
         arguments: argparse.Namespace,
         maker: RecordMaker,
+        csv_options: CsvOptions,
         interrupts: Interrupts,
         terminal: Terminal,
     ) -> None:
@@ -55,11 +60,13 @@ class Production:
         self._topic = topic.name
         self._arguments = arguments
         self._maker = maker
+        self._csv_options = csv_options
         self._interrupts = interrupts
         self._terminal = terminal
         self._clock = SystemClock()
         self._started_ms = self._clock.monotonic_ms()
         self._group_bytes_max = min(GROUP_BYTES_MAX, int(topic.config["max.message.bytes"]) // GROUP_SHARE)
+        self._line_bytes_max = _line_bytes_max(topic, arguments.compression)
         self._retention_ms = _retention_ms(topic)
         self._last = ""
         """The location of the last stored line, for error messages."""
@@ -87,33 +94,69 @@ class Production:
     def _read(self, source: Source, advance: Callable[[int], object]) -> Iterator[Entries]:
         chunks = source.chunks(self._interrupts, advance)
         try:
-            yield from self._whole_file(chunks) if self._arguments.whole_file else self._lines(source, chunks)
+            if self._arguments.whole_file:
+                yield from self._whole_file(source, chunks)
+            else:
+                yield from self._rows(source, chunks) if self._maker.is_csv else self._lines(source, chunks)
         except CommandError as error:
             raise CommandError(f"{error}. {self._describe_written()}") from error
 
-    def _whole_file(self, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        content = b"".join(chunks)
+    def _whole_file(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+        content = bytearray()
+        for chunk in chunks:
+            content += chunk
+            if len(content) > self._line_bytes_max:
+                raise self._too_long(source, None)
         if self._interrupts.requested is None:
             self.bytes += len(content)
-            yield Entries([None], [content], is_unterminated=True)
+            yield Entries([None], [bytes(content)], is_unterminated=True)
+
+    def _rows(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+        from streamlog.cli.records.csv_input import csv_entries
+
+        runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
+        for entries, types in runs:
+            self._maker.column_types = types
+            self.bytes += sum(map(len, entries.texts))
+            yield entries
 
     def _lines(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
         documents = Documents() if self._maker.is_json else None
         number = 1
-        for lines, is_unterminated in split_lines(chunks, self._interrupts):
-            entries = Entries(range(number, number + len(lines)), lines, is_unterminated)
-            if number == 1:
-                self._report_line_endings(source, lines[0], is_unterminated)
-            number += len(lines)
-            self.bytes += sum(map(len, lines)) + len(lines) - is_unterminated
-            yield self._maker.without_blank_lines(entries) if documents is None else documents.take(entries)
+
+        def fits(start: bytes, size_bytes: int) -> bool:
+            """A JSON array may be longer than the limit, because each element becomes a record."""
+            if size_bytes <= self._line_bytes_max:
+                return True
+            return documents is not None and [*documents.unfinished[:1], start][0].lstrip().startswith(b"[")
+
+        try:
+            for lines, is_unterminated in split_lines(chunks, self._interrupts, fits):
+                entries = Entries(range(number, number + len(lines)), lines, is_unterminated)
+                if number == 1:
+                    self._report_line_endings(source, lines[0], is_unterminated)
+                number += len(lines)
+                self.bytes += sum(map(len, lines)) + len(lines) - is_unterminated
+                yield (
+                    self._maker.without_blank_lines(entries) if documents is None else documents.take(entries)
+                )
+        except LineTooLong:
+            raise self._too_long(source, number) from None
         if documents is not None and self._interrupts.requested is None:
             yield documents.end()
+
+    def _too_long(self, source: Source, line: int | None) -> CommandError:
+        return CommandError(
+            f"{_describe_location(source, line)}: the record is more than {self._line_bytes_max:,} bytes, which "
+            f"exceeds the max.message.bytes of topic {self._topic!r}; split it, or raise that limit"
+        )
 
     def _groups(self, entries: Entries) -> Iterator[Entries]:
         """Split the entries into groups. An entry that exceeds the size limit gets its own group."""
         locations, texts, is_unterminated = entries
         added_bytes = RECORD_OVERHEAD_BYTES + len(self._maker.key or b"") + headers_bytes(self._maker.headers)
+        if self._maker.column_types is not None:
+            added_bytes += headers_bytes(((HEADER, self._maker.column_types),))
         ends = [0, *accumulate([len(text) + added_bytes for text in texts])]
         start = 0
         while start < len(texts):
@@ -251,6 +294,8 @@ class Production:
                 f"streamlog: {plural(keyless, 'line')} did not match --key-regex; such lines have no key "
                 "and are spread across the partitions"
             )
+        if self._maker.envelope_warning is not None:
+            terminal.warn(f"streamlog: the input {self._maker.envelope_warning}")
         if self._maker.record_like_count:
             terminal.warn(
                 f'streamlog: {plural(self._maker.record_like_count, "document")} with "key" and "value" also had other '
@@ -274,6 +319,13 @@ def _outcome(producer: Any, sent: Sequence[Any]) -> tuple[int, BaseException | N
 
 def _describe_location(source: Source, location: object) -> str:
     return source.title if location is None else f"line {location} of {source.title}"
+
+
+def _line_bytes_max(topic: Topic, compression: str) -> int:
+    """Return the length beyond which a line cannot become a record of the topic."""
+    if compression != "none" or topic.config["compression.type"] not in ("producer", "uncompressed"):
+        return RECORD_BYTES_MAX  # the topic's limit applies after compression
+    return max(LINE_BYTES_MAX, 2 * int(topic.config["max.message.bytes"]))  # JSON may escape its value
 
 
 def _retention_ms(topic: Topic) -> int | None:

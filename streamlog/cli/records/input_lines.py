@@ -35,6 +35,7 @@ class Source:
         self.is_stdin = name == STDIN
         self._is_raw = is_raw
         self._report = report
+        self._file: BinaryIO | None = None
 
     @property
     def title(self) -> str:
@@ -58,9 +59,11 @@ class Source:
         """
         try:
             if self.is_stdin:
-                yield from self._content(_chunks(sys.stdin.buffer, interrupts, advance))
+                self._file = sys.stdin.buffer
+                yield from self._content(_chunks(self._file, interrupts, advance))
             else:
                 with open(self.name, "rb", buffering=0) as file:
+                    self._file = file
                     yield from self._content(_chunks(file, interrupts, advance))
         except DamagedFileError as error:
             if interrupts.requested is None:  # otherwise the interrupt truncated the input
@@ -69,6 +72,15 @@ class Source:
             raise CommandError(str(error)) from error
         except OSError as error:
             raise unreadable(self.title, error) from error
+
+    def is_idle(self) -> bool:
+        """Return whether the input is a pipe or terminal that delivers nothing for a short while."""
+        import select
+
+        try:
+            return not select.select([self._file], [], [], SLICE_SECONDS)[0]
+        except (OSError, ValueError, TypeError):
+            return False
 
     def _content(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         return chunks if self._is_raw else content_of(chunks, self.title, self._report)
@@ -106,19 +118,31 @@ def _reader(file: BinaryIO) -> Callable[[], bytes | None]:
     return read
 
 
-def split_lines(chunks: Iterator[bytes], interrupts: Interrupts) -> Iterator[tuple[list[bytes], bool]]:
+class LineTooLong(Exception):
+    """A line exceeded the limit before its end was reached."""
+
+
+def split_lines(
+    chunks: Iterator[bytes], interrupts: Interrupts, fits: Callable[[bytes, int], bool] = lambda *_: True
+) -> Iterator[tuple[list[bytes], bool]]:
     """Yield `(lines, is_unterminated)` as chunks arrive. The lines have no trailing newlines.
 
     `is_unterminated` is true only for a final line without a newline, which is yielded alone. After an
-    interrupt, the incomplete remainder is dropped.
+    interrupt, the incomplete remainder is dropped. `fits` is called with the start and the size so far of an
+    incomplete line. If it returns false, `LineTooLong` is raised.
     """
     rest: list[bytes] = []  # joined only once, because a line may span thousands of chunks
+    size = 0
     for chunk in chunks:
         rest.append(chunk)
+        size += len(chunk)
         if b"\n" in chunk:
             lines = b"".join(rest).split(b"\n")
-            rest = [lines.pop()]
+            rest = [last] if (last := lines.pop()) else []
+            size = len(last)
             yield lines, False
+        elif not fits(rest[0], size):
+            raise LineTooLong
     if any(rest) and interrupts.requested is None:
         yield [b"".join(rest)], True
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from streamlog.cli.records.input_lines import UNTERMINATED
 from streamlog.cli.records.key_pattern import KeyPattern
+from streamlog.files.column_types import HEADER
 from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine, parse_json, resembles_record
 from streamlog.record import Headers, Record
@@ -21,14 +22,20 @@ class RecordMaker:
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self.is_json = arguments.format == "json"
+        self.is_csv = arguments.format == "csv"
         self.key = None if arguments.key is None else os.fsencode(arguments.key)
         self.headers: Headers = tuple((name, os.fsencode(value)) for name, value in arguments.header)
+        self.column_types: bytes | None = None
+        """The column types header of the current CSV rows."""
+        self.envelope_warning: str | None = None
+        """Set if JSON documents were treated as records but look like data."""
         self.keyless = 0
         """The number of lines that --key-regex did not match."""
         self.record_like_count = 0
         """The number of JSON documents that were treated as values but may have been meant as records."""
         self.needs_keys = False
         """Whether the topic is compacted, in which case a record without a key fails its whole batch."""
+        self._envelopes = not arguments.no_envelopes
         self._separator = os.fsencode(arguments.separator) if arguments.format == "key-value" else b""
         self._pattern = None if arguments.key_regex is None else KeyPattern(arguments.key_regex)
         self._null = None if arguments.null is None else os.fsencode(arguments.null)
@@ -37,7 +44,7 @@ class RecordMaker:
     @property
     def makes_pairs(self) -> bool:
         """Whether records have only a key and a value, so that they can be sent as pairs, which is faster."""
-        return not self.is_json and self._partition < 0 and not self.headers
+        return not self.is_json and not self.is_csv and self._partition < 0 and not self.headers
 
     def without_blank_lines(self, entries: Entries) -> Entries:
         """Drop blank lines in the key-value format, where they are not valid records."""
@@ -73,15 +80,20 @@ class RecordMaker:
     def record(self, text: bytes, is_unterminated: bool = False) -> Record:
         """Return the record for a line or document. Raise BadLine if it is invalid."""
         if self.is_json:
-            parsed = parse_json(text)
-            self.record_like_count += parsed.value is text and resembles_record(text)
+            parsed = parse_json(text, self._envelopes, self._note_envelope)
+            self.record_like_count += self._envelopes and parsed.value is text and resembles_record(text)
             key, value = self._checked(self.key if parsed.key is None else parsed.key, parsed.value)
             return Record(
                 "", self._partition, -1, parsed.timestamp, key, value, parsed.headers + self.headers
             )
         key, value = self.pair(text)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
+        if self.column_types is not None:
+            headers += ((HEADER, self.column_types),)
         return Record("", self._partition, -1, -1, key, value, headers)
+
+    def _note_envelope(self, message: str) -> None:
+        self.envelope_warning = message
 
     def _checked(self, key: bytes | None, value: bytes | None) -> Pair:
         if self._null is not None:
@@ -91,6 +103,8 @@ class RecordMaker:
             remedy = (
                 'its "key" is missing or null; use --key to set a default key'
                 if self.is_json
+                else "set one with --key"
+                if self.is_csv
                 else "set one with --key-regex, --key, --key-file or --format key-value"
             )
             raise BadLine(f"{_NO_KEY}: {remedy}")

@@ -6,7 +6,8 @@
 Invariants:
  1. Each record becomes exactly one row. Values are validated individually before they are parsed in bulk, so
     a malformed value cannot shift the rows after it.
- 2. Strings remain strings. By default, Arrow would parse "2024-01-01" as a timestamp.
+ 2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
+    default, Arrow would parse "2024-01-01" as a timestamp.
  3. A conversion error reports the offset of the first record that cannot be converted.
 """
 
@@ -14,16 +15,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster.arrow_csv import CsvColumns
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
-from streamlog.record import TopicPartition
+from streamlog.record import Headers, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
@@ -70,6 +72,7 @@ class TopicView:
         self._value, self._key = value, key
         self._make_consumer = make_consumer
         self._latest = latest
+        self._csv = CsvColumns(self._arrow)
         self._schema = self._block(Columns(name, 0, [], [], [], [], [])).schema
         with make_consumer() as consumer:
             self._ranges = _ranges(
@@ -82,8 +85,9 @@ class TopicView:
         if self._latest:
             newest = _newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
-        blocks = [self._convert(part) for part in parts]
-        return self._flat(self._joined(blocks))
+        blocks = [self._observed(part) for part in parts]
+        self._csv.warn_of_conflicts()
+        return self._flat(self._joined(blocks), [one for part in parts for one in part.headers or ()])
 
     def batches(self) -> Any:
         """Return a reader that yields the selected records in blocks.
@@ -93,14 +97,15 @@ class TopicView:
         newest = _newest(self._parts()) if self._latest else None
         if self._value == "json":
             for part in self._parts():
-                self._convert(part if newest is None else _only(part, newest))
-        schema = self._flat(self._joined([])).schema
+                self._observed(part if newest is None else _only(part, newest))
+            self._csv.warn_of_conflicts()
+        schema = self._flat(self._joined([]), []).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
         for part in self._parts():
             wanted = part if newest is None else _only(part, newest)
-            yield from self._flat(self._joined([self._convert(wanted)])).to_batches()
+            yield from self._flat(self._joined([self._convert(wanted)]), wanted.headers or ()).to_batches()
 
     def _parts(self) -> Iterator[Columns]:
         if not self._ranges:
@@ -124,6 +129,12 @@ class TopicView:
                     yield part
 
     # -- converting a block of records to a table ------------------------------------------------------------
+
+    def _observed(self, part: Columns) -> Any:
+        """Convert records to a table, and merge their CSV column types with those of the earlier blocks."""
+        block = self._convert(part)
+        self._csv.observe(block.column("value"), part.headers or ())
+        return block
 
     def _convert(self, part: Columns) -> Any:
         """Convert records to a table and merge its schema with those of the earlier blocks.
@@ -232,7 +243,7 @@ class TopicView:
             return arrow.list_(self._without_times(kind.value_type))
         return kind
 
-    def _flat(self, table: Any) -> Any:
+    def _flat(self, table: Any, headers: Sequence[Headers]) -> Any:
         """Turn JSON fields into columns. A name that clashes with RECORD_COLUMNS gets the prefix `value_`."""
         kind = table.schema.field("value").type
         if self._value != "json" or not (
@@ -246,7 +257,7 @@ class TopicView:
                 name = field.name
                 while name in RECORD_COLUMNS or (name != field.name and name in names):
                     name = f"value_{name}"
-                columns[name] = column
+                columns[name] = self._csv.convert(field.name, column, headers)
         return self._arrow.table(columns)
 
 

@@ -12,11 +12,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from itertools import accumulate, pairwise
+from functools import partial
+from itertools import pairwise
 from typing import Final
 
 import msgspec
 
+from streamlog.files.binary_files import reject_known_formats
+from streamlog.files.csv_options import DELIMITERS
+from streamlog.files.csv_rows import split_lines, split_rows
 from streamlog.files.documents import Documents, Entries
 from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
@@ -35,30 +39,14 @@ accepts the last record before the next one has started, and is set when the fil
 
 def lines(content: bytes, headers: Headers, takes_line: bool, takes_record: bool) -> tuple[list[Record], int]:
     """Split content into one record per line."""
-    found, size = _lines(content, takes_line)
+    found, size = split_lines(content, takes_line)
     return [Record(value=line, headers=headers) for line in found], size
-
-
-_QUOTED: Final = re.compile(rb'(?:\A|(?<=[\n,;\t|]))"(?:[^"]|"")*(?:"(?=[\r\n,;\t|]|\Z)|\Z)')
-"""Matches a quoted CSV field with any supported delimiter. The last field may be unterminated."""
 
 
 def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool) -> tuple[list[Record], int]:
     """Split content into one record per CSV row, keeping newlines inside quoted fields."""
-    if not any(line.count(b'"') & 1 for line in content.split(b"\n")):
-        return lines(content, headers, takes_line, takes_record)
-
-    def without_newlines(field: re.Match[bytes]) -> bytes:
-        is_open = field.end() == len(content) and not field[0][1:].endswith(b'"')
-        return field[0] if is_open and takes_record else field[0].replace(b"\n", b" ")
-
-    text = _QUOTED.sub(without_newlines, content)
-    if len(content) > LINE_BYTES_MAX and b"\n" in text:
-        takes_line = False  # an unclosed quote forced the split, and the last line is incomplete
-    found, size = _lines(text, takes_line)
-    ends = [0, *accumulate(len(line) + 1 for line in found)]
-    values = [content[start : end - 1] for start, end in pairwise(ends)]
-    return [Record(value=value, headers=headers) for value in values], size
+    found, size = split_rows(content, DELIMITERS, takes_line, takes_record)
+    return [Record(value=row, headers=headers) for row in found], size
 
 
 def lines_from(first_line: re.Pattern[bytes]) -> Split:
@@ -67,7 +55,7 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
-        found, size = _lines(content, takes_line)
+        found, size = split_lines(content, takes_line)
         if not found:
             return [], size
         starts = [number for number, line in enumerate(found) if number and first_line.search(line)]
@@ -82,48 +70,45 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
 
 
 def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Split:
-    """Return a splitter for JSON documents and array elements."""
-    return documents(lambda why: warn(f"has a line that became a value as it is: {why}"))
-
-
-def documents(tell: Callable[[str], object]) -> Split:
     """Return a splitter for JSON documents and array elements.
 
-    Invalid JSON becomes a record value unchanged, and `tell` is called with the reason.
+    Invalid JSON becomes a record value unchanged. `warn` is called once per file for that, and once for
+    objects that were read as whole records but look like data; see `parse_json` for `envelopes`.
     """
+    warned: set[tuple[str, Headers]] = set()
+
+    def warn_once(problem: str, headers: Headers, message: str) -> None:
+        if (problem, headers) not in warned:  # the headers name the file
+            warned.add((problem, headers))
+            warn(message)
 
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
-        whole, size = _lines(content, takes_line)
+        reject_known_formats(content)
+        whole, size = split_lines(content, takes_line)
         left = content[size:]
-        machine = Documents()
-        texts = machine.take(Entries(range(len(whole)), whole)).texts
-        size -= sum(len(line) + 1 for line in machine.unfinished)
+        splitter = Documents()
+        texts = splitter.take(Entries(range(len(whole)), whole)).texts
+        size -= sum(len(line) + 1 for line in splitter.unfinished)
         if takes_line:
-            texts, size = texts + machine.end().texts, len(content)
+            texts, size = texts + splitter.end().texts, len(content)
         elif left.rstrip().endswith((b"}", b"]")):  # a complete document need not wait for its newline
-            last = machine.take(Entries([0], [left])).texts
-            if last and not machine.unfinished and all(map(_is_json, last)):
+            last = splitter.take(Entries([0], [left])).texts
+            if last and not splitter.unfinished and all(map(_is_json, last)):
                 texts, size = texts + last, len(content)
-        return [made(text, headers) for text in texts], size
+        warn_of_envelope = partial(warn_once, "envelope", headers)
+        return [to_record(text, headers, warn_of_envelope) for text in texts], size
 
-    def made(text: bytes, headers: Headers) -> Record:
+    def to_record(text: bytes, headers: Headers, warn_of_envelope: Callable[[str], None]) -> Record:
         try:
-            record = parse_json(text)
-        except BadLine as mistake:
-            tell(str(mistake))
+            record = parse_json(text, envelopes, warn_of_envelope)
+        except BadLine as error:
+            warn_once("invalid", headers, f"has a line that became a value as it is: {error}")
             return Record(value=text, headers=headers)
         return Record("", -1, -1, record.timestamp, record.key, record.value, record.headers + headers)
 
     return split
-
-
-def _lines(content: bytes, takes_line: bool) -> tuple[list[bytes], int]:
-    """Return the lines and the number of bytes that they occupy."""
-    found = content.split(b"\n")
-    left = b"" if takes_line and found[-1] else found.pop()
-    return found, len(content) - len(left)
 
 
 def _is_json(text: bytes) -> bool:

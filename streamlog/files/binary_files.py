@@ -1,0 +1,53 @@
+"""Recognize files that are not text, so that their bytes do not become CSV rows or JSON documents."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from streamlog.errors import UnsupportedOperationError
+
+_SIGNATURES: Final = {
+    b"PK\x03\x04": "a workbook or ZIP archive; save each sheet as CSV, or extract the archive",
+    b"\xd0\xcf\x11\xe0": "a workbook or another Microsoft Office file; save each sheet as CSV",
+    b"%PDF-": "a PDF document",
+    b"PAR1\x15": "a Parquet file",
+    b"ARROW1\0": "an Arrow file",
+    b"Obj\x01": "an Avro file",
+    b"SQLite format 3\0": "a SQLite database",
+    b"7z\xbc\xaf": "a 7-Zip archive; extract it",
+    b"Rar!\x1a": "a RAR archive; extract it",
+    b"\x89PNG": "an image",
+    b"\xff\xd8\xff": "an image",
+}
+_SAMPLE_BYTES: Final = 4096
+_CONTROL: Final = re.compile(rb"[\x02-\x08\x0e-\x19]")
+_CONTROL_SHARE_MAX: Final = 0.03
+"""Random bytes have about 7% of these control characters, and text has almost none."""
+_MARKUP: Final = re.compile(rb"\s*<(?:\?xml|!doctype|html)", re.IGNORECASE)
+_JSON: Final = re.compile(rb'\s*(?:\[\s*)?\{\s*"[^"\n]*"\s*:')
+
+
+def reject_known_formats(head: bytes) -> None:
+    """Raise `UnsupportedOperationError` if a file starts with the signature of a binary format.
+
+    The message is a predicate, to be shown after the file's name.
+    """
+    for signature, description in _SIGNATURES.items():
+        if head.startswith(signature):
+            raise UnsupportedOperationError(f"is not text but {description}")
+
+
+def reject_other_than_csv(head: bytes, delimiter: str | None) -> None:
+    """Like `reject_known_formats`, but also reject other binary data, markup and JSON."""
+    reject_known_formats(head)
+    sample = head[:_SAMPLE_BYTES].replace((delimiter or ",").encode(), b",")
+    has_controls = len(_CONTROL.findall(sample)) > max(3, len(sample) * _CONTROL_SHARE_MAX)
+    if has_controls or b"\0" in sample.partition(b"\n")[0]:
+        raise UnsupportedOperationError(
+            "is binary data, or UTF-16 without a byte order mark; save it as CSV in UTF-8"
+        )
+    if _MARKUP.match(sample):
+        raise UnsupportedOperationError("is HTML or XML, not CSV")
+    if _JSON.match(sample):
+        raise UnsupportedOperationError("is JSON, not CSV; use --format json")

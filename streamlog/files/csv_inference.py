@@ -1,0 +1,409 @@
+"""Infer the types of CSV columns, one batch of rows at a time.
+
+The first batch in which a column has values decides its family: numbers, dates, times, booleans or strings.
+A column is typed only if all of those values fit. Later batches can widen the type within the family. A later
+cell that does not fit is reported, and is a string in its own record.
+
+A column such as `1.234` or `01/02/2024` can be read in two ways. It is settled by, in this order: an option,
+another cell of the column, the other columns of the file, and the convention that goes with the delimiter.
+If none of these applies, the column remains a string and a warning names the option.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
+from itertools import filterfalse, islice
+from shlex import quote
+from typing import Final, NamedTuple
+
+import msgspec
+
+from streamlog.files.column_types import (
+    BOOLEANS,
+    DATE_ORDERS,
+    DATES,
+    DECIMAL_MARKS,
+    INTEGERS,
+    MISSING,
+    NUMBERS,
+    converter,
+)
+from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
+from streamlog.files.date_cells import parse_date, parse_time, parse_timestamp
+from streamlog.files.number_cells import is_identifier, parse_number
+
+_SAMPLE_CELLS: Final = 30
+_DECIMAL_DIGITS_MAX: Final = 38
+_SHORT_INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,14})")
+_SHORT_DOUBLE: Final = re.compile(r"-?(?=.{3,16}\Z)(?:0|[1-9][0-9]*)\.[0-9]+")
+"""Numbers of up to 15 digits, which a double always preserves."""
+_PYTHON_NUMBER: Final = re.compile(r"\s*[+-]?[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\s*")
+_QUANTITY: Final = re.compile(r"-?[0-9][0-9.,]*\s?([^\W\d_]{1,4}|°[CF]?)")
+_SHORT_DASHED: Final = re.compile(r"\s*\d\d-\d\d-\d\d(?!\d)")
+_DOTTED: Final = re.compile(r"\s*\d\d?\.")
+_MISSING_LENGTH_MAX: Final = 8
+_FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
+
+
+class Column(NamedTuple):
+    """The inferred type of a column. `kind` is empty until the column has had a value."""
+
+    kind: str = ""
+    spelling: str = ""
+    unit: str = ""
+
+    @property
+    def spec(self) -> str:
+        """The type as it appears in the record header."""
+        return f"{self.kind}:{self.spelling}" if self.spelling else self.kind
+
+    @property
+    def stored(self) -> str:
+        """The type as it appears in a file's position."""
+        return f"{self.spec} {self.unit}".strip()
+
+    @classmethod
+    def parse(cls, stored: str) -> Column:
+        """Parse `spec` or `stored`."""
+        spec, _, unit = stored.partition(" ")
+        kind, _, spelling = spec.partition(":")
+        return cls(kind, spelling, unit)
+
+
+_STRING: Final = Column("string")
+
+
+def family_of(cell: str) -> str | None:
+    """Return "number", "date", "time" or "boolean" if a cell can be read as one in any spelling."""
+    if cell.strip().lower() in BOOLEANS:
+        return "boolean"
+    if any(parse_number(cell, mark) for mark in DECIMAL_MARKS):
+        return "number"
+    if parse_time(cell):
+        return "time"
+    return "date" if any(parse_timestamp(cell, order) for order in DATE_ORDERS) else None
+
+
+class Inference:
+    """The column types of one file.
+
+    Attributes:
+        columns: The current type of each column, by name.
+    """
+
+    def __init__(
+        self,
+        columns: dict[str, Column],
+        delimiter: str,
+        options: CsvOptions,
+        warn: Callable[[str, str], object],
+    ) -> None:
+        """Continue from `columns`. `warn` is called with a key that identifies the problem, and a message."""
+        self.columns = columns
+        self._delimiter, self._options, self._warn = delimiter, options, warn
+        given = {name.casefold(): Column.parse(spec) for name, spec in (options.types or {}).items()}
+        self._declared = {
+            name: column for name in columns if (column := given.get(name.casefold(), given.get(ALL_COLUMNS)))
+        }
+        known = {ALL_COLUMNS, *map(str.casefold, columns)}
+        for name in options.types or ():
+            if name.casefold() not in known:
+                warn(
+                    f"unknown {name}", f"has no column {name!r} for --types; it has {', '.join(columns):.200}"
+                )
+
+    def row_types(self, table: Sequence[Sequence[str]]) -> list[bytes | None]:
+        """Update the types from rows that have a cell for every column, and return each row's header value.
+
+        The value is None for a row whose columns are all strings.
+        """
+        cells = dict(zip(self.columns, zip(*table, strict=False), strict=False))
+        strings: dict[int, set[str]] = {}
+        for name, misfits in self._update(cells).items():
+            for index, cell in enumerate(cells[name]):
+                if cell in misfits:
+                    strings.setdefault(index, set()).add(name)
+        types = [self._header(set())] * len(table)
+        for index, names in strings.items():
+            types[index] = self._header(names)
+        return types
+
+    def _header(self, strings: set[str]) -> bytes | None:
+        specs = {
+            name: column.spec
+            for name, column in self.columns.items()
+            if column.kind not in ("", "string") and name not in strings
+        }
+        return msgspec.json.encode(specs) if specs else None
+
+    def _update(self, batch: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
+        """Infer or widen the types from the cells of each column, and return the cells that do not fit."""
+        values: dict[str, list[str]] = {}
+        families: dict[str, str] = {}
+        missing: dict[str, str] = {}
+        for name, cells in batch.items():
+            column = self._declared.get(name, self.columns[name])
+            if column == _STRING:
+                self.columns[name] = column
+                continue
+            distinct = dict.fromkeys(cells)
+            distinct.pop("", None)
+            for cell in [
+                c for c in distinct if len(c) <= _MISSING_LENGTH_MAX and c.strip().lower() in MISSING
+            ]:
+                del distinct[cell]
+                missing[name] = cell
+            values[name] = list(distinct)
+            if column.kind:
+                families[name] = _FAMILIES.get(column.kind, column.kind)
+            elif distinct:
+                families[name] = self._family(name, values[name])
+        spellings = {
+            name: self._own_spelling(name, family, values[name]) for name, family in families.items()
+        }
+        misfits = {}
+        for name, family in families.items():
+            spelling = spellings[name]
+            if spelling is None:
+                others = [*spellings.values(), *(column.spelling for column in self.columns.values())]
+                spelling = self._settle(name, family, values[name], others)
+            if cells := self._fit(name, family, spelling, values[name]):
+                misfits[name] = set(cells)
+        for name, cell in missing.items():
+            if cell.strip() and self.columns[name].kind not in ("", "string"):
+                self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")
+        return misfits
+
+    def _family(self, name: str, cells: list[str]) -> str:
+        """Return the family that at least half of a sample of the cells belong to."""
+        sample = cells[:: -(-len(cells) // _SAMPLE_CELLS)]
+        counts = Counter(filter(None, map(family_of, sample)))
+        family, count = counts.most_common(1)[0] if counts else ("string", 0)
+        if count * 2 < len(sample):
+            units = {found and found[1] for found in map(_QUANTITY.fullmatch, sample)}
+            if len(units) == 1 and None not in units and len(sample) > 1:
+                self._warn_of(name, f"with units, such as {sample[0]!r:.40}, which is read as strings")
+            return "string"
+        if family == "number" and any(map(is_identifier, cells)):
+            return "string"
+        return "string" if cells == ["NO"] else family  # more likely Norway's country code
+
+    # -- spellings -------------------------------------------------------------------------------------------
+
+    def _own_spelling(self, name: str, family: str, cells: list[str]) -> str | None:
+        """Return the spelling that an option or the column itself implies, or None if it is ambiguous.
+
+        The result is empty if the cells mean the same in every spelling.
+        """
+        column = self.columns[name]
+        declared = self._declared.get(name, _STRING).spelling
+        if family == "number":
+            implied = "." if column.kind in ("double", "decimal") and name not in self._declared else ""
+            return declared or self._options.decimal or column.spelling or implied or _decimal_mark(cells)
+        if family == "date":
+            return declared or self._options.date_order or column.spelling or _date_order(cells)
+        return ""
+
+    def _settle(self, name: str, family: str, cells: list[str], others: Iterable[str | None]) -> str | None:
+        """Choose a spelling for an ambiguous column. Warn and return None if there is no basis for it."""
+        evidence = set(others).intersection(DECIMAL_MARKS if family == "number" else DATE_ORDERS)
+        if len(evidence) == 1:
+            return evidence.pop()
+        if family == "date":
+            example = next(cell for cell in cells if not parse_timestamp(cell, ""))
+            self._warn_of(
+                name,
+                f"with ambiguous dates such as {example!r:.40}, which remain strings; use --date-order dmy or "
+                "--date-order mdy",
+            )
+            return None
+        example = next(cell for cell in cells if _marks(cell) == DECIMAL_MARKS)
+        has_comma = any("," in cell for cell in cells)
+        if self._delimiter == "," and not has_comma:
+            return "."
+        if self._delimiter == "," or (self._delimiter != ";" and not has_comma):
+            self._warn_of(
+                name,
+                f"with ambiguous numbers such as {example!r:.40}, read with a decimal point; use --decimal , if "
+                "the decimal mark is a comma, or --decimal . to confirm",
+            )
+            return "."
+        self._warn_of(
+            name,
+            f"with ambiguous numbers such as {example!r:.40}, which remain strings; use --decimal , or "
+            "--decimal . to name the decimal mark",
+        )
+        return None
+
+    # -- checking cells --------------------------------------------------------------------------------------
+
+    def _fit(self, name: str, family: str, spelling: str | None, cells: list[str]) -> list[str]:
+        """Update the type of a column, and return the cells that must be strings in their records."""
+        before, declared = self.columns[name], self._declared.get(name)
+        if declared is not None:
+            spelling = "." if family == "number" and spelling == "" and _has_units(cells) else spelling
+            self.columns[name] = column = Column(declared.kind, spelling or "")
+            misfits = _unconvertible(column, cells, is_ambiguous=spelling is None)
+        elif family == "string" or (spelling is None and not before.kind):
+            self.columns[name] = _STRING
+            return []
+        else:
+            column, misfits = _read(family, before, spelling, cells)
+            if misfits and not before.kind:
+                self.columns[name] = _STRING
+                self._warn_of(
+                    name,
+                    f"that is read as strings because {misfits[0]!r:.40} is not a {family} like its other values; use "
+                    f"--types {quote(f'{name}={column.kind}')} to convert the others, or "
+                    f"--types {quote(f'{name}=string')} to confirm",
+                )
+                return []
+            self.columns[name] = column
+            if column.unit == "%" != before.unit:
+                self._warn_of(name, "with percentages, which are read as fractions: 5% is 0.05")
+        if misfits and spelling is not None:
+            self._warn(
+                f"misfit {name}",
+                f"has {misfits[0]!r:.40} in the {column.kind} column {name!r}; cells that do not fit remain "
+                f"strings. Use --types {quote(f'{name}=string')} to read the whole column as strings",
+            )
+        # A declared type also applies to the cells that do not fit it, which converters return unchanged.
+        return [] if declared is not None and spelling is not None else misfits
+
+    def _warn_of(self, name: str, problem: str) -> None:
+        self._warn(f"column {name}", f"has a column {name!r} {problem}")
+
+
+def _marks(cell: str) -> tuple[str, ...]:
+    """Return the decimal marks with which a cell that contains a point or comma is a number."""
+    if "." not in cell and "," not in cell:
+        return ()
+    return tuple(mark for mark in DECIMAL_MARKS if parse_number(cell, mark))
+
+
+def _decimal_mark(cells: list[str]) -> str | None:
+    """Return the decimal mark that most cells require, "" if none has one, or None if it is ambiguous."""
+    votes: Counter[str] = Counter()
+    is_ambiguous = False
+    for marks in filter(None, map(_marks, cells)):
+        is_ambiguous = True
+        if len(marks) == 1:
+            votes[marks[0]] += 1
+            if votes[marks[0]] == _SAMPLE_CELLS:
+                break
+    return votes.most_common(1)[0][0] if votes else None if is_ambiguous else ""
+
+
+def _date_order(cells: list[str]) -> str | None:
+    """Return the order that fits most cells, "" if none needs one, or None if it is ambiguous."""
+    numeric = [cell for cell in cells if not parse_timestamp(cell, "")]
+    if not numeric:
+        return ""
+    has_year_first = _SHORT_DASHED.match(numeric[0]) or numeric[0].isdigit()
+    orders = DATE_ORDERS if has_year_first else ("dmy", "mdy")
+    counts = {order: sum(parse_timestamp(cell, order) is not None for cell in numeric) for order in orders}
+    best = [order for order in orders if counts[order] == max(counts.values())]
+    if not counts[best[0]]:
+        return ""
+    return best[0] if len(best) == 1 or _DOTTED.match(numeric[0]) else None
+
+
+def _has_units(cells: list[str]) -> bool:
+    """Return whether some numbers need more than Python's syntax, such as a currency or digit groups."""
+    return any(parse_number(cell, ".") for cell in filterfalse(_PYTHON_NUMBER.fullmatch, cells))
+
+
+def _unconvertible(column: Column, cells: list[str], is_ambiguous: bool) -> list[str]:
+    """Return the cells that cannot be converted to a declared type."""
+    convert = converter(column.spec)
+    return [
+        cell
+        for cell in cells
+        if type(convert(cell)) is str or (is_ambiguous and _marks(cell) == DECIMAL_MARKS)
+    ]
+
+
+def _read(family: str, before: Column, spelling: str | None, cells: list[str]) -> tuple[Column, list[str]]:
+    """Return the narrowest type, at least as wide as `before`, for the cells, and those that do not fit."""
+    if family == "number":
+        return _read_numbers(before, spelling, cells)
+    if family == "date":
+        return _read_dates(before, spelling or "", cells)
+    if family == "time":
+        return Column("time"), list(filterfalse(parse_time, cells))
+    return Column("boolean"), [cell for cell in cells if cell.strip().lower() not in BOOLEANS]
+
+
+def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[Column, list[str]]:
+    kinds = {before.kind}
+    rest = list(filterfalse(_SHORT_INTEGER.fullmatch, cells))
+    if mark == ".":
+        count, rest = len(rest), list(filterfalse(_SHORT_DOUBLE.fullmatch, rest))
+        kinds.add("double" if len(rest) < count else "")
+    is_plain, unit, misfits = not before.spelling, before.unit, []
+    without_unit = len(cells) - len(rest)
+    for cell in rest:
+        number = (
+            None
+            if is_identifier(cell) or (mark is None and _marks(cell))
+            else parse_number(cell, mark or ".")
+        )
+        kind = number and _number_kind(number.literal)
+        if number is None or kind is None or not _agrees(number.unit, unit, is_new=not before.kind):
+            misfits.append(cell)
+        else:
+            kinds.add(kind)
+            unit = unit or number.unit
+            without_unit += not number.unit
+            is_plain = is_plain and mark != "," and _PYTHON_NUMBER.fullmatch(cell) is not None
+    if unit == "%":
+        kinds.add("double")
+        if without_unit:  # 5 among percentages could mean 5% or 500%
+            misfits += [cell for cell in cells if "%" not in cell and cell != "0"]
+    if {"long", "double"} <= kinds:
+        kinds.add("decimal")
+    kind = next((kind for kind in ("decimal", "double") if kind in kinds), "integer")
+    return Column(kind, "" if is_plain else mark or ".", unit), misfits
+
+
+def _agrees(unit: str, known: str, is_new: bool) -> bool:
+    """Return whether a cell's unit fits its column. Only a new column can become one of percentages."""
+    return unit in ("", known) or (not known and (is_new or unit != "%"))
+
+
+def _number_kind(literal: str) -> str | None:
+    """Return the narrowest type that keeps all digits of a number, or None if there is none.
+
+    "long" is an integer that a double would round.
+    """
+    if "e" in literal or "E" in literal:
+        return "double" if math.isfinite(float(literal)) else None
+    if len(literal) > _DECIMAL_DIGITS_MAX:
+        return None
+    _, point, fraction = literal.partition(".")
+    if not point:
+        integer = int(literal)
+        return None if integer not in INTEGERS else "integer" if float(integer) == integer else "long"
+    value = float(literal)
+    is_kept = repr(value) == literal.rstrip("0") or f"{value:.{len(fraction)}f}" == literal
+    return "double" if is_kept else "decimal"
+
+
+def _read_dates(before: Column, order: str, cells: list[str]) -> tuple[Column, list[str]]:
+    if before.kind in ("", "date") and all(parse_date(cell, order) for cell in cells):
+        return Column("date", order), []
+    parsed: list[datetime | None] = [parse_timestamp(cell, order) for cell in cells]
+    is_aware = before.kind == "timestamptz"
+    if not before.kind:
+        zones = Counter(value.tzinfo is not None for value in islice(filter(None, parsed), _SAMPLE_CELLS))
+        is_aware = zones[True] > zones[False]
+    fits = [value is not None and (value.tzinfo is not None) == is_aware for value in parsed]
+    has_times = before.kind == "timestamp" or any(
+        is_fit and not parse_date(cell, order) for cell, is_fit in zip(cells, fits, strict=True)
+    )
+    kind = "timestamptz" if is_aware else "timestamp" if has_times else "date"
+    return Column(kind, order), [cell for cell, is_fit in zip(cells, fits, strict=True) if not is_fit]

@@ -1,0 +1,248 @@
+"""Convert CSV content to records, for the file source and for `streamlog produce`.
+
+    id;city;price
+    007;Oulu;1.234,50            {"id":"007","city":"Oulu","price":"1.234,50"}
+
+Each value is a JSON object of strings, with null for empty cells. The column types are in a record header
+(see `column_types`). The reader keeps what it has detected in a dictionary that can be stored as JSON, so
+that another process can continue in the middle of the file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from streamlog.errors import UnsupportedOperationError
+from streamlog.files.binary_files import reject_other_than_csv
+from streamlog.files.csv_inference import Column, Inference
+from streamlog.files.csv_layout import HEAD_ROWS, Layout, detect_layout
+from streamlog.files.csv_options import DELIMITERS, CsvOptions
+from streamlog.files.csv_rows import ROW_BYTES_MAX, split_cells, split_rows
+
+BATCH_BYTES: Final = 1 << 20
+"""The amount of content to pass at a time. The first batch decides the column types."""
+WESTERN: Final = "cp1252"
+"""The fallback encoding for input that is not UTF-8: Latin-1 plus the characters that Windows added."""
+_BLANK: Final = f'{DELIMITERS} \r"'
+_MAC_LINE: Final = re.compile(rb"[^\r\n]*\r(?!\n|\Z)")
+"""Matches a first line that ends in a bare carriage return."""
+_TOTAL: Final = re.compile(r"(?:grand |sub)?totals?:?|sum:?|summe:?|gesamt:?", re.IGNORECASE)
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class CsvBatch(NamedTuple):
+    """The rows at the start of some content."""
+
+    values: list[bytes]
+    types: list[bytes | None]
+    """For each row, the value of the column types header, or None if all its columns are strings."""
+    lines: Sequence[int]
+    """For each row, the line on which it starts."""
+    size: int
+    """The number of bytes consumed."""
+    last_row: bytes = b""
+    """The last row that was consumed, as it appears in the file."""
+
+
+class CsvReader:
+    """A reader of one CSV file."""
+
+    def __init__(self, state: dict[str, Any], options: CsvOptions, warn: Callable[[str], object]) -> None:
+        """Create a reader.
+
+        Args:
+            state: Empty for a new file. The reader sets `layout`, `types`, `lines` and `options`.
+            options: The user's options.
+            warn: Called with each warning, a predicate to be shown after the file's name.
+        """
+        self._state, self._options, self._warn = state, options, warn
+        self._warned: set[str] = set()
+
+    def read(
+        self, content: bytes, takes_line: bool, takes_record: bool, needs_all_cells: bool = False
+    ) -> CsvBatch:
+        """Convert the complete rows at the start of `content`.
+
+        Args:
+            content: The content after the rows that were consumed so far.
+            takes_line: Whether to accept a last row without a newline.
+            takes_record: Whether to stop waiting for a closing quote, or for more rows to detect the header.
+            needs_all_cells: Whether a last row without a newline must have a cell for every column.
+
+        Raises:
+            UnsupportedOperationError: The file is not CSV, or a row is longer than `ROW_BYTES_MAX`.
+        """
+        is_new = "layout" not in self._state
+        start = self._detect(content, takes_line, takes_record) if is_new else 0
+        if start is None:
+            return CsvBatch([], [], [], 0)
+        self._check_options(is_new)
+        layout = Layout(*self._state["layout"])
+        if layout.has_mac_line_ends:
+            content = content.replace(b"\r", b"\n")
+        rows, size = self._rows(content, layout.delimiter, takes_line, takes_record)
+        table, malformed = split_cells(self._decode(rows), layout.delimiter)
+        if needs_all_cells and len(rows) > start and not content.endswith(b"\n"):  # noqa: SIM102
+            if len(table[-1]) < len(layout.columns) or len(rows) - 1 in malformed:
+                size -= len(rows.pop())
+                table.pop()
+        lines = self._count_lines(rows, content.count(b"\n", 0, size))
+        for index in malformed:
+            if start <= index < len(rows):
+                problem = "has an unclosed quote, text after a closing quote or a stray carriage return"
+                self._warn_once("malformed", f"{problem} {self._at(lines[index])}; check that row's cells")
+        table, lines = self._data_rows(table[start:], lines[start:], layout.columns)
+        values, types = _values(table, layout.columns), self._types(table, layout)
+        return CsvBatch(values, types, lines, size, rows[-1] if rows else b"")
+
+    def _detect(self, content: bytes, takes_line: bool, takes_record: bool) -> int | None:
+        """Store the layout and return the index of the first data row, or None if more rows are needed."""
+        reject_other_than_csv(content, self._options.delimiter)
+        has_mac_line_ends = _MAC_LINE.match(content) is not None
+        if has_mac_line_ends:
+            content = content.replace(b"\r", b"\n")
+        rows, _ = self._rows(content, self._options.delimiter or DELIMITERS, takes_line, takes_record)
+        blank = next((index for index, row in enumerate(rows) if row.strip(_BLANK.encode())), 0)
+        head = self._decode(rows[blank : blank + HEAD_ROWS])
+        if sum(bool(row.strip(_BLANK)) for row in head) < (1 if takes_record else 2):
+            return None  # this may be only a title
+        layout, start = detect_layout(head, self._options, self._warn)
+        self._state["layout"] = list(layout._replace(has_mac_line_ends=has_mac_line_ends))
+        self._state["types"] = [""] * len(layout.columns)
+        self._state["lines"] = 0
+        return blank + start
+
+    def _check_options(self, is_new: bool) -> None:
+        """Store the options, and warn if the start of the file was read with different ones."""
+        options = {name: value for name, value in self._options._asdict().items() if value is not None}
+        options.pop("encoding", None)
+        if options == self._state.get("options", {}):
+            return
+        self._state["options"] = options
+        if not is_new:
+            self._state["types"] = [""] * len(Layout(*self._state["layout"]).columns)
+            self._warn(
+                "was read with other CSV options before, so its columns and the rows already copied are "
+                "unchanged; to apply the options to the whole file, copy it to a new topic"
+            )
+
+    def _rows(
+        self, content: bytes, delimiters: str, takes_line: bool, takes_record: bool
+    ) -> tuple[list[bytes], int]:
+        rows, size = split_rows(content, delimiters, takes_line, takes_record)
+        if len(content) > ROW_BYTES_MAX and takes_record:
+            if rows and not content.endswith(b"\n", 0, size):
+                size -= len(rows.pop())  # the size limit forced the split, and the last row may continue
+            if not rows:
+                raise UnsupportedOperationError(f"has a row of more than {ROW_BYTES_MAX >> 20} MiB")
+        return rows, size
+
+    def _decode(self, rows: list[bytes]) -> list[str]:
+        try:
+            return [row.decode() for row in rows]
+        except UnicodeDecodeError:
+            if self._options.encoding is not None:
+                return [row.decode(self._options.encoding, "backslashreplace") for row in rows]
+        self._warn_once(
+            "encoding", "is not UTF-8 and was read as Windows-1252; use --encoding to choose another"
+        )
+        return list(map(_western, rows))
+
+    def _count_lines(self, rows: list[bytes], newlines: int) -> Sequence[int]:
+        """Return the line number of each row, and advance the stored count."""
+        first = self._state.get("lines", 0) + 1
+        if "lines" in self._state:
+            self._state["lines"] += newlines
+        if not any(b"\n" in row for row in rows):
+            return range(first, first + len(rows))
+        return list(accumulate((row.count(b"\n") + 1 for row in rows[:-1]), initial=first))
+
+    def _at(self, line: int) -> str:
+        """Describe a line. Positions stored by earlier versions have no line count."""
+        return f"on line {line}" if "lines" in self._state else "in a new row"
+
+    def _data_rows(
+        self, table: list[list[str]], lines: Sequence[int], names: list[str]
+    ) -> tuple[list[list[str]], Sequence[int]]:
+        """Drop empty rows and repeated headers, and pad short rows."""
+        width = len(names)
+        if not (all(map(any, table)) and set(map(len, table)) == {width} and names not in table):
+            kept = [index for index, cells in enumerate(table) if self._is_data(cells, lines[index], names)]
+            table = [table[index] + [""] * (width - len(table[index])) for index in kept]
+            lines = [lines[index] for index in kept]
+        if table and width > 1 and _TOTAL.fullmatch(label := next(filter(None, table[-1])).strip()):
+            self._warn_once(
+                "total",
+                f"has a row labeled {label!r} {self._at(lines[-1])}, which was copied like the others; if it "
+                "holds totals, exclude it from sums",
+            )
+        return table, lines
+
+    def _is_data(self, cells: list[str], line: int, names: list[str]) -> bool:
+        if not any(cells):
+            return False
+        if cells == names and len(names) > 1:
+            self._warn_once("header", f"repeats its header {self._at(line)}; such rows are skipped")
+            return False
+        if len(cells) < len(names):
+            counts = f"{len(cells)} of {len(names)} cells {self._at(line)}"
+            self._warn_once("short", f"has only {counts}; the missing cells of such rows are null")
+        elif any(cells[len(names) :]):
+            self._warn_once(
+                "long",
+                f"has {len(cells)} cells {self._at(line)} but {len(names)} columns; extra cells are named "
+                f"column_{len(names) + 1} and so on. Check the quoting and --delimiter",
+            )
+        return True
+
+    def _types(self, table: list[list[str]], layout: Layout) -> list[bytes | None]:
+        """Update the stored types and return the header value for each row."""
+        if not table:
+            return []
+        # A file that an earlier version began to copy remains untyped, so that its rows agree.
+        stored = self._state.get("types") or ["string"] * len(layout.columns)
+        columns = dict(zip(layout.columns, map(Column.parse, stored), strict=True))
+        types = Inference(columns, layout.delimiter, self._options, self._warn_once).row_types(table)
+        self._state["types"] = [column.stored for column in columns.values()]
+        return types
+
+    def _warn_once(self, key: str, message: str) -> None:
+        if key not in self._warned:
+            self._warned.add(key)
+            self._warn(message)
+
+
+def _western(row: bytes) -> str:
+    try:
+        return row.decode()
+    except UnicodeDecodeError:
+        return row.decode(WESTERN, "backslashreplace")
+
+
+def _values(table: list[list[str]], names: list[str]) -> list[bytes]:
+    """Encode rows that have at least one cell per column."""
+    width = len(names)
+    return [
+        _encode(
+            dict(zip(names, cells, strict=True))
+            if len(cells) == width and all(cells)
+            else _fields(cells, names)
+        )
+        for cells in table
+    ]
+
+
+def _fields(cells: list[str], names: list[str]) -> dict[str, str | None]:
+    fields = {name: cell or None for name, cell in zip(names, cells, strict=False)}
+    for number, cell in enumerate(cells[len(names) :], len(names) + 1):
+        if cell:
+            name = f"column_{number}"
+            while name in fields:
+                name += "_2"
+            fields[name] = cell
+    return fields

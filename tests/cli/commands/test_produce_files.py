@@ -1,0 +1,80 @@
+"""`streamlog produce` with CSV, with JSON that resembles records, and with overlong lines."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from streamlog.cli.commands import produce_run
+
+
+def records(cli: Any, topic: str) -> list[tuple[str, str | None]]:
+    """Return the value and the column types header of each record."""
+    found = cli("consume", topic, "--json").json_lines
+    return [(one["value"], dict(one["headers"]).get("streamlog.column-types")) for one in found]
+
+
+@pytest.mark.parametrize(
+    ("flags", "types"),
+    [
+        ((), '{"id":"integer","price":"double:,"}'),
+        (
+            ("--date-order", "dmy", "--types", "price=decimal:,,id=string"),
+            '{"price":"decimal:,","day":"date:dmy"}',
+        ),
+    ],
+)
+def test_produce_and_connect_read_csv_alike(
+    cli: Any, tmp_path: Path, flags: tuple[str, ...], types: str
+) -> None:
+    path = tmp_path / "orders.csv"
+    path.write_bytes(
+        'May\r\nid;price;day;city\r\n1;1.200,5;01/02/2024;"Bad\nEms"\r\n2;3;;Köln'.encode("utf-16")
+    )
+    os.utime(path, (0, 0))
+    produced = cli("produce", "a", str(path), "--create", "--format", "csv", *flags)
+    connected = cli("connect", str(path), "b", "--format", "csv", *flags)
+    assert (produced.code, connected.code) == (0, 0)
+    assert ("--date-order" in produced.err) == ("--date-order" in connected.err) == (not flags)
+    assert records(cli, "a") == records(cli, "b")
+    assert records(cli, "a")[1] == ('{"id":"2","price":"3","day":null,"city":"Köln"}', types)
+
+
+def test_csv_errors_name_the_line(cli: Any) -> None:
+    content = b'a,b\n1,"x\ny"\n2,' + b"z" * 2000 + b"\n"
+    flags = ("--create", "--config", "max.message.bytes=1000", "--format", "csv")
+    cli("produce", "t", *flags, stdin=content).failed(1, "line 4 of stdin", "Wrote 1 record")
+    cli("produce", "t", "--format", "csv", stdin=b"PK\x03\x04").failed(
+        1, "stdin is not text", "Nothing was written"
+    )
+
+
+def test_flags_must_match_the_format(cli: Any) -> None:
+    cli("produce", "t", "--delimiter", ";").failed(2, "--format csv")
+    cli("produce", "t", "--no-envelopes").failed(2, "--format json")
+    cli("produce", "t", "--format", "csv", "--key-file").failed(2, "cannot be used with --format csv")
+    cli("produce", "t", "--format", "csv", "--types", "a=int,b").failed(2, "NAME=TYPE")
+
+
+def test_readings_with_only_record_fields(cli: Any) -> None:
+    reading = '{"timestamp":"2200-01-05T10:00:00Z","value":21.5}'
+    flags = ("--create", "--format", "json")
+    assert "--no-envelopes" in cli("produce", "a", *flags, stdin=b'{"value":21.5}').err
+    assert cli("produce", "b", *flags, "--no-envelopes", stdin=reading.encode()).err == ""
+    assert records(cli, "b") == [(reading, None)]
+
+
+def test_overlong_line_is_rejected_before_its_end(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(produce_run, "LINE_BYTES_MAX", 0)
+    flags = ("--create", "--config", "max.message.bytes=10000")
+    content = b"short\n" + b"x" * 600_000
+    cli("produce", "t", *flags, stdin=content).failed(
+        1, "line 2 of stdin", "more than 20,000", "Wrote 1 record"
+    )
+    cli("produce", "t", "--whole-file", stdin=content).failed(1, "more than 20,000", "Nothing was written")
+    assert cli("produce", "t", "--compression", "zstd", stdin=content).code == 0
+    array = b"[" + b",".join([b'"%b"' % (b"x" * 5000)] * 120) + b"]"
+    assert cli("produce", "t", "--format", "json", "--json", stdin=array).json["records"] == 120
