@@ -1,59 +1,118 @@
-"""Detect common log file formats and parse log lines into columns.
+"""Detect the format of log lines and parse them into columns.
 
-A line that does not match the format, such as part of a stack trace, is NULL in every parsed column. The
-`value` column still contains the entire line.
+A topic has one of the `FORMATS`, or else the generic format, whose fields are found by their shape
+(`log_shapes.py`). A line in another format than its topic's still fills the columns that both have. A line
+without a header, such as part of a stack trace, is NULL in every parsed column; `value` contains it. In a
+multiline record, the first line has the header and the others are part of the message.
+
+The name of a format is stored with persistent queries, so its columns must never change. It can have suffixes:
+
+    generic+time+level    syslog+level    the optional columns
+    log4j+dmy             generic+mdy     the order of dates that are all digits
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
-from datetime import datetime
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from datetime import date, datetime, timedelta
+from typing import Final
 
-from streamlog.sql.functions.timestamps import to_timestamp
+from streamlog.files.log_times import date_order, parse_timestamp
+from streamlog.sql.columns.log_shapes import LEVEL_WORDS, Fields, fields_of
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
-_MOMENT: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
+_TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
+_MESSAGE: Final = r"(?P<message>(?s:.*))"
+_QUOTED: Final = r'[^"\\]*(?:\\.[^"\\]*)*'
+_NO_LEVEL: Final = rf"(?!(?:{LEVEL_WORDS}|LOG)[ :\[])"
 
 FORMATS: Final[dict[str, re.Pattern[str]]] = {
     name: re.compile(pattern)
     for name, pattern in {
-        "apache_error": r"\[(?P<time>\w{3} \w{3} [ \d]\d [\d:.]+ \d{4})\] \[(?:[\w-]+:)?(?P<level>\w+)\] "
-        r"(?:\[pid (?P<pid>\d+)[^\]]*\] )?(?:\[client (?P<client>[^\]]+)\] )?(?P<message>.*)",
+        "apache_error": r"\[(?P<time>\w{3} \w{3} [ \d]\d [\d:.]+ \d{4})\] \[(?:[\w-]*:)?(?P<level>\w+)\] "
+        rf"(?:\[pid (?P<pid>\d+)[^\]]*\] )?(?:\[client (?P<client>[^\]]+)\] )?{_MESSAGE}",
         "apache_access": r"(?P<host>\S+) (?P<ident>\S+) (?P<user>\S+) \[(?P<time>[^\]]+)\] "
-        r'"(?:(?P<method>[A-Z]+) (?P<path>\S+)(?: (?P<protocol>[^"]*))?|[^"]*)" (?P<status>\d{3}) (?P<bytes>\d+|-)'
-        r'(?: "(?P<referer>[^"]*)" "(?P<agent>[^"]*)")?.*',
-        "hdfs": rf"(?P<time>\d{{6}} \d{{6}}) (?P<pid>\d+) {_LEVEL} (?P<component>[^:\s]+): (?P<message>.*)",
-        "nginx_error": rf"(?P<time>{_MOMENT}) \[(?P<level>\w+)\] (?P<pid>\d+)#\d+: (?P<message>.*)",
-        "python": rf"(?P<time>{_MOMENT}) +- +(?P<component>[\w.$-]+) +- +{_LEVEL} +- +(?P<message>.*)",
-        "loguru": rf"(?P<time>{_MOMENT}) +\| +{_LEVEL} +\| +(?P<component>\S+) - (?P<message>.*)",
-        "spring": rf"(?P<time>{_MOMENT}) +{_LEVEL} +(?P<pid>\d+) --- (?:\[[^\]]*\] )*"
-        r"\[ *(?P<thread>[^\]]*)\] +(?P<component>\S+) +: (?P<message>.*)",
-        "log4j": rf"\[?(?P<time>{_MOMENT})\]?"
-        rf"(?: -)? +(?:\[(?P<thread>[^\]]*)\] +)?{_LEVEL} +"
-        r"(?:(?:\[.*?:)?(?P<component>[\w.$]+)(?:@\d+\])?(?: - |: ))?(?P<message>.*)",
-        "syslog": rf"(?P<time>\w{{3}} [ \d]\d \d{{2}}:\d{{2}}:\d{{2}}|{_MOMENT}) "
-        r"(?P<host>\S+) (?P<program>[^\s:\[]+)(?:\[(?P<pid>\d+)\])?: "
-        r"(?P<message>.*)",
+        rf'"(?:(?P<method>[A-Z]+) (?P<path>\S+)(?: (?P<protocol>[^"]*))?|{_QUOTED})" (?P<status>\d{{3}}) '
+        rf'(?P<bytes>\d+|-)(?: "(?P<referer>{_QUOTED})" "(?P<agent>{_QUOTED})")?(?s:.*)',
+        "hdfs": rf"(?P<time>\d{{6}} \d{{6}}) (?P<pid>\d+) {_LEVEL} (?P<component>[^:\s]+): {_MESSAGE}",
+        "nginx_error": rf"(?P<time>{_TIME}) \[(?P<level>\w+)\] (?P<pid>\d+)#\d+: {_MESSAGE}",
+        "python": rf"(?P<time>{_TIME}) +- +(?P<component>[\w.$-]+) +- +{_LEVEL} +- +{_MESSAGE}",
+        "loguru": rf"(?P<time>{_TIME}) +\| +{_LEVEL} +\| +(?P<component>\S+) - {_MESSAGE}",
+        "spring": rf"(?P<time>{_TIME}) +{_LEVEL} +(?P<pid>\d+) --- (?:\[[^\]]*\] )*"
+        rf"\[ *(?P<thread>[^\]]*)\] +(?P<component>\S+) +: {_MESSAGE}",
+        "log4j": rf"\[?(?P<time>{_TIME})\]?(?: -)? +(?:\[(?P<thread>[^\]]*)\] +)?{_LEVEL} +(?:- +)?"
+        rf"(?:(?:\[.*?:(?=[\w.$]+@\d+\]))?(?P<component>[\w.$]+)(?:@\d+\])?(?: - |: ))?{_MESSAGE}",
+        # The lookaheads reject a level, or the start of a sentence, in place of the host and program.
+        "syslog": rf"(?P<time>\w{{3}} [ \d]\d \d{{2}}:\d{{2}}:\d{{2}}|{_TIME}(?! [A-Z][a-z]+ [a-z]+: )) "
+        rf"{_NO_LEVEL}(?P<host>(?:\w|::)\S*(?<![:\]])) {_NO_LEVEL}(?P<program>[^\s:\[]+)(?:\[(?P<pid>\d+)\])?: "
+        rf"{_MESSAGE}",
     }.items()
 }
 """The pattern of each format, by name. Its named groups are the columns. The first matching format wins."""
+GENERIC: Final = "generic"
 WHOLE: Final = ("status", "bytes", "pid")
 """The names of the integer columns."""
+LEVEL_SHARE_MIN: Final = 0.1
+"""The share of lines that must have a level for a format without that column to get it."""
+_ORDERS: Final = ("dmy", "mdy")
+_CONTINUATION: Final = re.compile(
+    r"\s|\Z|Traceback |Caused by: |During handling |The above exception |[\w.$]*(?:Error|Exception)(?::|\Z)"
+)
+"""Matches the lines of a stack trace."""
+_DAY_MS: Final = 86_400_000
+_DAYS_MAX: Final = (date(9000, 1, 1) - date(1970, 1, 1)).days
 
 
-def format_of(lines: Sequence[str]) -> str | None:
-    """Return the name of the first format that matches at least half of the lines, or None."""
-    for name, pattern in FORMATS.items():
-        if lines and 2 * sum(pattern.fullmatch(line) is not None for line in lines) >= len(lines):
-            return name
-    return None
+def format_of(lines: Sequence[str], by_shape: bool = True) -> str | None:
+    """Return the name of the format that at least half of the lines have, or None.
+
+    Args:
+        lines: A sample of the topic.
+        by_shape: Whether to ignore stack traces and to consider the generic format and suffixes. Without it,
+            the columns are those that queries stored by earlier releases were created with.
+    """
+    if by_shape:
+        lines = [line for line in lines if not _CONTINUATION.match(line)]
+    if not lines:
+        return None
+    name = next(
+        (
+            name
+            for name, pattern in FORMATS.items()
+            if 2 * sum(pattern.fullmatch(line) is not None for line in lines) >= len(lines)
+        ),
+        None,
+    )
+    if not by_shape:
+        return name
+    parsed = [fields for line in lines if (fields := _any_format(line)) is not None]
+    times = [time for fields in parsed if (time := fields.get("time"))]
+    levels = sum(fields.get("level") is not None for fields in parsed)
+    order = date_order(times)
+    if name is not None and order is not None:
+        has_levels = "level" not in FORMATS[name].groupindex and levels >= LEVEL_SHARE_MIN * len(lines)
+        parts = [name, "level" if has_levels else "", order]
+    elif 2 * len(parsed) >= len(lines) and (levels or order is not None):
+        # If day and month cannot be told apart, a query for `time` fails instead of returning wrong dates.
+        parts = [
+            GENERIC,
+            "time" if times and order is not None else "",
+            "level" if levels else "",
+            order or "",
+        ]
+    else:
+        return None
+    return "+".join(filter(None, parts))
 
 
 def columns_of(format: str) -> list[str]:
     """Return the column names of a format, in order."""
-    return list(FORMATS[format].groupindex)
+    name, *suffixes = format.split("+")
+    optional = [suffix for suffix in suffixes if suffix not in _ORDERS]
+    if name != GENERIC:
+        return [*FORMATS[name].groupindex, *optional]
+    return [*optional, *(["component"] if "level" in optional else []), "message"]
 
 
 def read(
@@ -63,84 +122,76 @@ def read(
 
     Args:
         lines: The log lines.
-        format: A key of `FORMATS`.
+        format: A result of `format_of`.
         names: The columns to return.
         times_ms: The record timestamp of each line, used to infer the year if the format omits it.
     """
-    match, groups = FORMATS[format].fullmatch, FORMATS[format].groupindex
-    found = [None if line is None else match(line) for line in lines]
+    base, *suffixes = format.split("+")
+    needs_time = base != GENERIC or "time" in suffixes
+    found: Sequence[re.Match[str] | Mapping[str, str | None] | None]
+    if base == GENERIC or ("level" in suffixes and "level" in names):
+        found = [_other_format(line, needs_time, base == GENERIC) if line else None for line in lines]
+    else:
+        match = FORMATS[base].fullmatch
+        found = [match(line) or _other_format(line, needs_time, False) if line else None for line in lines]
+    order = next((suffix for suffix in suffixes if suffix in _ORDERS), "")
     columns: list[list[str | int | datetime | None]] = []
     for name in names:
-        group = groups[name]
-        texts = [None if one is None else one[group] for one in found]
+        strings = [None if one is None else one[name] for one in found]
         if name == "time":
-            columns.append(list(_moments(texts, format, times_ms)))
+            columns.append(list(_timestamps(strings, order, times_ms)))
         else:
-            columns.append([_number(text) for text in texts] if name in WHOLE else list(texts))
+            columns.append([_number(one) for one in strings] if name in WHOLE else list(strings))
     return columns
 
 
-def _number(text: str | None) -> int | None:
-    return int(text) if text is not None and text.isdecimal() else None
+class _Row(dict[str, str | None]):
+    """The fields of a line, in which any other column is None."""
 
-
-# -- timestamps ------------------------------------------------------------------------------------------
-
-_MONTHS: Final = {
-    name: f"{number:02d}"
-    for number, name in enumerate(
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"], 1
-    )
-}
-
-
-def _of_apache_error(text: str) -> str:
-    """Convert a timestamp such as `Sun Dec 04 04:47:44 2005` to ISO format."""
-    _, month, day, clock, year = text.split()
-    return f"{year}-{_MONTHS[month]}-{day:0>2} {clock}"
-
-
-_AS_ISO: Final[dict[str, Callable[[str], str]]] = {
-    "apache_error": _of_apache_error,
-    "apache_access": lambda text: (
-        f"{text[7:11]}-{_MONTHS[text[3:6]]}-{text[:2]} {text[12:]}"
-    ),  # 05/Jan/2026:10:00:01 +0200
-    "hdfs": lambda text: (
-        f"20{text[:2]}-{text[2:4]}-{text[4:6]} {text[7:9]}:{text[9:11]}:{text[11:]}"
-    ),  # 081109 203615
-}
-
-
-def _moments(texts: Sequence[str | None], format: str, times_ms: Sequence[int]) -> list[datetime | None]:
-    known: dict[Any, datetime | None] = {}  # Many lines share the same timestamp.
-    found: list[datetime | None] = []
-    for text, time_ms in zip(texts, times_ms, strict=True):
-        if text is None:
-            found.append(None)
-            continue
-        has_year = format != "syslog" or text[0].isdecimal()
-        key = text if has_year else (text, time_ms // 86_400_000)
-        if key not in known:
-            known[key] = _moment(text, format, None if has_year else time_ms)
-        found.append(known[key])
-    return found
-
-
-def _moment(text: str, format: str, time_ms: int | None) -> datetime | None:
-    try:
-        if time_ms is not None:
-            return _last(text, to_timestamp(time_ms))
-        iso = _AS_ISO.get(format, str)(text)
-        return to_timestamp(f"20{iso}" if iso[2:3] in "/-" else iso)
-    except (ValueError, KeyError):  # An invalid date such as 31 February, or a non-English month.
+    def __missing__(self, name: str) -> None:
         return None
 
 
-def _last(text: str, written: datetime) -> datetime:
-    """Resolve a timestamp without a year, such as `Dec 10 06:55:46`, to its last occurrence at `written`.
+def _other_format(line: str, needs_time: bool, is_generic: bool) -> _Row | None:
+    """Parse a line in any format.
 
-    Up to one day of clock skew is tolerated.
+    Among lines with a time, one without is usually a continuation, such as `Error: timeout`. The exception is
+    an upper-case level in the generic format.
     """
-    month, day, clock = text.split()
-    found = to_timestamp(f"{written.year}-{_MONTHS[month]}-{day:0>2} {clock}")
-    return found.replace(year=found.year - 1) if (found - written).days >= 1 else found
+    fields = _any_format(line)
+    if fields is None:
+        return None
+    if needs_time and "time" not in fields and not (is_generic and (fields.get("level") or "").isupper()):
+        return None
+    return _Row(fields)
+
+
+def _any_format(line: str) -> Fields | None:
+    if line[0] in " \t":
+        return None
+    for name, pattern in FORMATS.items():
+        if found := pattern.fullmatch(line):
+            fields: Fields = found.groupdict()
+            if name == "syslog":
+                message = found["message"]
+                fields["level"] = (fields_of(message) or {}).get("level")
+            return fields
+    return fields_of(line)
+
+
+def _number(digits: str | None) -> int | None:
+    return int(digits) if digits is not None and digits.isdecimal() and len(digits) < 19 else None
+
+
+def _timestamps(strings: Sequence[str | None], order: str, times_ms: Sequence[int]) -> list[datetime | None]:
+    known: dict[str | None, datetime | None] = {}  # many lines share the same timestamp
+    found: list[datetime | None] = []
+    day, today = None, date.min
+    for string, time_ms in zip(strings, times_ms, strict=True):
+        if time_ms // _DAY_MS != day:
+            day, known = time_ms // _DAY_MS, {None: None}
+            today = date(1970, 1, 1) + timedelta(days=min(max(day, 0), _DAYS_MAX))
+        if string not in known:
+            known[string] = parse_timestamp(string or "", order, today)
+        found.append(known[string])
+    return found

@@ -1,0 +1,162 @@
+"""Find and parse timestamps as they are written in log lines.
+
+    2026-01-05T10:00:01.120+02:00    2026/01/05 10:00:01    20260105-10:00:01:120    1767607201.120
+    05/Jan/2026:10:00:01 +0200       Jan 5, 2026 10:00:01 AM                         Mon Jan  5 10:00:01 2026
+    Jan  5 10:00:01                  01-05 10:00:01.120     the year comes from the time of reading
+    05.01.2026 10:00:01              01/05/26 10:00:01      the order of day, month and year must be known
+
+A timestamp with a UTC offset or an unambiguous zone abbreviation is converted to UTC. Any other is taken as
+written. Month names are English.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import date, datetime, timedelta
+from typing import Final
+
+_MONTH_NAMES: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_ZONE_HOURS: Final = {
+    "Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "MSK": 3,
+    "HKT": 8, "SGT": 8, "JST": 9, "KST": 9, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13,
+    "EST": -5, "EDT": -4, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7,
+}  # fmt: skip
+_AMBIGUOUS_ZONES: Final = ("CST", "CDT", "IST", "BST", "AST", "ADT")
+
+_WEEKDAY: Final = r"(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]{0,6},? )?"
+_MONTH: Final = rf"(?P<month>(?i:{'|'.join(_MONTH_NAMES)})[a-z]{{0,6}})"
+_DAY: Final = r"(?P<day>\d\d?)"
+_YEAR: Final = r"(?P<year>(?:19|2\d)\d\d)"
+_CLOCK: Final = (
+    r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?:(?:[.,]|:(?=\d{3}\b))(?P<fraction>\d+))?"
+    r"(?:[ \u202f]?(?P<half>[AP]M|[ap]m)\b)?"
+    rf"(?: ?(?P<zone>{'|'.join([*_ZONE_HOURS, *_AMBIGUOUS_ZONES])})\b)?"
+    r"(?P<offset> ?[+-][01]\d:?[0-5]\d(?!\d)|[+-][01]\d(?![\w:])| [+-][01]\d(?= \[|\Z))?"
+)
+_SHAPES: Final = tuple(
+    re.compile(shape, re.ASCII)
+    for shape in (
+        rf"{_YEAR}[-/.](?P<month>\d\d?|[A-Z][a-z][a-z])[-/.]{_DAY}(?:[-T_:]|,? +| - |\t){_CLOCK}",
+        rf"{_WEEKDAY}{_DAY}[-/ ]{_MONTH}[-/ ]{_YEAR}(?::|,? +){_CLOCK}",
+        rf"{_WEEKDAY}{_MONTH} +{_DAY},? {_YEAR},? +{_CLOCK}",
+        rf"{_WEEKDAY}{_MONTH} +{_DAY} +{_CLOCK}(?: {_YEAR}(?![\w.:-]))?",
+        rf"{_YEAR}(?P<month>\d\d)(?P<day>\d\d)[-T ]{_CLOCK}",
+        rf"(?P<numeric>\d\d?[-/.]\d\d?[-/.](?:\d{{4}}|\d\d))(?:T|,? +| - ){_CLOCK}",
+    )
+)
+_OTHER_SHAPES: Final = tuple(
+    re.compile(shape, re.ASCII)
+    for shape in (
+        rf"(?P<month>\d\d)-?(?P<day>\d\d) {_CLOCK}",
+        r"(?P<year>\d\d)(?P<month>\d\d)(?P<day>\d\d) (?P<hour>\d\d)(?P<minute>\d\d)(?P<second>\d\d)",
+    )
+)
+"""Shapes that are too unspecific to search for, but can be parsed once the layout of a line is known."""
+
+TIMESTAMP: Final = re.compile(
+    r"(?<![\w.])(?:" + "|".join(re.sub(r"\?P<\w+>", "?:", shape.pattern) for shape in _SHAPES) + ")", re.ASCII
+)
+"""Matches a date with a time of day."""
+_EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)
+_NUMERIC_DATE: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)[-/.](\d{4}|\d\d)(?!\d)", re.ASCII)
+_ISO_LENGTHS: Final = (19, 23, 26)
+_LEAP_YEARS_APART_MAX: Final = 8
+
+
+def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
+    """Parse a timestamp. Return None if it has no known shape or does not exist, like 31 February.
+
+    Args:
+        text: The timestamp.
+        order: "dmy", "mdy" or "ymd" for dates that are all digits. If empty, dates with dots are day first
+            and others with a two-digit year are year first.
+        today: The day on which the line was read. A date without a year is its latest occurrence up to the
+            following day, which allows for time zones ahead of UTC.
+    """
+    if len(text) in _ISO_LENGTHS and text[4] == text[7] == "-" and text[13] == text[16] == ":":
+        try:
+            value = datetime.fromisoformat(text.replace(",", "."))
+            if value.tzinfo is None:
+                return value
+        except ValueError:
+            pass
+    for shape in (*_SHAPES, *_OTHER_SHAPES):
+        if found := shape.fullmatch(text):
+            try:
+                return _timestamp(found.groupdict(""), order, today)
+            except (ValueError, OverflowError):
+                return None
+    if found := _EPOCH.fullmatch(text):
+        return datetime(1970, 1, 1) + timedelta(seconds=int(found[1]), microseconds=_micros(found[2] or ""))
+    return None
+
+
+def date_order(timestamps: Iterable[str]) -> str | None:
+    """Return the `order` with which to parse some timestamps, or None if day and month cannot be told apart."""
+    dates = {found[0] for text in timestamps if (found := _NUMERIC_DATE.match(text))}
+
+    def count_valid(order: str) -> int:
+        return sum(_numeric_date(one, order) is not None for one in dates)
+
+    default, dmy, mdy = map(count_valid, ("", "dmy", "mdy"))
+    if default >= max(dmy, mdy):
+        return ""
+    if dmy != mdy:
+        return "dmy" if dmy > mdy else "mdy"
+    return None
+
+
+def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | None:
+    if "numeric" in fields:
+        day = _numeric_date(fields["numeric"], order)
+    else:
+        name = fields["month"]
+        month = int(name) if name.isdecimal() else _MONTH_NAMES.index(name[:3].lower()) + 1
+        if fields.get("year"):
+            day = date(_full_year(fields["year"]), month, int(fields["day"]))
+        else:
+            day = _latest(month, int(fields["day"]), today + timedelta(days=1))
+    if day is None:
+        return None
+    hour = int(fields["hour"])
+    if half := fields.get("half"):
+        hour = hour % 12 + (12 if half[0] in "Pp" else 0)
+    clock = hour, int(fields["minute"]), int(fields["second"]), _micros(fields.get("fraction", ""))
+    value = datetime(day.year, day.month, day.day, *clock)
+    if offset := fields.get("offset", "").strip().replace(":", ""):
+        minutes = int(offset[1:3]) * 60 + int(offset[3:] or 0)
+        return value - timedelta(minutes=-minutes if offset[0] == "-" else minutes)
+    return value - timedelta(hours=_ZONE_HOURS.get(fields.get("zone", ""), 0))
+
+
+def _numeric_date(text: str, order: str) -> date | None:
+    found = _NUMERIC_DATE.match(text)
+    assert found is not None
+    first, separator, second, third = found.groups()
+    order = order or ("dmy" if separator == "." else "ymd")
+    fields = dict(zip(order, (first, second, third), strict=True))
+    try:
+        return date(_full_year(fields["y"]), int(fields["m"]), int(fields["d"]))
+    except ValueError:
+        return None
+
+
+def _latest(month: int, day: int, limit: date) -> date | None:
+    """Return the last date with this month and day that is not after `limit`."""
+    for year in range(limit.year, limit.year - _LEAP_YEARS_APART_MAX - 1, -1):
+        try:
+            found = date(year, month, day)
+        except ValueError:
+            continue
+        if found <= limit:
+            return found
+    return None
+
+
+def _full_year(digits: str) -> int:
+    return int(digits) + (2000 if len(digits) <= 2 else 0)
+
+
+def _micros(fraction: str) -> int:
+    return int(f"{fraction:0<6.6}")

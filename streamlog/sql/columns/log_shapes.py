@@ -1,0 +1,194 @@
+"""Find the time, level and message of a log line by their shape, without knowing its format.
+
+    [2026-01-05 10:00:01 +0000] [31] [ERROR] shop.pay: no reply
+     time                             level  component message
+
+Both must be in the line's header: the part in which everything else is bracketed, set off by separators or
+shaped like an identifier, apart from one plain word. So the `ERROR` in `10:00:01 retrying after ERROR 7` is
+not a level.
+
+A level that is a word is returned as written. Single letters, symbols and syslog priorities are spelled out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from streamlog.files.log_times import TIMESTAMP
+
+Fields = dict[str, str | None]
+"""The strings in a line, by column name. The key `time` is present if the header has a time of day."""
+
+HEADER_CHARACTERS_MAX: Final = 300
+HEADER_FIELDS_MAX: Final = 6
+
+LEVEL_WORDS: Final = (
+    "TRACE|DEBUG|INFO|INFORMATION|NOTICE|SUCCESS|WARN|WARNING|ERROR|FATAL|CRITICAL|CRIT|SEVERE|PANIC|EMERG|"
+    "EMERGENCY|ALERT|VERBOSE|ERR"
+)
+_UPPER_CASE_LEVELS: Final = "FINE|FINER|FINEST|CONFIG|TRC|VRB|DBG|INF|WRN|FTL|DEBU|ERRO|FATA|DPANIC"
+_LETTERS: Final = {
+    "V": "VERBOSE", "T": "TRACE", "D": "DEBUG", "I": "INFO", "N": "NOTICE", "W": "WARNING",
+    "E": "ERROR", "C": "CRITICAL", "F": "FATAL",
+}  # fmt: skip
+_REDIS_LEVELS: Final = {".": "DEBUG", "-": "VERBOSE", "*": "NOTICE", "#": "WARNING"}
+_PRIORITIES: Final = {
+    str(priority): ("EMERG", "ALERT", "CRIT", "ERROR", "WARNING", "NOTICE", "INFO", "DEBUG")[priority % 8]
+    for priority in range(192)
+}
+_ANY_CASE: Final = f"(?i:{LEVEL_WORDS})"
+_LEVEL: Final = re.compile(
+    rf"[\[<(|\t] *(?:\w+:)?(?P<enclosed>{_ANY_CASE}|{_UPPER_CASE_LEVELS}|Note|System) *[\]>)|\t]"
+    rf"|\[(?P<letter>[{''.join(_LETTERS)}])\]"
+    rf"|(?<![\w=/'\"])(?P<upper>{LEVEL_WORDS}|{_UPPER_CASE_LEVELS})(?![\w=]|\.\w)(?:/[\w-]+(?=\]))?"
+    r"|(?<![^ ])(?P<postgres>LOG|DETAIL|HINT|STATEMENT|CONTEXT|QUERY|DEBUG[1-5])(?=:  )"
+    rf"|(?<![^ \t\]])(?P<labelled>{_ANY_CASE}|fail|dbug|trce|Deprecated)(?: error)?(?=: | - |  |\t)"
+    rf"|(?<![^ ])(?P<bare>{LEVEL_WORDS.lower()})(?= )",
+    re.ASCII,
+)
+_CLOCK: Final = re.compile(r"\d:\d\d:\d\d", re.ASCII)
+_DATE_CHARACTERS_MAX: Final = 36
+_CLOCK_ONLY: Final = re.compile(r"\[?\d\d?:\d\d:\d\d(?:[.,]\d+)?", re.ASCII)
+_EPOCH: Final = re.compile(r"(?<=\[)1\d{9}(?:\.\d+)?(?=\])|^1\d{9}\.\d+(?= )", re.ASCII)
+_AFTER_TIME: Final = re.compile(r"""[\])>"]?[:,]?(?:\s+|\Z|(?=[\[|]))(?:[-|] +|\|)?""")
+_BRACKETED: Final = re.compile(
+    r"\[[^\[\]]*\]|\([^()]*\)|\{[^{}]*\}|<[^<>]*>|(?<=[|\t])[^|\t]*(?=[|\t])| - [\w.]+(?= - )"
+    r"|\bstd(?:out|err) [FP](?= )"  # added by container runtimes
+)
+_WORD: Final = re.compile(r"[^\s|\[\]]*\w[^\s|\[\]]*")
+_PLAIN_WORD: Final = re.compile(r"(?:[A-Z]?[a-z]+|[A-Z]+|[^\x00-\x7f]\w*)[,;:.!]?")
+_AFTER_LEVEL: Final = re.compile(
+    r"(?:[:|](?P<glued>[\w.$]+)[:|](?![ /])|[\]>)]?(?:\s+--)?\s*(?:[-:|,](?=\s)|[:|])?\s*"
+    r"(?:(?P<component>[a-z_][\w.$]*(?:::\w+)*|\w+\.[\w.$]+)(?:: | +- |\] | ?\| ?))?)"
+)
+_PAIRS_START: Final = re.compile(r"[\w.@-]+=")
+_PAIR: Final = re.compile(r'(?<![^ \t])([\w.@-]+)=(?:"((?:[^"\\]|\\.)*)"|(\S*))')
+_PAIR_KEYS: Final = {
+    "time": ("time", "ts", "t", "timestamp", "@timestamp"),
+    "level": ("level", "lvl", "severity", "loglevel", "log.level"),
+    "component": ("logger", "component"),
+    "message": ("msg", "message", "event"),
+}
+_ESCAPE: Final = re.compile(r'\\(["\\])')
+
+_CODED: Final[tuple[tuple[re.Pattern[str], Mapping[str, str]], ...]] = tuple(
+    (re.compile(pattern + "(?P<message>.*)", re.DOTALL), levels)
+    for pattern, levels in (
+        # glog and Kubernetes
+        (
+            r"(?P<level>[IWEF])(?P<time>\d{4}(?:\d{4})? [\d:.]{8,18}) +\w+ (?P<component>[^\s\]]+)\] ?",
+            _LETTERS,
+        ),
+        # Android's logcat
+        (
+            r"(?P<time>(?:\d{4}-)?\d\d-\d\d [\d:.]{12}) +(?:\d+ +\d+ )?(?P<level>[VDIWEF])[ /]"
+            r"(?P<component>[^:(\n]{0,80}[^:(\s]) *(?:\( *\d+\))?: ?",
+            _LETTERS,
+        ),
+        (r"\d+:[A-Z] (?P<time>\d\d? \w{3} \d{4} [\d:.]+) (?P<level>[-.*#]) ", _REDIS_LEVELS),
+        # RFC 5424 and RFC 3164
+        (
+            r"<(?P<level>\d{1,3})>1 (?P<time>\S+) \S+ (?P<component>\S+) \S+ \S+ (?:- )?",
+            _PRIORITIES,
+        ),
+        (r"<(?P<level>\d{1,3})>(?P<time>\w{3} [ \d]\d [\d:]{8}|\d{4}-\S+) ", _PRIORITIES),
+    )
+)
+"""Layouts that encode the level, each with the names of its levels."""
+_SECOND_LINE: Final = re.compile(rf"\n({LEVEL_WORDS}|{_UPPER_CASE_LEVELS}): ")
+"""java.util.logging writes the level on the line after the time."""
+
+
+def fields_of(record: str) -> Fields | None:
+    """Return the `time`, `level`, `component` and `message` of a record, or None if it has no header."""
+    if not record or record[0] in ' \t{"':
+        return None
+    for pattern, levels in _CODED:
+        if found := pattern.match(record):
+            return {**found.groupdict(), "level": levels.get(found["level"])}
+    if _PAIRS_START.match(record):
+        return _pairs(record)
+    head = record[:HEADER_CHARACTERS_MAX].partition("\n")[0]
+    time = _find_time(head)
+    if time is None:
+        clock = _CLOCK_ONLY.match(head)
+        fields = _with_level(record, clock.end() if clock else 0, plain_words_max=1 if clock else 0)
+        return {**fields, "time": None} if fields and clock else fields
+    if level := _find_level(head[: time.start()], 0, plain_words_max=1):
+        return {"time": time[0], "level": level[0], **_after_level(record, time.end())}
+    if fields := _with_level(record, time.end(), plain_words_max=1):
+        return {**fields, "time": time[0]}
+    after = _AFTER_TIME.match(record, time.end())
+    before = head[: time.start()]
+    if after is None or before.endswith((",", ";", ',"', ';"')):  # a row of CSV
+        return None
+    message = record[after.end() :]
+    if _PAIRS_START.match(message) and (fields := _pairs(message)):
+        return {**fields, "time": time[0]}
+    if time[0][0].isalpha() and (second := _SECOND_LINE.match(record, len(head))):
+        return {"time": time[0], "level": second[1], "message": record[second.end() :]}
+    return {"time": time[0], "message": record if _WORD.search(before) else message}
+
+
+def _with_level(record: str, start: int = 0, plain_words_max: int = 0) -> Fields | None:
+    """Return the `level`, `component` and `message` of a record whose header from `start` has a level."""
+    level = _find_level(record[: start + HEADER_CHARACTERS_MAX].partition("\n")[0], start, plain_words_max)
+    return level and {"level": level[0], **_after_level(record, level[1])}
+
+
+def _find_time(head: str) -> re.Match[str] | None:
+    clock = _CLOCK.search(head)
+    if clock is None:
+        return _EPOCH.search(head, 0, _DATE_CHARACTERS_MAX)
+    found = TIMESTAMP.search(head, max(0, clock.start() - _DATE_CHARACTERS_MAX))
+    if found is None or found.start() > clock.start():
+        return None
+    before = _LEVEL.sub(" ", head[: found.start()]) if found.start() > 1 else ""
+    return found if _is_header(before, plain_words_max=1) else None
+
+
+def _find_level(head: str, start: int, plain_words_max: int) -> tuple[str, int] | None:
+    """Return the level and its end, if only header fields are between `start` and it."""
+    found = _LEVEL.search(head, start)
+    if found is None:
+        return None
+    kind, gap = found.lastgroup or "", head[start : found.start()]
+    if kind == "bare" and (not start or _WORD.search(gap)):
+        return None
+    if kind == "labelled" and not gap.rstrip().endswith("PHP"):
+        plain_words_max = 0
+    if kind == "enclosed":
+        gap += found[0][0]
+        plain_words_max *= 2
+    if not _is_header(gap, plain_words_max) or (not start and ("," in gap or ";" in gap) and " " not in gap):
+        return None
+    return _LETTERS[found[kind]] if kind == "letter" else found[kind], found.end()
+
+
+def _is_header(text: str, plain_words_max: int) -> bool:
+    if len(text) < 2:
+        return True
+    words = _WORD.findall(_BRACKETED.sub(" ", text))
+    plain = sum(_PLAIN_WORD.fullmatch(word) is not None for word in words)
+    return len(words) <= HEADER_FIELDS_MAX and plain <= plain_words_max
+
+
+def _after_level(record: str, start: int) -> Fields:
+    found = _AFTER_LEVEL.match(record, start)
+    assert found is not None
+    return {"component": found["glued"] or found["component"], "message": record[found.end() :]}
+
+
+def _pairs(record: str) -> Fields | None:
+    """Parse logfmt: `time=2026-01-05T10:00:01Z level=error msg="no reply"`."""
+    line, newline, rest = record.partition("\n")
+    pairs = {key.lower(): quoted or plain for key, quoted, plain in reversed(_PAIR.findall(line))}
+    fields: Fields = {}
+    for name, keys in _PAIR_KEYS.items():
+        if (key := next((key for key in keys if key in pairs), None)) is not None:
+            fields[name] = _ESCAPE.sub(r"\1", pairs[key])
+    if not TIMESTAMP.match(fields.get("time") or "") and not (fields.get("level") or "").isalpha():
+        return None
+    return {**fields, "message": f"{fields.get('message', line)}{newline}{rest}"}
