@@ -1,7 +1,9 @@
-"""Convert JSON values to the types of database columns.
+"""Convert JSON values and typed CSV cells to the types of database columns.
 
 Invariant: a value is either stored unchanged or rejected. The check is needed because databases silently
-round a value such as 1.5 in an integer column.
+round a value such as 1.5 in an integer column. There are three exceptions: single-precision columns and
+timestamp columns round to their declared precision, and a float such as 0.30000000000000004 counts as 0.3 in
+a column with a fixed scale.
 
 The `postgres` and `query` sources encode values so that they can be written back to the same columns: bytes
 as base64, timestamps as ISO 8601, numbers at full precision, and non-finite numbers as "NaN" and "Infinity".
@@ -9,22 +11,33 @@ as base64, timestamps as ISO 8601, numbers at full precision, and non-finite num
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import date, datetime, time
-from decimal import Decimal
+from datetime import date, datetime, time, timezone
+from decimal import Context, Decimal, InvalidOperation
+from functools import partial
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
-Fit = Callable[[Any], Any]
+Converter = Callable[[Any], Any]
 
 DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
 """A JSON decoder that preserves the full precision of numbers."""
 ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 
-NO_NUMBERS: Final = ("NaN", "Infinity", "-Infinity")
-WHOLE_MAX: Final = 2**63
+NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+INT64_LIMIT: Final = 2**63
+FLOAT_DIGITS: Final = 15
+"""The number of significant digits that a float always preserves."""
+
+_INTEGER_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "MEDIUMINT": 24, "INTEGER": 32}
+_NUMBER: Final = re.compile(r"(?!-?[1-9][0-9]{0,2}\.[0-9]{3}$)-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+"""A string that is unambiguously a number. `007` may be an identifier, and `1.234` may be an integer."""
+_ISO_TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*(Z|[+-]\d\d:\d\d)?")
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 def json_text(value: Any) -> str:
@@ -32,50 +45,87 @@ def json_text(value: Any) -> str:
     return ENCODER.encode(value).decode()
 
 
-def is_exact(number: Decimal) -> bool:
-    """Return whether the number survives a round trip through `float`."""
-    return Decimal(repr(float(number))) == number
+def is_exact(number: Decimal | int) -> bool:
+    """Return whether the number survives a round trip through `float`, in its shortest or 17-digit form."""
+    literal = str(Decimal(number))
+    if len(literal) <= FLOAT_DIGITS and "E" not in literal:
+        return True
+    rounded = float(literal)
+    return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
 
 
-def fit_for(sa: Any, kind: Any, dialect: str) -> Fit:
-    """Return a function that converts a JSON value for a column of type `kind`.
+def may_be_inexact(content: bytes) -> bool:
+    """Return whether JSON may contain a number that `float` would round. This is much faster than parsing."""
+    digits = content.translate(_DIGITS_TO_ZERO)
+    return b"0" * (FLOAT_DIGITS + 1) in digits or b"e-000" in digits
+
+
+def is_number_type(sa: Any, kind: Any) -> bool:
+    """Return whether a column type holds integers, floats or decimals."""
+    return isinstance(kind, (sa.Integer, sa.Float, sa.Numeric))
+
+
+def is_parsed_type(sa: Any, kind: Any) -> bool:
+    """Return whether a column type takes the typed value of a CSV cell rather than the original string."""
+    return is_number_type(sa, kind) or isinstance(kind, (sa.Boolean, sa.Date, sa.DateTime, sa.Time, AnyValue))
+
+
+class AnyValue:
+    """The type of a SQLite column that has been widened to hold strings in addition to its declared type."""
+
+
+def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
+    """Return a function that converts a value for a column of type `kind`.
 
     The function raises `ValueError` if the column cannot hold the value.
     """
+    if isinstance(kind, AnyValue):
+        return _sqlite_value
     if isinstance(kind, sa.JSON):
-        return _same
+        return _unchanged
     if isinstance(kind, sa.Enum):
-        return lambda value: _one_of(kind.enums, value)
+        return partial(_one_of, kind.enums)
     if isinstance(kind, sa.String):
-        return _text
+        return _text if kind.length is None or dialect == "sqlite" else partial(_bounded_text, kind.length)
     if isinstance(kind, sa.Boolean):
-        return _truth
-    if isinstance(kind, sa.Integer):
-        return _whole
-    if isinstance(kind, sa.Numeric) and dialect == "postgresql":
-        return _number
-    if isinstance(kind, sa.Numeric):
-        return _float
-    if isinstance(kind, sa.LargeBinary):
+        return _boolean
+    if is_number_type(sa, kind):
+        number = _number_converter(sa, kind, dialect)
+        return partial(_finite, number) if dialect == "mysql" else number
+    if isinstance(kind, (sa.LargeBinary, sa.BINARY, sa.VARBINARY)) or type(kind).__name__.endswith("BLOB"):
         return _bytes
     if isinstance(kind, sa.ARRAY):
-        item = fit_for(sa, kind.item_type, dialect)
-        if item is _number:
-            item = _decimal  # psycopg requires all list items to have the same type
-        return lambda value: _array(item, value)
-    if dialect == "sqlite":  # SQLite needs datetime objects; PostgreSQL parses more formats itself
-        for of, parse in ((sa.DateTime, datetime), (sa.Date, date), (sa.Time, time)):
-            if isinstance(kind, of):
-                return lambda value: _moment(parse, value)
-    return _plain
+        return partial(_array, converter_for(sa, kind.item_type, dialect))
+    if isinstance(kind, sa.DateTime):
+        if dialect == "postgresql":  # it parses more formats itself, such as `infinity`
+            return _timestamptz if kind.timezone else _postgresql_timestamp
+        return _timestamp
+    if isinstance(kind, sa.Date):
+        return _postgresql_date if dialect == "postgresql" else _date
+    if isinstance(kind, sa.Time):
+        return _time if dialect == "sqlite" else _time_text
+    return _scalar
 
 
-def _same(value: Any) -> Any:
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+def _scalar(value: Any) -> Any:
+    if isinstance(value, (dict, list)):
+        raise ValueError
     return value
 
 
 def _text(value: Any) -> str:
     return value if isinstance(value, str) else json_text(value)
+
+
+def _bounded_text(length: int, value: Any) -> str:
+    text = _text(value)
+    if len(text) > length and text[length:].strip(" "):  # SQL discards excess trailing spaces
+        raise ValueError
+    return text
 
 
 def _one_of(values: list[str], value: Any) -> str:
@@ -84,39 +134,19 @@ def _one_of(values: list[str], value: Any) -> str:
     raise ValueError
 
 
-def _truth(value: Any) -> bool:
-    if value is True or value is False:
-        return value
+def _boolean(value: Any) -> bool:
+    if isinstance(value, int) and value in (0, 1):  # MySQL's booleans are integers
+        return bool(value)
     raise ValueError
-
-
-def _whole(value: Any) -> int:
-    if type(value) is int and -WHOLE_MAX <= value < WHOLE_MAX:
-        return value
-    raise ValueError
-
-
-def _float(value: Any) -> float:
-    if type(value) is int or isinstance(value, Decimal) or value in NO_NUMBERS:
-        return float(value)
-    raise ValueError
-
-
-def _number(value: Any) -> Any:
-    if type(value) is int or isinstance(value, Decimal) or value in NO_NUMBERS:
-        return value
-    raise ValueError
-
-
-def _decimal(value: Any) -> Decimal:
-    return Decimal(_number(value))
 
 
 def _bytes(value: Any) -> bytes:
-    return b64decode(value, validate=True) if isinstance(value, str) else _plain([])
+    if not isinstance(value, str):
+        raise ValueError
+    return b64decode(value, validate=True)
 
 
-def _array(item: Fit, value: Any) -> list[Any]:
+def _array(item: Converter, value: Any) -> list[Any]:
     if not isinstance(value, list):
         raise ValueError
     return [
@@ -124,18 +154,150 @@ def _array(item: Fit, value: Any) -> list[Any]:
     ]
 
 
-def _moment(parse: Any, value: Any) -> Any:
-    """Parse ISO 8601 input. Python 3.10 requires three or six fractional digits and rejects `Z`."""
-    if not isinstance(value, str):
+def _sqlite_value(value: Any) -> Any:
+    if isinstance(value, (date, time)):
+        return value.isoformat(" ", "microseconds") if isinstance(value, datetime) else value.isoformat()
+    if isinstance(value, str):
+        try:
+            float(value)
+        except ValueError:
+            return value  # SQLite would convert any other string to a number
+    return value if isinstance(value, bool) else _sqlite_number(value)
+
+
+# -- numbers -------------------------------------------------------------------------------------------------
+
+
+def _number_converter(sa: Any, kind: Any, dialect: str) -> Converter:
+    if isinstance(kind, sa.Integer):
+        bits = 64 if dialect == "sqlite" else _INTEGER_BITS.get(type(kind).__name__, 64)
+        low = 0 if getattr(kind, "unsigned", False) else -(2 ** (bits - 1))
+        return partial(_integer, low, low + 2**bits, dialect == "mysql" and bits == 8)
+    if dialect == "sqlite":
+        return partial(_double, False) if isinstance(kind, sa.Float) else _sqlite_number
+    if getattr(kind, "scale", None) is not None:
+        return partial(
+            _fixed, Context(kind.precision), Decimal(1).scaleb(-kind.scale), dialect == "postgresql"
+        )
+    if not isinstance(kind, sa.Float) or type(kind).__name__ in (
+        "REAL",
+        "FLOAT",
+    ):  # unbounded, or single precision
+        return _decimal
+    return partial(_double, dialect == "postgresql")
+
+
+def _decimal(value: Any) -> Decimal:
+    kind = type(value)
+    if kind is Decimal:
+        return value  # type: ignore[no-any-return]
+    if kind is int or (kind is str and (value in NON_FINITE or _NUMBER.fullmatch(value))):
+        return Decimal(value)
+    if kind is float:
+        return Decimal(repr(value))
+    raise ValueError
+
+
+def _integer(low: int, high: int, is_boolean: bool, value: Any) -> int:
+    if type(value) is int and low <= value < high:
+        return value
+    if is_boolean and type(value) is bool:
+        return int(value)
+    number = _decimal(value)
+    if number.is_finite() and low <= number < high and number == int(number):
+        return int(number)
+    raise ValueError
+
+
+def _double(holds_nan: bool, value: Any) -> float:
+    if type(value) is float:
+        return value
+    number = _decimal(value)
+    if is_exact(number) if number.is_finite() else holds_nan or number.is_infinite():
+        return float(number)
+    raise ValueError
+
+
+def _fixed(context: Context, unit: Decimal, holds_nan: bool, value: Any) -> Decimal:
+    number = _decimal(value)
+    if holds_nan and number.is_nan():
+        return number
+    try:
+        rounded = context.quantize(number, unit)
+    except InvalidOperation:  # too many digits
+        raise ValueError from None
+    if rounded == number or (is_exact(number) and rounded == Decimal(f"{number:.{FLOAT_DIGITS}g}")):
+        return rounded
+    raise ValueError
+
+
+def _sqlite_number(value: Any) -> int | float:
+    if type(value) is int and -INT64_LIMIT <= value < INT64_LIMIT:
+        return value
+    return _double(False, value)
+
+
+def _finite(convert: Converter, value: Any) -> Any:
+    number = convert(value)
+    if not isfinite(number):
         raise ValueError
-    head, point, tail = value.replace("Z", "+00:00").partition(".")
-    digits = len(tail) - len(tail.lstrip("0123456789"))
-    return parse.fromisoformat(
-        f"{head}{point}{tail[:digits].ljust(6, '0')}{tail[digits:]}" if point else head
-    )
+    return number
 
 
-def _plain(value: Any) -> Any:
-    if isinstance(value, (dict, list)):
+# -- dates and times -----------------------------------------------------------------------------------------
+
+
+def _timestamp(value: Any) -> datetime:
+    """Convert a value for a column without a time zone. A value with an offset is converted to UTC."""
+    if isinstance(value, str):
+        value = datetime.fromisoformat(_iso_format(value))
+    if not isinstance(value, date):
+        raise ValueError
+    if not isinstance(value, datetime):
+        return datetime.combine(value, time())
+    try:
+        return value if value.tzinfo is None else value.astimezone(timezone.utc).replace(tzinfo=None)
+    except OverflowError:
+        raise ValueError from None
+
+
+def _timestamptz(value: Any) -> str:
+    if not isinstance(value, (str, date)):
+        raise ValueError
+    return str(value)
+
+
+def _postgresql_timestamp(value: Any) -> str:
+    if isinstance(value, str) and not (value[-6:-5] in ("+", "-") and _ISO_TIMESTAMP.fullmatch(value)):
+        return value
+    return str(_timestamp(value))
+
+
+def _date(value: Any) -> date:
+    timestamp = _timestamp(value)
+    if timestamp.time() != time():
+        raise ValueError
+    return timestamp.date()
+
+
+def _postgresql_date(value: Any) -> str:
+    return value if isinstance(value, str) and not _ISO_TIMESTAMP.fullmatch(value) else str(_date(value))
+
+
+def _time(value: Any) -> time:
+    if isinstance(value, str):
+        return time.fromisoformat(_iso_format(value))
+    if not isinstance(value, time):
         raise ValueError
     return value
+
+
+def _time_text(value: Any) -> str:
+    return value if isinstance(value, str) else str(_time(value))
+
+
+def _iso_format(value: str) -> str:
+    """Normalize ISO 8601 input. Python 3.10 requires three or six fractional digits and rejects `Z`."""
+    head, point, tail = value.replace("Z", "+00:00").partition(".")
+    digits = len(tail) - len(tail.lstrip("0123456789"))
+    return f"{head}.{tail[:digits].ljust(6, '0')[:6]}{tail[digits:]}" if point else head

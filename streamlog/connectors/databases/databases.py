@@ -1,6 +1,7 @@
 """Shared code for the SQL connectors: engine creation, driver names and errors with passwords redacted.
 
-SQLAlchemy 2 provides the dialects, and psycopg 3 is the PostgreSQL driver.
+SQLAlchemy 2 provides the dialects, psycopg 3 is the PostgreSQL driver, and PyMySQL is the driver for MySQL
+and MariaDB.
 """
 
 from __future__ import annotations
@@ -10,14 +11,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import json_text
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConfigError, ConnectorError
 
-DRIVERS: Final = {"postgresql": "postgresql+psycopg", "postgres": "postgresql+psycopg"}
+DRIVERS: Final = {
+    "postgresql": "postgresql+psycopg",
+    "postgres": "postgresql+psycopg",
+    "mysql": "mysql+pymysql",
+    "mariadb": "mysql+pymysql",
+}
 
-_NO_WAY: Final = re.compile(
+_LOGIN_REJECTED: Final = re.compile(
     "password authentication failed|no password supplied|authentication failed for user|no pg_hba.conf entry|"
     '(role|database) "[^"]*" does not exist|permission denied for database|is not permitted to log in|'
     "must be superuser or replication role|permission denied to start WAL sender"
@@ -27,8 +34,18 @@ _NO_WAY: Final = re.compile(
 Connection failures carry no error code, so the message has to be matched. Messages in languages other than
 English do not match and are treated as transient errors.
 """
-_SQLITE_PASSES: Final = re.compile("locked|busy|disk")
+_SQLITE_TRANSIENT: Final = re.compile("locked|busy|disk")
 """Transient SQLite errors. Other operational errors, such as a missing table or directory, are permanent."""
+_POSTGRESQL_CONFLICTS: Final = ("23001", "23503", "23505", "23P01")
+"""The SQLSTATE codes of restrict, foreign key, unique and exclusion violations."""
+
+
+class RowConflictError(ValueError):
+    """A row conflicts with other rows, so the same changes may succeed in a different order."""
+
+
+class DependencyError(RowConflictError):
+    """A foreign key or a possibly deferred constraint is violated, which later changes may resolve."""
 
 
 class Database:
@@ -38,27 +55,33 @@ class Database:
         self.sa = sqlalchemy = library(
             "sqlalchemy", "connectors to databases need SQLAlchemy", "connect", "url"
         )
-        told = without_passwords(url)
+        unsupported = ConfigError(
+            f"{without_passwords(url)!r} is not a supported database URL; allowed: sqlite:///FILE, "
+            "postgresql://USER:PASSWORD@HOST/DATABASE, mysql://USER:PASSWORD@HOST/DATABASE",
+            option="url",
+        )
         try:
             parsed = sqlalchemy.engine.make_url(url)
             parsed = parsed.set(drivername=DRIVERS.get(parsed.drivername, parsed.drivername))
+            backend = parsed.get_backend_name()
+            self.dialect: str = "mysql" if backend in mysql.DIALECTS else backend
+            """`sqlite`, `postgresql` or `mysql`, which includes MariaDB."""
+            if self.dialect not in ("sqlite", "postgresql", "mysql"):
+                raise ValueError(backend)
             # Connections are not pre-pinged: a caller that gets a dead one retries.
             self.engine: Any = sqlalchemy.create_engine(
                 parsed, hide_parameters=True, json_serializer=json_text
             )
         except ImportError as error:
             raise ConfigError(
-                f"the driver of {told} is not installed ({error.name}); for PostgreSQL: "
-                "pip install 'streamlog-embedded[postgresql]'",
+                f"the driver for {without_passwords(url)} is not installed ({error.name}): "
+                f"pip install 'streamlog-embedded[{self.dialect}]'",
                 option="url",
             ) from None
         except (sqlalchemy.exc.ArgumentError, ValueError):
-            raise ConfigError(
-                f"{told!r} names no database; allowed: sqlite:///FILE, postgresql://USER:PASSWORD@HOST/DATABASE",
-                option="url",
-            ) from None
-        if self.engine.dialect.name not in ("sqlite", "postgresql"):
-            raise ConfigError(f"{told!r}: allowed: SQLite and PostgreSQL", option="url")
+            raise unsupported from None
+        if self.dialect == "mysql":
+            sqlalchemy.event.listen(self.engine, "connect", mysql.configure_session)
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
@@ -68,40 +91,45 @@ class Database:
 
     @contextmanager
     def errors(self) -> Iterator[None]:
-        """Translate SQLAlchemy and driver exceptions.
+        """Translate SQLAlchemy and driver exceptions, removing statements and passwords from their messages.
 
         Raises:
             ConnectionError: The error is transient.
             ConnectorError: The error is permanent.
             ValueError: The database rejected a row.
         """
-        errors, driver = self.sa.exc, self.engine.dialect.dbapi
         try:
             yield
-        except (errors.DataError, errors.IntegrityError, driver.DataError, driver.IntegrityError) as error:
-            raise ValueError(_said(error)) from None
-        except (
-            errors.OperationalError,
-            errors.InterfaceError,
-            errors.TimeoutError,
-            driver.OperationalError,
-        ) as error:
-            said = _said(error)
-            is_sqlite = self.engine.dialect.name == "sqlite"
-            passes = _SQLITE_PASSES.search(said) if is_sqlite else not _NO_WAY.search(said)
-            raise (ConnectionError(said) if passes else ConnectorError(said)) from None
-        except (errors.SQLAlchemyError, driver.Error) as error:
-            raise ConnectorError(_said(error)) from None
+        except (self.sa.exc.SQLAlchemyError, self.engine.dialect.dbapi.Error) as error:
+            cause = getattr(error, "orig", None) or error
+            raise self._error_class(cause)(without_passwords(str(cause))) from None
+
+    def _error_class(self, error: Exception) -> type[Exception]:
+        driver, message = self.engine.dialect.dbapi, str(error)
+        code = mysql.error_code(error) if self.dialect == "mysql" else None
+        state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+        if code in mysql.FOREIGN_KEY or state in _POSTGRESQL_CONFLICTS:
+            return DependencyError
+        if code == mysql.DUPLICATE_KEY or message.startswith("UNIQUE constraint failed"):
+            return RowConflictError
+        if code in mysql.INVALID_ROW or isinstance(error, (driver.DataError, driver.IntegrityError)):
+            return ValueError
+        if not isinstance(error, (driver.OperationalError, driver.InterfaceError, self.sa.exc.TimeoutError)):
+            return ConnectorError
+        if self.dialect == "sqlite":
+            is_transient = bool(_SQLITE_TRANSIENT.search(message))
+        else:
+            is_transient = not _LOGIN_REJECTED.search(message) if code is None else code in mysql.TRANSIENT
+        return ConnectionError if is_transient else ConnectorError
 
     def quoted(self, name: str) -> str:
         """Quote an identifier for a raw statement, undoing SQLAlchemy's doubling of `%`."""
         found: str = self.engine.dialect.identifier_preparer.quote(name)
-        return found if self.engine.dialect.name == "sqlite" else found.replace("%%", "%")
+        return found if self.dialect == "sqlite" else found.replace("%%", "%")
+
+    def qualified(self, table: Any) -> str:
+        """Return the quoted name of a SQLAlchemy table, with its schema if it has one."""
+        return ".".join(self.quoted(part) for part in (table.schema, table.name) if part is not None)
 
     def close(self) -> None:
         self.engine.dispose()
-
-
-def _said(error: Any) -> str:
-    """Return the database's error message without the statement or any passwords."""
-    return without_passwords(str(getattr(error, "orig", None) or error))

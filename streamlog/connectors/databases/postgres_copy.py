@@ -42,22 +42,25 @@ def copy_rows(
         rows: The rows to load.
         upsert: The statement that replaces rows by key, or `None` to append only.
     """
-    sa, target = database.sa, database.quoted(table.name)
+    sa, target = database.sa, database.qualified(table)
     columns = ", ".join(map(database.quoted, names))
-    temporary = f"streamlog_rows_{crc32(f'{target} {columns}'.encode())}"
+    types = [table.columns[name].type for name in names]  # a widened column needs a new temporary table
+    temporary = f"streamlog_rows_{crc32(f'{target} {columns} {types}'.encode())}"
     with connection.connection.driver_connection.cursor() as cursor:
         if upsert is not None:
             cursor.execute(
                 f"CREATE TEMPORARY TABLE IF NOT EXISTS {temporary} ON COMMIT DELETE ROWS "
-                f"AS SELECT {columns} FROM {target} WITH NO DATA"
+                f"AS SELECT {columns} FROM {target} WITH NO DATA; "
+                f"DELETE FROM {temporary}",  # the transaction may have used it already
+                prepare=False,
             )
         encoders = _encoders(database, table, names)
         with cursor.copy(f"COPY {target if upsert is None else temporary} ({columns}) FROM STDIN") as copy:
             for row in rows:
                 copy.write_row(_encoded(row, encoders) if encoders else row)
     if upsert is not None:
-        there = sa.select(*map(sa.column, names)).select_from(sa.table(temporary))
-        connection.execute(upsert.from_select(names, there))
+        staged = sa.select(*map(sa.column, names)).select_from(sa.table(temporary))
+        connection.execute(upsert.from_select(names, staged))
 
 
 Encoders = list[tuple[int, Any]]
@@ -67,12 +70,12 @@ def _encoders(database: Database, table: Any, names: list[str]) -> Encoders:
     """Return SQLAlchemy's bind processors for the columns, each with its column index."""
     dialect = database.engine.dialect
     found = (table.columns[name].type.dialect_impl(dialect).bind_processor(dialect) for name in names)
-    return [(place, encode) for place, encode in enumerate(found) if encode is not None]
+    return [(index, encode) for index, encode in enumerate(found) if encode is not None]
 
 
 def _encoded(row: Sequence[Any], encoders: Encoders) -> list[Any]:
     values = list(row)
-    for place, encode in encoders:
-        if values[place] is not None:
-            values[place] = encode(values[place])
+    for index, encode in encoders:
+        if values[index] is not None:
+            values[index] = encode(values[index])
     return values

@@ -8,41 +8,66 @@ once, even after a crash. Offsets are stored in the table `streamlog_offsets`.
 
 A missing table is created with the fields of the first records as its columns. Rows are identified by the
 primary key, whose value comes from the field of the same name or else from the record key. A column that a
-record omits is set to NULL.
+record omits gets its default in a new row, and is set to NULL if it has none.
+
+Foreign keys and unique columns can make a batch fail in one order and succeed in another. The sink tries, each
+in its own transaction:
+
+ 1. the last change to each row, with referenced rows first, which takes few statements;
+ 2. every change in the order of the records;
+ 3. both again with more records, because a referenced row or the rest of a transaction may follow;
+ 4. for change data capture, both again without foreign key checks, which the source database has performed;
+ 5. the changes under savepoints, to identify the records that must be rejected.
 
 Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from streamlog.connectors.databases.databases import Database
+import msgspec
+
+from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
+from streamlog.connectors.databases.entries import Entry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.tables import Entry, Fields, Target, entry_of, table_for, table_of
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, change_of, net_changes
+from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
+from streamlog.connectors.databases.table_definitions import TableDefinitions
+from streamlog.connectors.databases.table_names import NameSource, resolve, split
+from streamlog.connectors.databases.tables import ColumnTypeError, Target
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 
 OFFSETS: Final = "streamlog_offsets"
 
+_GRANT: Final = (
+    "To copy captured changes without checking foreign keys again, run "
+    "GRANT SET ON PARAMETER session_replication_role TO the sink's user"
+)
+
 
 def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evolve: bool = False) -> SqlSink:
-    """Create a sink that writes to SQLite or PostgreSQL.
+    """Create a sink that writes to SQLite, PostgreSQL, MySQL or MariaDB.
 
     Args:
-        url: `sqlite:///report.db` or `postgresql://user:password@host/database`.
-        table: The destination table. By default each topic is written to a table of the same name.
+        url: `sqlite:///report.db`, `postgresql://user:password@host/database` or
+            `mysql://user:password@host/database`.
+        table: The destination table, optionally with its schema, as in `sales.items`. By default each topic
+            is written to a table of the same name.
         key: The primary key column for a table that the sink creates. Defaults to `"key"` if records have
             keys.
-        auto_evolve: Whether to add columns for new fields. Otherwise the connector stops with an error that
-            contains the statement for adding them.
+        auto_evolve: Whether to add columns for new fields and widen columns for new values. Otherwise the
+            error contains the statement to run.
 
     Raises:
         ConfigError: `url` or `table` is invalid, or a required package is not installed.
     """
-    if table in (OFFSETS, ""):
+    if table is not None and (not table or _is_reserved(table)):
         raise ConfigError(f"table={table!r}; allowed: another name", option="table", value=table)
     return SqlSink(Database(url), table, key, auto_evolve)
 
@@ -53,22 +78,12 @@ class SqlSink:
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
         self._database = database
         self._table = table
-        self._key = key
-        self._auto_evolve = auto_evolve
-        self._tables: dict[str, Target] = {}
-        self._known: dict[str, int] = {}
+        self._definitions = TableDefinitions(database, key, auto_evolve)
+        self._targets: dict[str, Target] = {}
+        self._positions: dict[str, int] = {}
+        self._has_warned = False
         sa = database.sa
-        self._offsets = sa.Table(
-            OFFSETS,
-            sa.MetaData(),
-            sa.Column("place", sa.Text, primary_key=True),
-            sa.Column("next_offset", sa.BigInteger, nullable=False),
-        )
-        is_known = self._offsets.c.next_offset == sa.bindparam("known", type_=sa.BigInteger)
-        names = ["place", "next_offset"]
-        self._moving = _upsert(database, self._offsets, names, is_known).values(
-            {name: sa.bindparam(name) for name in names}
-        )
+        self._offsets = sa.table(OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger))
 
     def close(self) -> None:
         """Close the connections. They are reopened on demand."""
@@ -76,11 +91,18 @@ class SqlSink:
 
     def positions(self) -> Mapping[str, int]:
         """Return the next offset for each partition."""
-        self._tables = {}
+        self._targets = {}
+        sa = self._database.sa
         with self._database.transaction() as connection:
-            self._offsets.create(connection, checkfirst=True)
-            self._known = dict(map(tuple, connection.execute(self._database.sa.select(self._offsets))))
-        return self._known
+            sa.Table(
+                OFFSETS,
+                sa.MetaData(),
+                sa.Column("place", self._definitions.key_type(sa.Text()), primary_key=True),
+                sa.Column("next_offset", sa.BigInteger, nullable=False),
+                **self._definitions.table_options(),
+            ).create(connection, checkfirst=True)
+            self._positions = dict(map(tuple, connection.execute(sa.select(self._offsets))))
+        return self._positions
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Write rows and offsets in one transaction.
@@ -88,190 +110,206 @@ class SqlSink:
         Raises:
             Refused: Some records were rejected. No rows have been written.
         """
-        if not self._write_at_once(records, positions):
-            self._write_singly(records, positions)
-        self._known = {**self._known, **positions}
+        self._write(records, positions, may_wait=False)
 
-    def _write_at_once(self, records: list[Record], positions: Mapping[str, int]) -> bool:
+    def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
+        """Like `write`, but write nothing and return `False` if later records may satisfy a constraint."""
+        return self._write(records, positions, may_wait=True)
+
+    def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
+        if self._bulk_load(records, positions):
+            return True
+        changes = self._changes(records)
+        try:
+            self._apply(changes, positions)
+            return True
+        except DependencyError:
+            if may_wait:
+                return False
+            if all(map(is_captured, records)) and self._apply_unchecked(changes, positions):
+                return True
+        except ValueError:
+            pass
+        self._database.close()  # the connection's cached table definitions may be stale
+        self._apply_or_reject(changes, positions)
+        return True
+
+    # -- records to changes ----------------------------------------------------------------------------------
+
+    def _changes(self, records: list[Record]) -> list[Change]:
+        """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits."""
+        by_table: dict[str, list[Entry]] = {}
+        for entry in map(entry_of, records):
+            by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
+        changes: list[Change] = []
+        refused: list[Refusal] = []
+        for name, entries in by_table.items():
+            if _is_reserved(name):
+                error = ValueError(f"the table {OFFSETS} is reserved for connector positions")
+                refused += [(entry.record, error) for entry in entries]
+            else:
+                changes += self._table_changes(name, entries, refused)
+        if refused:
+            raise Refused(refused)
+        if len(by_table) > 1:
+            order = {id(record): index for index, record in enumerate(records)}
+            changes.sort(key=lambda change: order[id(change.record)])
+        return changes
+
+    def _table_changes(self, name: str, entries: list[Entry], refused: list[Refusal]) -> list[Change]:
+        target = self._targets.get(name)
+        if target is not None and target.has_columns_for(entries):
+            with suppress(ValueError):
+                return [change_of(target, entry) for entry in entries]
+        source = (
+            NameSource.OPTION if self._table else NameSource.RECORD if entries[0].table else NameSource.TOPIC
+        )
+        with self._database.transaction() as connection:  # the definition is unknown, or may have changed
+            table = resolve(self._database, connection, name, source)
+            target = self._definitions.target_for(connection, table, entries)
+            if target is None:
+                return []
+            with suppress(ValueError):
+                self._targets[name] = target
+                return [change_of(target, entry) for entry in entries]
+            target = self._definitions.widened(connection, target, entries)
+        self._targets[name] = target
+        changes = []
+        for entry in entries:
+            try:
+                changes.append(change_of(target, entry))
+            except ColumnTypeError as error:
+                refused.append(
+                    (entry.record, ValueError(f"{error}{self._definitions.advice(target, entry)}"))
+                )
+            except ValueError as error:
+                refused.append((entry.record, error))
+        return changes
+
+    # -- transactions ----------------------------------------------------------------------------------------
+
+    def _bulk_load(self, records: list[Record], positions: Mapping[str, int]) -> bool:
         """Bulk-load the records if all match their table. Otherwise write nothing and return `False`."""
-        names = {self._table or table_of(record) for record in records}
-        target = self._tables.get(min(names, default=""))
-        shape = None if target is None or len(names) > 1 else target.shape
-        if target is None or shape is None or not copies(self._database, len(records)):
+        if not copies(self._database, len(records)):
             return False
-        rows = shape.rows(records)
+        names = {self._table or table_of(record) or record.topic for record in records}
+        target = self._targets.get(names.pop())
+        if names or target is None or target.shape is None:
+            return False
+        rows, columns = target.shape.rows(records), target.shape.names
         if rows is None:
             return False
-        upsert = _upsert(self._database, target.table, shape.names) if target.keys else None
+        upsert = upsert_statement(self._database, target.table, columns) if target.keys else None
         try:
-            with self._database.transaction() as connection:
-                self._move(connection, positions)
-                copy_rows(self._database, connection, target.table, shape.names, rows, upsert)
+            with self._transaction(positions, defers=False) as connection:
+                copy_rows(self._database, connection, target.table, columns, rows, upsert)
         except ValueError:  # the database rejected a row
             return False
         return True
 
-    def _write_singly(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        by_table: dict[str, list[Entry]] = {}
-        for entry in map(entry_of, records):
-            by_table.setdefault(self._table or entry.table, []).append(entry)
-        changes = [self._change(name, some) for name, some in by_table.items() if name.lower() != OFFSETS]
-        refused = [refusal for change in changes for refusal in change.refused]
-        own = ValueError(f"the table {OFFSETS} says how far the connectors are")
-        refused += [
-            (entry.record, own)
-            for name, some in by_table.items()
-            if name.lower() == OFFSETS
-            for entry in some
-        ]
-        if refused:
-            raise Refused(refused)
+    def _apply(self, changes: list[Change], positions: Mapping[str, int], is_checked: bool = True) -> None:
+        """Apply the net changes, or else all changes in order. Raise `ValueError` if one is rejected."""
+
+        def attempt(ordered: list[Change]) -> None:
+            with self._transaction(positions) as connection:
+                if not is_checked:
+                    connection.exec_driver_sql(
+                        "SET foreign_key_checks = 0"
+                        if self._database.dialect == "mysql"
+                        else "SET LOCAL session_replication_role = replica"
+                    )
+                RowWriter(self._database, connection).apply(ordered)
+
+        net = net_changes(changes)
         try:
-            with self._database.transaction() as connection:
-                self._move(connection, positions)
-                for change in changes:
-                    change.apply(connection)
-        except ValueError as error:
-            self._database.close()  # the connection's cached table definition may be stale
-            refused = [refusal for change in changes for refusal in change.refused_by_database()]
-            raise (Refused(refused) if refused else ConnectionError(str(error))) from None
-
-    def _change(self, name: str, entries: list[Entry]) -> _Change:
-        target = self._tables.get(name)
-        if target is None or not target.has(entries):
-            target = table_for(self._database, name, self._key, entries, self._auto_evolve)
-            if target is not None:
-                self._tables[name] = target
-        return _Change(self._database, target, entries)
-
-    def _move(self, connection: Any, positions: Mapping[str, int]) -> None:
-        """Store the offsets unless another worker has changed them. This fences off zombie workers."""
-        if not positions:
-            return
-        rows = [
-            {"place": place, "next_offset": offset, "known": self._known.get(place)}
-            for place, offset in positions.items()
-        ]
-        moved = connection.execute(self._moving, rows, execution_options={"preserve_rowcount": True})
-        if moved.rowcount != len(rows):
-            raise ConnectionError("another worker has written these records")
-
-
-_Row = tuple[Record, Fields, bool]
-"""A record, its row, and whether the row exists afterwards (`False` for a delete)."""
-
-
-class _Undone(Exception):
-    """Raised to roll back a trial transaction."""
-
-
-class _Change:
-    """The changes that a batch makes to one table."""
-
-    def __init__(self, database: Database, target: Target | None, entries: list[Entry]) -> None:
-        self.refused: list[Refusal] = []
-        self._database = database
-        self._empties = False
-        self._rows: dict[object, _Row] = {}
-        """The last row for each key."""
-        if target is None:
-            return
-        self._target = target
-        self._table = target.table
-        self._keys = target.keys
-        for number, entry in enumerate(entries):
-            if entry.fields is None and entry.empties:
-                self._empties = True
-                self._rows.clear()
-                continue
+            attempt(changes if net is None else net)
+        except RowConflictError as error:
+            if net is None:
+                raise
             try:
-                row = target.row_of(entry)
-            except ValueError as error:
-                self.refused.append((entry.record, error))
-                continue
-            place = target.place_of(row)
-            self._rows[(None, number) if place is None else place] = (
-                entry.record,
-                row,
-                entry.fields is not None,
-            )
+                attempt(changes)
+            except ValueError:
+                if isinstance(error, DependencyError):
+                    raise error from None
+                raise
 
-    def apply(self, connection: Any) -> None:
-        """Execute the changes on `connection`."""
-        if self._empties:
-            connection.execute(self._database.sa.delete(self._table))
-        self._apply(connection, list(self._rows.values()))
-
-    def refused_by_database(self) -> list[Refusal]:
-        """Find the records that the database rejects within this batch, then roll back."""
-        refused: list[Refusal] = []
-        try:
-            with self._database.transaction() as connection:
-                if self._database.engine.dialect.name == "sqlite":
-                    connection.exec_driver_sql("BEGIN")  # sqlite3 does not send BEGIN before a savepoint
-                refused = self._refused_among(connection, list(self._rows.values()))
-                raise _Undone
-        except _Undone:
-            return refused
-
-    def _refused_among(self, connection: Any, rows: list[_Row]) -> list[Refusal]:
-        try:
-            with self._database.errors(), connection.begin_nested():
-                self._apply(connection, rows)
-            return []
-        except ValueError as error:
-            if len(rows) == 1:
-                return [(rows[0][0], error)]
-        half = len(rows) // 2
-        return [*self._refused_among(connection, rows[:half]), *self._refused_among(connection, rows[half:])]
-
-    def _apply(self, connection: Any, rows: list[_Row]) -> None:
-        sa = self._database.sa
-        if not rows:
-            return
-        gone = [{f"b_{name}": row[name] for name in self._keys} for _, row, stays in rows if not stays]
-        if gone and self._keys:
-            where = [self._table.columns[name] == sa.bindparam(f"b_{name}") for name in self._keys]
-            connection.execute(sa.delete(self._table).where(*where), gone)
-        keyed = [row for _, row, stays in rows if stays and self._keys and self._keys[0] in row]
-        others = [row for _, row, stays in rows if stays and not (self._keys and self._keys[0] in row)]
-        for some, is_keyed in ((keyed, True), (others, False)):
-            if not some:
-                continue
-            names = self._written(some)
-            upsert = _upsert(self._database, self._table, names) if is_keyed else None
-            if copies(self._database, len(some)):
-                values = ([row.get(name) for name in names] for row in some)
-                copy_rows(self._database, connection, self._table, names, values, upsert)
-            else:
-                statement = sa.insert(self._table) if upsert is None else upsert
-                connection.execute(statement, [{name: row.get(name) for name in names} for row in some])
-
-    def _written(self, rows: list[Fields]) -> list[str]:
-        """Return the columns to write: those present in the rows, and those that default to NULL."""
-        spoken_of = set().union(*rows)
-        return [
-            column.name
-            for column in self._table.columns
-            if column.name in spoken_of
-            or (
-                column.nullable
-                and column.server_default is None
-                and not column.primary_key
-                and column.name not in self._target.generated
-            )
+    def _apply_unchecked(self, changes: list[Change], positions: Mapping[str, int]) -> bool:
+        """Apply changes without foreign key checks, as logical replication does. Return whether that worked."""
+        plain = [
+            msgspec.structs.replace(one, operation=DELETE) if one.operation == MOVE else one
+            for one in changes
         ]
+        try:
+            self._apply(plain, positions, is_checked=False)
+        except ValueError:
+            return False
+        except ConnectorError as error:
+            if "session_replication_role" not in str(error):
+                raise
+            self._warn_once(
+                f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
+            )
+            return False
+        finally:
+            if self._database.dialect == "mysql":
+                self._database.close()  # the setting lasts for the session
+        self._warn_once(
+            "captured changes violate a constraint in the order in which they arrive, "
+            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)"
+        )
+        return True
+
+    def _apply_or_reject(self, changes: list[Change], positions: Mapping[str, int]) -> None:
+        """Apply all changes if some order permits it. Otherwise roll back and raise `Refused`."""
+        for defers in (True, False):  # a deferred constraint fails at commit, which identifies no row
+            try:
+                with self._transaction(positions, defers) as connection:
+                    if not defers and self._database.dialect == "postgresql":
+                        connection.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+                    refused = RowWriter(self._database, connection).apply_valid(changes)
+                    if refused:
+                        raise Refused(refused)
+                return
+            except ValueError as error:
+                if not defers:
+                    raise ConnectionError(str(error)) from None
+
+    @contextmanager
+    def _transaction(self, positions: Mapping[str, int], defers: bool = True) -> Iterator[Any]:
+        """Yield a connection in a transaction that also stores the positions."""
+        with self._database.transaction() as connection:
+            if self._database.dialect == "sqlite" and not positions:
+                connection.exec_driver_sql("BEGIN")  # sqlite3 does not send BEGIN before a savepoint
+            self._store(connection, positions)
+            if defers and self._database.dialect == "postgresql":
+                connection.exec_driver_sql("SET CONSTRAINTS ALL DEFERRED")
+            yield connection
+        self._positions = {**self._positions, **positions}
+
+    def _store(self, connection: Any, positions: Mapping[str, int]) -> None:
+        """Store the offsets unless another worker has changed them. This fences off zombie workers."""
+        sa, offsets, known = self._database.sa, self._offsets, self._positions
+        new = [{"place": name, "next_offset": at} for name, at in positions.items() if name not in known]
+        moved = [
+            {"name": name, "old": known[name], "new": at} for name, at in positions.items() if name in known
+        ]
+        update = (
+            sa.update(offsets)
+            .where(offsets.c.place == sa.bindparam("name"), offsets.c.next_offset == sa.bindparam("old"))
+            .values(next_offset=sa.bindparam("new"))
+        )
+        with suppress(RowConflictError), self._database.errors():
+            if new:
+                connection.execute(sa.insert(offsets), new)
+            if not moved or connection.execute(update, moved).rowcount == len(moved):
+                return
+        raise ConnectionError("another worker has written these records")
+
+    def _warn_once(self, message: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 
-def _upsert(database: Database, table: Any, names: list[str], where: Any = None) -> Any:
-    """Build an upsert statement. If `where` is given, an existing row is updated only if it matches."""
-    if database.engine.dialect.name == "sqlite":
-        from sqlalchemy.dialects.sqlite import insert
-    else:
-        from sqlalchemy.dialects.postgresql import insert
-    keys = [column.name for column in table.primary_key]
-    statement = insert(table)
-    changed = {name: statement.excluded[name] for name in names if name not in keys}
-    if not changed:
-        return statement.on_conflict_do_nothing(index_elements=keys)
-    return statement.on_conflict_do_update(index_elements=keys, set_=changed, where=where)
+def _is_reserved(table: str) -> bool:
+    return split(table).name.lower() == OFFSETS

@@ -20,7 +20,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from streamlog.connectors.databases.tables import KEY, PLACE, fields_of, key_of
+from streamlog.connectors.databases.entries import KEY, fields_of, key_of
+from streamlog.connectors.databases.entries import ORIGIN as PLACE
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
@@ -110,7 +111,7 @@ class ParquetFormat:
         Raises:
             Refused: Some records do not fit the columns or cannot be partitioned.
         """
-        rows = [{KEY: key_of(record), **fields_of(record)} for record in records]
+        rows = [{KEY: key_of(record), **fields_of(record, msgspec.json)} for record in records]
         refused: dict[int, ValueError] = {}
         folders = self._folders(records, rows, refused)
         arrays, kinds = {}, dict(columns)

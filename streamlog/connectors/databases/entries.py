@@ -1,0 +1,108 @@
+"""Parse records into the row changes that they describe."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.connectors.databases.column_values import DECODER
+from streamlog.connectors.databases.postgres_changes import TABLE, TRUNCATED
+from streamlog.files.column_types import types_of
+from streamlog.record import Record
+
+KEY: Final = "key"
+"""The column for the record key."""
+ALTERNATE_KEY: Final = "_key"
+"""The column for the record key if the value has a different field named `key`."""
+ORIGIN: Final = ("_partition", "_offset", "_timestamp")
+"""The columns that identify the record from which a row came."""
+
+_TRUNCATION: Final = ("__op", TRUNCATED)
+_NEW_KEY: Final = "__debezium.newkey"
+_TABLE_FIELD: Final = TABLE.encode()
+
+Fields = dict[str, Any]
+
+
+class Entry(msgspec.Struct, gc=False):
+    """The row change that a record describes."""
+
+    record: Record
+    fields: Fields | None
+    """The values by column name, or `None` for a delete or truncation."""
+    key: Fields | str | None
+    """The primary key, as values by column name or as a string."""
+    table: str | None
+    """The table named in the record key."""
+    cells: Fields | None = None
+    """For a CSV row with column types, the original strings from which `fields` was converted."""
+
+    @property
+    def truncates(self) -> bool:
+        """Whether the entry truncates the table. An empty string is a valid key and deletes only one row."""
+        return self.fields is None and self.key in (None, {})
+
+    @property
+    def new_key(self) -> Fields | None:
+        """For the tombstone that an update of the primary key produces, the key that replaces it."""
+        return _object(dict(self.record.headers).get(_NEW_KEY) or b"", DECODER)
+
+
+def fields_of(record: Record, decoder: Any) -> Fields:
+    """Return a record's columns: the fields of a JSON object, or else its headers and its value as text."""
+    fields = _object(record.value or b"", decoder)
+    if fields is not None:
+        return fields
+    headers = {name: _decoded(content) for name, content in record.headers}
+    return {**headers, "value": _decoded(record.value)}
+
+
+def key_of(record: Record) -> str | None:
+    """Return a record's key as a string. Invalid UTF-8 is escaped, so that binary keys remain distinct."""
+    return None if record.key is None else record.key.decode("utf-8", "backslashreplace")
+
+
+def hides_key(fields: Fields, key: str | None) -> bool:
+    """Return whether the fields include one named `key` that differs from the record key."""
+    return key is not None and KEY in fields and str(fields[KEY]) != key
+
+
+def is_captured(record: Record) -> bool:
+    """Return whether a record comes from change data capture."""
+    return {"__op", "__schema"} <= dict(record.headers).keys()
+
+
+def table_of(record: Record) -> str | None:
+    """Return the table named in a record's key, if any."""
+    return None if record.key is None or _TABLE_FIELD not in record.key else entry_of(record).table
+
+
+def entry_of(record: Record) -> Entry:
+    """Parse a record into an `Entry`."""
+    key: Fields | str | None = key_of(record)
+    table = None
+    if record.key is not None and (fields := _object(record.key, DECODER)) is not None:
+        if isinstance(fields.get(TABLE), str):
+            table = fields.pop(TABLE)
+        key = fields
+    if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
+        return Entry(record, None, key, table)
+    fields = fields_of(record, DECODER)
+    if record.headers and (types := types_of(record.headers)):
+        return Entry(record, types.convert(dict(fields)), key, table, fields)
+    return Entry(record, fields, key, table)
+
+
+def _decoded(content: bytes | None) -> str | None:
+    return None if content is None else content.decode("utf-8", "replace")
+
+
+def _object(content: bytes, decoder: Any) -> Fields | None:
+    if content[:1] != b"{" and not content.lstrip().startswith(b"{"):
+        return None
+    try:
+        found: Fields = decoder.decode(content)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+    return found

@@ -1,0 +1,166 @@
+"""Represent changes to rows, and order them so that they satisfy the constraints of their tables."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, TypeVar
+
+import msgspec
+
+from streamlog.connectors.databases.entries import Entry, Fields
+from streamlog.connectors.databases.tables import Target
+from streamlog.record import Record
+
+UPSERT: Final = "upsert"
+INSERT: Final = "insert"
+DELETE: Final = "delete"
+TRUNCATE: Final = "truncate"
+MOVE: Final = "move"
+"""An update of the primary key. Unlike a delete and an insert, it keeps the rows that reference the row."""
+
+_T = TypeVar("_T")
+
+
+class Change(msgspec.Struct, gc=False):
+    """A change to one table."""
+
+    record: Record
+    target: Target
+    operation: str
+    row: Fields
+    key: object | None = None
+    """The primary key of the row, if it is known."""
+    new_key: Fields | None = None
+
+
+def change_of(target: Target, entry: Entry) -> Change:
+    """Return the change that an entry makes. Raise `ValueError` if the entry does not fit the table."""
+    if entry.fields is not None:
+        row = target.row_of(entry)
+        operation = UPSERT if target.keys and target.keys[0] in row else INSERT
+        return Change(entry.record, target, operation, row, target.key_of(row))
+    if entry.truncates:
+        return Change(entry.record, target, TRUNCATE, {})
+    row = target.row_of(entry)
+    new_key = entry.new_key if target.is_referenced and target.keys else None
+    if new_key is not None and new_key.keys() >= set(target.keys):
+        new_key = target.converted({name: new_key[name] for name in target.keys})
+        return Change(entry.record, target, MOVE, row, target.key_of(row), new_key)
+    return Change(entry.record, target, DELETE, row, target.key_of(row))
+
+
+def net_changes(changes: list[Change]) -> list[Change] | None:
+    """Return the last change to each row, grouped by table so that a few statements can apply them.
+
+    Truncations come first, then writes with referenced rows before referencing ones, then deletes in the
+    opposite order. Returns `None` if only the original order gives the right result.
+    """
+    truncations: dict[Target, Change] = {}
+    latest: dict[Target, dict[object, Change]] = {}
+    for change in changes:
+        rows = latest.setdefault(change.target, {})
+        if change.operation == MOVE:
+            return None
+        if change.operation == TRUNCATE:
+            truncations[change.target] = change
+            rows.clear()
+        elif change.key is None:
+            rows[object()] = change
+        else:
+            rows.pop(change.key, None)  # keep the order of the last changes
+            rows[change.key] = change
+    targets = _referenced_first(latest, lambda target: _referenced_tables(target, latest))
+    writes: list[Change] = []
+    deletes: list[Change] = []
+    for target in targets:
+        written = [change for change in latest[target].values() if change.operation != DELETE]
+        deleted = [change for change in latest[target].values() if change.operation == DELETE]
+        if deleted and not {_folded(one.key) for one in deleted}.isdisjoint(
+            _folded(one.key) for one in written
+        ):
+            return None
+        writes += _referenced_rows_first(target, written)
+        deletes[:0] = deleted
+    return [*(truncations[one] for one in reversed(targets) if one in truncations), *writes, *deletes]
+
+
+def runs(changes: list[Change]) -> Iterator[list[Change]]:
+    """Split changes into the consecutive groups that one statement can apply."""
+    run: list[Change] = []
+    keys: set[object] = set()
+    for change in changes:
+        if run and not (_has_same_statement(run[-1], change) and change.key not in keys):
+            yield run
+            run, keys = [], set()
+        run.append(change)
+        if change.key is not None:
+            keys.add(change.key)
+    if run:
+        yield run
+
+
+def _has_same_statement(first: Change, second: Change) -> bool:
+    return (
+        first.target is second.target
+        and first.operation == second.operation
+        and (
+            first.row.keys() == second.row.keys()
+            or all((name in first.row) == (name in second.row) for name in first.target.defaulted)
+        )
+    )
+
+
+def _folded(key: object) -> object:
+    """Normalize a key, so that keys which a lenient collation considers equal compare equal."""
+    if isinstance(key, tuple):
+        return tuple(map(_folded, key))
+    if not isinstance(key, str):
+        return key
+    if not key.isascii():
+        key = "".join(one for one in unicodedata.normalize("NFKD", key) if not unicodedata.combining(one))
+    return key.casefold().rstrip()
+
+
+def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:
+    names = {key["referred_table"] for key in target.foreign_keys}
+    return [one for one in targets if one.table.name in names] if names else []
+
+
+def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change]:
+    """Order the rows of a table that references itself."""
+    references = [
+        (
+            key["constrained_columns"],
+            {
+                tuple(repr(one.row.get(name)) for name in key["referred_columns"]): at
+                for at, one in enumerate(changes)
+            },
+        )
+        for key in target.foreign_keys
+        if key["referred_table"] == target.table.name
+    ]
+    if not references:
+        return changes
+
+    def parents(index: int) -> list[int]:
+        row = changes[index].row
+        found = (rows.get(tuple(repr(row.get(name)) for name in columns)) for columns, rows in references)
+        return [one for one in found if one is not None]
+
+    return [changes[index] for index in _referenced_first(range(len(changes)), parents)]
+
+
+def _referenced_first(items: Iterable[_T], referenced: Callable[[_T], list[_T]]) -> list[_T]:
+    """Sort topologically, keeping the given order where possible. Unlike `graphlib`, this tolerates cycles."""
+    ordered: list[_T] = []
+    visited: set[_T] = set()
+    stack = [(item, False) for item in reversed(list(items))]
+    while stack:
+        item, is_ready = stack.pop()
+        if is_ready:
+            ordered.append(item)
+        elif item not in visited:
+            visited.add(item)
+            stack += [(item, True), *((one, False) for one in referenced(item))]
+    return ordered

@@ -1,0 +1,156 @@
+"""Execute row changes, and find those that the database rejects."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from streamlog.connectors.databases.databases import Database, RowConflictError
+from streamlog.connectors.databases.entries import Fields
+from streamlog.connectors.databases.postgres_copy import copies, copy_rows
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, TRUNCATE, UPSERT, Change, runs
+from streamlog.connectors.databases.tables import Target
+from streamlog.connectors.running.refusals import Refusal
+
+_Failure = tuple[Change, ValueError]
+
+
+class RowWriter:
+    """Apply changes within one transaction."""
+
+    def __init__(self, database: Database, connection: Any) -> None:
+        self._database = database
+        self._sa = database.sa
+        self._connection = connection
+        self._upserts: dict[tuple[object, ...], Any] = {}
+
+    def apply(self, changes: list[Change]) -> None:
+        """Apply changes in the given order."""
+        for run in runs(changes):
+            target, operation = run[0].target, run[0].operation
+            if operation == TRUNCATE:
+                self._connection.execute(self._sa.delete(target.table))
+            elif operation == MOVE:
+                for change in run:
+                    self._update(target, change.row, change.new_key or {})
+            elif operation == DELETE:
+                self._delete(target, [change.row for change in run])
+            else:
+                self._write(target, [change.row for change in run], operation == UPSERT)
+
+    def apply_valid(self, changes: list[Change]) -> list[Refusal]:
+        """Apply the changes that the database accepts, and return the records of the others.
+
+        A change that conflicts with other rows is retried after the rest, unless a later one has replaced it.
+        """
+        failures = self._bisect(changes)
+        failed = {id(change) for change, _ in failures}
+        position = {id(change): index for index, change in enumerate(changes)}
+        last_applied = {
+            (change.target, TRUNCATE if change.operation == TRUNCATE else (change.key,)): index
+            for index, change in enumerate(changes)
+            if id(change) not in failed and (change.key is not None or change.operation == TRUNCATE)
+        }
+        rejected: list[_Failure] = []
+        is_reversed = False
+        while True:
+            pending: list[_Failure] = []
+            for change, error in failures:
+                if change.operation == TRUNCATE or not isinstance(error, RowConflictError):
+                    rejected.append((change, error))
+                elif all(
+                    last_applied.get((change.target, scope), -1) < position[id(change)]
+                    for scope in (TRUNCATE, (change.key,))
+                ):
+                    pending.append((change, error))
+            # Alternate the direction, so that a chain of references resolves in two passes.
+            pending.sort(key=lambda failure: position[id(failure[0])], reverse=is_reversed)
+            failures, has_progress = [], False
+            for change, _ in pending:
+                if last_applied.get((change.target, (change.key,)), -1) > position[id(change)]:
+                    continue
+                if failure := self._bisect([change]):
+                    failures += failure
+                    continue
+                has_progress = True
+                if change.key is not None:
+                    last_applied[change.target, (change.key,)] = position[id(change)]
+            if not has_progress:
+                rejected = sorted(rejected + failures, key=lambda failure: position[id(failure[0])])
+                return [(change.record, error) for change, error in rejected]
+            is_reversed = not is_reversed
+
+    def _bisect(self, changes: list[Change]) -> list[_Failure]:
+        try:
+            with self._database.errors(), self._connection.begin_nested():
+                self.apply(changes)
+            return []
+        except ValueError as error:
+            if len(changes) == 1:
+                return [(changes[0], error)]
+        half = len(changes) // 2
+        return [*self._bisect(changes[:half]), *self._bisect(changes[half:])]
+
+    def _delete(self, target: Target, rows: list[Fields]) -> None:
+        if not target.keys:
+            return
+        keys = {f"key_{index}": name for index, name in enumerate(target.keys)}
+        where = [target.table.columns[name] == self._sa.bindparam(alias) for alias, name in keys.items()]
+        parameters = [{alias: row[name] for alias, name in keys.items()} for row in rows]
+        self._connection.execute(self._sa.delete(target.table).where(*where), parameters)
+
+    def _update(self, target: Target, key: Fields, values: Fields) -> bool:
+        """Update the row with this primary key, and return whether it exists."""
+        columns = target.table.columns
+        where = [columns[name] == self._sa.literal(key.get(name), columns[name].type) for name in target.keys]
+        return bool(
+            self._connection.execute(self._sa.update(target.table).where(*where).values(values)).rowcount
+        )
+
+    def _write(self, target: Target, rows: list[Fields], is_upsert: bool) -> None:
+        names = target.written_columns(rows[0])
+        upsert = None
+        if is_upsert:
+            signature = (target, *names)
+            if signature not in self._upserts:
+                self._upserts[signature] = upsert_statement(self._database, target.table, names)
+            upsert = self._upserts[signature]
+        if names and copies(self._database, len(rows)):
+            values = ([row.get(name) for name in names] for row in rows)
+            copy_rows(self._database, self._connection, target.table, names, values, upsert)
+            return
+        if not all(len(row) == len(names) for row in rows):
+            rows = [{name: row.get(name) for name in names} for row in rows]
+        if is_upsert and self._database.dialect == "mysql" and target.has_unique_columns:
+            self._insert_or_update(target, rows)
+        else:
+            self._connection.execute(self._sa.insert(target.table) if upsert is None else upsert, rows)
+
+    def _insert_or_update(self, target: Target, rows: list[Fields]) -> None:
+        """Upsert by primary key only. MySQL's own upsert would overwrite any row with the same unique value."""
+        insert = self._sa.insert(target.table)
+        if len(rows) > 1:
+            try:
+                with self._database.errors(), self._connection.begin_nested():
+                    self._connection.execute(insert, rows)
+                return
+            except RowConflictError:
+                pass
+        for row in rows:
+            if not self._update(target, row, row):
+                self._connection.execute(insert, row)
+
+
+def upsert_statement(database: Database, table: Any, names: list[str]) -> Any:
+    """Build a statement that inserts a row, or else sets these columns in the row with the same key."""
+    from sqlalchemy.dialects import mysql, postgresql, sqlite
+
+    keys = [column.name for column in table.primary_key]
+    changed = [name for name in names if name not in keys]
+    if database.dialect == "mysql":
+        statement = mysql.insert(table)
+        return statement.on_duplicate_key_update({name: statement.inserted[name] for name in changed or keys})
+    statement = (sqlite if database.dialect == "sqlite" else postgresql).insert(table)
+    if not changed:
+        return statement.on_conflict_do_nothing(index_elements=keys)
+    values = {name: statement.excluded[name] for name in changed}
+    return statement.on_conflict_do_update(index_elements=keys, set_=values)
