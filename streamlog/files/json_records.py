@@ -29,7 +29,12 @@ class BadLine(ValueError):
     """A line of input is not in the expected format."""
 
 
-def parse_json(text: bytes, envelopes: bool = True, warn: Callable[[str], object] | None = None) -> Record:
+def parse_json(
+    text: bytes,
+    envelopes: bool = True,
+    warn: Callable[[str], object] | None = None,
+    expects_records: bool = False,
+) -> Record:
     """Convert a JSON document to a record, or raise BadLine.
 
     An object that has only fields written by `consume --format json` describes a full record: `value` is
@@ -40,6 +45,7 @@ def parse_json(text: bytes, envelopes: bool = True, warn: Callable[[str], object
         text: The document.
         envelopes: If false, every document becomes a value.
         warn: Called with a predicate if an object that describes a record looks more like data.
+        expects_records: Whether a timestamp with a string value is taken for a record without a warning.
     """
     try:
         document = msgspec.json.decode(text)
@@ -47,7 +53,7 @@ def parse_json(text: bytes, envelopes: bool = True, warn: Callable[[str], object
         raise BadLine(f"invalid JSON: {error}{_excerpt(text, str(error))}") from None
     if not envelopes or not isinstance(document, dict) or not document or document.keys() - FIELDS:
         return Record(value=text)
-    if warn is not None and "value" in document and _resembles_data(document):
+    if warn is not None and "value" in document and _resembles_data(document, expects_records):
         warn(
             f"has objects with only the fields {', '.join(document)}, which were read as records: only their "
             '"value" became the record\'s value. Use --no-envelopes to store such objects whole'
@@ -65,13 +71,15 @@ def parse_json(text: bytes, envelopes: bool = True, warn: Callable[[str], object
     )
 
 
-def _resembles_data(document: dict[str, Any]) -> bool:
+def _resembles_data(document: dict[str, Any], expects_records: bool) -> bool:
     """Return whether an object with only record fields is more likely a reading or a table row."""
     if document.keys() >= _LOCATION:
         return False  # written by `consume`
     if document.keys() & _LOCATION:
         return True  # these fields are dropped
     if "key" in document or "headers" in document:
+        return False
+    if isinstance(document["value"], str) and expects_records:
         return False
     return "timestamp" in document or isinstance(document["value"], (int, float))
 

@@ -80,7 +80,7 @@ class RecordMaker:
     def record(self, text: bytes, is_unterminated: bool = False) -> Record:
         """Return the record for a line or document. Raise BadLine if it is invalid."""
         if self.is_json:
-            parsed = parse_json(text, self._envelopes, self._note_envelope)
+            parsed = parse_json(text, self._envelopes, self._note_envelope, expects_records=True)
             self.record_like_count += self._envelopes and parsed.value is text and resembles_record(text)
             key, value = self._checked(self.key if parsed.key is None else parsed.key, parsed.value)
             return Record(

@@ -101,7 +101,12 @@ def test_size_limit_after_an_unclosed_quote_does_not_split_a_row(monkeypatch) ->
 
 @pytest.mark.parametrize(
     "document",
-    [b'{"timestamp":"2026-01-05T10:00:00Z","value":21.5}', b'{"value":3}', b'{"topic":"news","value":"x"}'],
+    [
+        b'{"timestamp":"2026-01-05T10:00:00Z","value":21.5}',
+        b'{"timestamp":7,"value":"on"}',
+        b'{"value":3}',
+        b'{"topic":"news","value":"x"}',
+    ],
 )
 def test_data_that_resembles_an_envelope_is_reported_once(document: bytes) -> None:
     warnings: list[str] = []
