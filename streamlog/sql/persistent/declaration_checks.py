@@ -97,6 +97,8 @@ def _of_keys(statement: Statement, options: Mapping[str, Any], known: Declared) 
     candidates = keys.names or (list(known.columns or ()) if query is None else [])
     if "key" in options and options["key"] not in candidates:
         yield f"key={options['key']!r}: allowed here: {', '.join(candidates) or 'none; use PARTITION BY'}"
+    if "key_order" in options and query is not None:
+        yield "key_order is not allowed here, because GROUP BY or PARTITION BY determines the order"
     if "null_keys" in options and (query is None or not query.group_by):
         yield "null_keys needs a query with GROUP BY"
 

@@ -163,7 +163,12 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
         create.name,
         str(options.get("kafka_topic", create.name)),
         None if create.columns is None else columns,
-        Keys(tuple(keys.items()), key_format, window_ms, delimiter_of(options, "key_delimiter")),
+        Keys(
+            _in_key_order(text, create, options, keys),
+            key_format,
+            window_ms,
+            delimiter_of(options, "key_delimiter"),
+        ),
         tuple(column.name for column in create.columns or ()),
         format,
         delimiter_of(options, "value_delimiter"),
@@ -180,6 +185,20 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
         retention_ms=options.get("retention_ms"),
         cleanup_policy=options.get("cleanup_policy", "").lower() or None,
     )
+
+
+def _in_key_order(
+    text: str, create: syntax.Create, options: Mapping[str, Any], keys: Mapping[str, SqlType]
+) -> tuple[tuple[str, SqlType], ...]:
+    """Return the key columns in the order that they have in the key, which `key_order='2,1'` can change."""
+    by_position = {str(number): column for number, column in enumerate(keys.items(), 1)}
+    if "key_order" not in options:
+        return tuple(keys.items())
+    positions = [one.strip() for one in str(options["key_order"]).split(",")]
+    if sorted(positions) != sorted(by_position):
+        message = f"key_order must list the position of each key column once, from 1 to {len(keys)}"
+        raise error_at(text, create.at, create.width, message)
+    return tuple(by_position[one] for one in positions)
 
 
 def _key_format(options: Mapping[str, Any], semantics: int) -> str:

@@ -11,7 +11,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.expression_parser import UNITS_MS
 
 FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE")
-OF_KEYS: Final = ("key", "window_type", "window_size")
+OF_KEYS: Final = ("key", "key_order", "window_type", "window_size")
 """The options that describe the contents of the record key."""
 _CHOICES: Final = {
     **dict.fromkeys(("value_format", "key_format", "format"), FORMATS),

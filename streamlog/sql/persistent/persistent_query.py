@@ -11,6 +11,7 @@ For a table, every change is written, and a row that WHERE or HAVING excludes is
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
@@ -163,14 +164,9 @@ class PersistentQuery:
                 return [name for name in plan.names if name in keys][:1]
             names, is_readable = [by_column.get(one, "") for one in self._source.key_columns], True
         is_complete = is_readable and "" not in names and len(set(names)) == len(names)
-        if (
-            is_strict
-            and (not is_complete or names != [name for name in plan.names if name in names])
-            and any(names)
-        ):
+        if is_strict and any(names) and not is_complete:
             message = (
-                "key_in_value=false needs every key column selected once, in key order, with a known type "
-                "other than BYTES"
+                "key_in_value=false needs every key column selected once, with a known type other than BYTES"
             )
             raise error_at(plan.text, self.query.at, self.query.width, message)
         return names if is_complete else []
@@ -299,6 +295,8 @@ def _write(results: Any, target: Declared, has_final_keys: bool = False) -> None
     """Write serialized rows to the target, converting their keys to its format if necessary."""
     keys = target.keys
     if keys.needs_conversion and keys.format != EITHER and not has_final_keys:
+        results = copy(results)
+        results.key_format = results.program.format(None, "key")  # Pass the keys as bytes.
         results = results.process(key_converter(keys.as_plain(), keys), value="bytes")
     results.to(target.topic)
 

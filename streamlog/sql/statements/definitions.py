@@ -93,6 +93,9 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     if "format" in options:  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")
     keys = persistent.keys(context.cluster, is_strict=options.get("key_in_value") is False)
+    selected = [column for column in columns if column in keys]
+    if selected != keys:
+        options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
     written = create_text(kind, name, columns, keys, topic, **options)
     known = declared_in(written, persistent.semantics)
     check_options(text, replace(made, options=others), known)
