@@ -44,6 +44,9 @@ _SHORT_DOUBLE: Final = re.compile(r"-?(?=.{3,16}\Z)(?:0|[1-9][0-9]*)\.[0-9]+")
 _PYTHON_NUMBER: Final = re.compile(r"\s*[+-]?[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\s*")
 _QUANTITY: Final = re.compile(r"-?[0-9][0-9.,]*\s?([^\W\d_]{1,4}|°[CF]?)")
 _SHORT_DASHED: Final = re.compile(r"\s*\d\d-\d\d-\d\d(?!\d)")
+_DATE_NAME: Final = re.compile(r"dat(?:e|um)|(?<![a-z])(?:day|at|on|timestamp)$", re.IGNORECASE)
+_SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
+"""The days from 1954 to 2064, counted from 1900."""
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
 _MISSING_LENGTH_MAX: Final = 8
 _FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
@@ -161,7 +164,7 @@ class Inference:
             if column.kind:
                 families[name] = _FAMILIES.get(column.kind, column.kind)
             elif distinct:
-                families[name] = self._family(name, values[name])
+                families[name] = self._family(name, [cell for cell in cells if cell in distinct])
         spellings = {
             name: self._own_spelling(name, family, values[name]) for name, family in families.items()
         }
@@ -190,7 +193,13 @@ class Inference:
             return "string"
         if family == "number" and any(map(is_identifier, cells)):
             return "string"
-        return "string" if cells == ["NO"] else family  # more likely Norway's country code
+        if _DATE_NAME.search(name) and all(map(_SERIAL_DATE.fullmatch, sample)):
+            self._warn_of(
+                name,
+                f"with numbers such as {sample[0]!r:.40}, which may be a spreadsheet's serial dates; if so, "
+                "format the column as dates and export it again",
+            )
+        return "string" if set(cells) == {"NO"} else family  # more likely Norway's country code
 
     # -- spellings -------------------------------------------------------------------------------------------
 

@@ -29,14 +29,14 @@ _UNAMBIGUOUS: Final = (
     re.compile(r"(?P<year>\d{4})([-/.])(?P<month>\d\d?|[a-z]{3})\2(?P<day>\d\d?)", _FLAGS),
     re.compile(r"(?P<year>\d{4})年(?P<month>\d\d?)月(?P<day>\d\d?)日", _FLAGS),
     re.compile(rf"{_WEEKDAY}{_DAY}[-/ ]?{_MONTH},?[-/ ]?{_YEAR}", _FLAGS),
-    re.compile(rf"{_WEEKDAY}{_MONTH}[-/ ] ?{_DAY}(?:, ?|[-/ ]){_YEAR}", _FLAGS),
+    re.compile(rf"{_WEEKDAY}{_MONTH}[-/ ]{_DAY}(?:, ?|[-/ ]){_YEAR}", _FLAGS),
 )
 _NUMERIC: Final = re.compile(r"(\d\d?)([-/]|\. ?)(\d\d?)\2(\d{4}|\d\d)", _FLAGS)
 _COMPACT: Final = re.compile(r"(\d{4})(\d\d)(\d\d)", _FLAGS)
 _CLOCK: Final = r"(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,9}))?)?(?:[ \u00a0\u202f]?([ap])\.?m\.?)?"
 _TIME: Final = re.compile(_CLOCK, _FLAGS)
 _TIMESTAMP: Final = re.compile(
-    rf"(.{{6,40}}?)(?:T|,? {{1,2}}| at ){_CLOCK} ?(Z|UTC|GMT)?(?:([+-])(\d\d)(?::?([0-5]\d))?)?", _FLAGS
+    rf"(.{{6,40}}?)(?:T|,? | at ){_CLOCK} ?(Z|UTC|GMT)?(?:([+-])(\d\d)(?::?([0-5]\d))?)?", _FLAGS
 )
 _ISO: Final = re.compile(r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{3}|\.\d{6})?Z?", re.ASCII)
 """Timestamps that `datetime.fromisoformat` reads in the same way in all supported Python versions."""
@@ -49,7 +49,7 @@ def parse_date(cell: str, order: str) -> date | None:
 
     `order` is "dmy", "mdy" or "ymd". If it is empty, only spellings that need no order are accepted.
     """
-    fields = _date_fields(cell.strip(), order)
+    fields = _date_fields(" ".join(cell.split()), order)
     if fields is None:
         return None
     year, month, day = fields
@@ -92,7 +92,7 @@ def parse_timestamp(cell: str, order: str) -> datetime | None:
             return datetime.fromisoformat(cell.replace("Z", "+00:00"))
         except ValueError:
             return None
-    found = _TIMESTAMP.fullmatch(cell.strip())
+    found = _TIMESTAMP.fullmatch(" ".join(cell.split()))
     if found is None:
         day = parse_date(cell, order)
         return day and datetime(day.year, day.month, day.day)

@@ -43,7 +43,7 @@ def same(found: list[Any], expected: list[Any]) -> bool:
         (["true", "FALSE", "Yes", "no"], [True, False, True, False]),
         (["2024-03-01", "2024/3/31"], MARCH),
         (["Mar 1 2024", "Sunday, March 31st, 2024"], MARCH),
-        (["01-Mar-24", "31 March 2024"], MARCH),
+        (["01-Mar-24", "31\u00a0March  2024"], MARCH),
         (["01/03/2024", "31/03/2024"], MARCH),
         (["3/1/24", "3/31/24"], MARCH),
         (["01.03.2024", "1.4.2024"], [MARCH[0], date(2024, 4, 1)]),
@@ -216,6 +216,18 @@ def test_declared_type_keeps_and_reports_cells_that_do_not_fit() -> None:
     assert "no column 'y'" in reading.warnings[0] and "'1.5'" in reading.warnings[1]
     zones = column(["2024-03-31 14:30", "2024-03-31 14:30Z"], types={"x": "timestamp"})
     assert zones.x == [AFTERNOON, "2024-03-31 14:30Z"] and len(zones.warnings) == 1
+
+
+def test_serial_dates_remain_numbers_with_a_warning() -> None:
+    reading = Reading("order date,price\n45296,45296\n")
+    [warning] = reading.warnings
+    assert reading.rows == [{"order date": 45296, "price": 45296}]
+    assert "'order date'" in warning and "serial dates" in warning
+
+
+def test_few_distinct_numbers_among_many_distinct_words_are_reported() -> None:
+    [warning] = column(["5"] * 20 + ["good", "bad", "fine"]).warnings
+    assert "'good' is not a number" in warning
 
 
 def test_asterisk_declares_all_other_columns() -> None:
