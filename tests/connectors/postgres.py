@@ -1,4 +1,4 @@
-"""A PostgreSQL server of the tests' own, on a free port of 127.0.0.1."""
+"""A PostgreSQL server for tests, on a free port of 127.0.0.1."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ PASSWORD = "geheim"
 
 
 def programs() -> Path | None:
-    """Where the server's programs are: those that the shell finds, or Debian's newest."""
+    """Return the directory of the server's programs: those on the PATH, or else Debian's newest."""
     found = shutil.which("postgres")
     places = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), reverse=True)
     return next((Path(place).resolve().parent for place in (found, *places) if place), None)
 
 
 def served(**settings: object) -> Iterator[str]:
-    """Start a server, and yield the URL of its database. Skips the test where there is none."""
+    """Start a server and yield the URL of its database. Skip the test if PostgreSQL is not installed."""
     for server in servers(**settings):
         yield server.url
 
 
 def servers(**settings: object) -> Iterator[Server]:
-    """Start a server that can be stopped and started. settings: lines of postgresql.conf."""
+    """Start and yield a server with these postgresql.conf settings."""
     place = programs()
     if place is None:
         pytest.skip("there is no PostgreSQL server: apt-get install postgresql")
-    folder = Path(tempfile.mkdtemp(prefix="streamlog-postgres-"))  # pytest's own are closed to other users
+    folder = Path(tempfile.mkdtemp(prefix="streamlog-postgres-"))  # other users cannot enter tmp_path
     server = Server(place, folder, settings)
     try:
         server.start()
@@ -49,14 +49,14 @@ def servers(**settings: object) -> Iterator[Server]:
 
 
 class Server:
-    """One server, and the URL of its database."""
+    """A server that can be stopped and started again."""
 
     def __init__(self, place: Path, folder: Path, settings: dict[str, object]) -> None:
         self._place, self._folder = place, folder
         self._process: subprocess.Popen[bytes] | None = None
         self._as_user: dict[str, Any] = {"cwd": folder}
         (folder / "password").write_text(PASSWORD)
-        if os.getuid() == 0:  # it refuses to be root
+        if os.getuid() == 0:  # PostgreSQL does not run as root
             self._as_user["user"] = _other_user()
             shutil.chown(folder, self._as_user["user"])
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -86,7 +86,7 @@ class Server:
             self._process = subprocess.Popen(
                 [self._place / "postgres", "-D", data, *self._settings], stderr=errors, **self._as_user
             )
-        # Its own file says so, so that another program on this port is not taken for it.
+        # Check the PID file rather than the port, which another program may have taken.
         state = data / "postmaster.pid"
         waiting.until(
             lambda: self._process.poll() is not None or (state.exists() and "ready" in state.read_text()),
@@ -94,16 +94,22 @@ class Server:
         )
         assert self._process.poll() is None, log.read_text()
 
+    def shut_down(self) -> None:
+        """Shut down in fast mode, which waits for replication clients, as `pg_ctl stop` does."""
+        self._process.send_signal(signal.SIGINT)
+        waiting.until(lambda: self._process.poll() is not None, "the server is still running", seconds=60)
+        self._process = None
+
     def stop(self) -> None:
-        """As a machine that is switched off, but for what it has written."""
+        """Shut down in immediate mode, as in a crash."""
         if self._process is not None:
-            self._process.send_signal(signal.SIGQUIT)  # it waits for nobody
+            self._process.send_signal(signal.SIGQUIT)
             self._process.wait()
             self._process = None
 
 
 def _other_user() -> str:
-    """Debian's package brings the first; conda-forge's brings none."""
+    """Return the user to run as. Debian's package creates `postgres`; conda-forge's creates no user."""
     try:
         return pwd.getpwnam("postgres").pw_name
     except KeyError:

@@ -7,9 +7,8 @@
     UPDATE, same key       key {"id":7}   the new row, __op u
     UPDATE, changed key    key {"id":7}   a tombstone, __op d;  then key {"id":8}   the new row, __op c
 
-An update message omits large (TOAST) values that did not change. They are read from the table when the batch
-is complete. This returns their latest value; if that is newer than the update, the change that wrote it
-follows later in the log.
+An update message omits large (TOAST) values that did not change. Such records are marked as incomplete, and
+`postgres_rows.py` completes them from the table. Changes to tables that are not captured are dropped.
 
 Source: PostgreSQL's "Logical Replication Message Formats", protocol version 1.
 """
@@ -17,7 +16,7 @@ Source: PostgreSQL's "Logical Replication Message Formats", protocol version 1.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -29,14 +28,16 @@ CREATED, UPDATED, DELETED, READ, TRUNCATED = b"c", b"u", b"d", b"r", b"t"
 EPOCH_MS: Final = 946_684_800_000
 """PostgreSQL's epoch, 2000-01-01, as a Unix timestamp."""
 TABLE: Final = "__table"
+NEW_KEY: Final = "__debezium.newkey"
+"""The header of a tombstone whose row has moved to another key. Its value is that key."""
 
 _BEGIN: Final = struct.Struct(">QqI")
 _COMMIT: Final = struct.Struct(">QQ")
 _NUMBER: Final = struct.Struct(">I")
 _SHORT: Final = struct.Struct(">H")
 _VALUE, _NULL, _UNCHANGED = b"tnu"
-_NEW, _OLD = b"NO"
-_TELLS_NO_KEY: Final = b"fn"
+_NEW: Final = ord("N")
+_WITHOUT_KEY_FLAGS: Final = b"fn"
 """Replica identities that do not identify the key: FULL, which flags every column as key, and NOTHING."""
 
 Values = list[bytes | None]
@@ -52,7 +53,8 @@ class Relation(msgspec.Struct, frozen=True):
     types: tuple[int, ...]
     keys: tuple[int, ...]
     """The indexes of the key columns."""
-    key_prefix: dict[str, str]
+    is_key_deferrable: bool
+    key_prefix: dict[str, str] = {}
     """Extra key fields that distinguish tables sharing a topic."""
     topic: str = ""
     """The destination topic, if each table has its own."""
@@ -63,7 +65,7 @@ class Relation(msgspec.Struct, frozen=True):
         return self.name if self.schema == "public" else f"{self.schema}.{self.name}"
 
 
-Describe = Callable[[int, str, str, list[str], list[int], list[int]], Relation]
+Describe = Callable[[int, str, str, list[str], list[int], list[int]], Relation | None]
 
 
 class Transaction(msgspec.Struct):
@@ -77,9 +79,10 @@ class Transaction(msgspec.Struct):
 
 
 class Incomplete(msgspec.Struct):
-    """A record whose row lacks the unchanged values that an update message omitted."""
+    """A record that needs values from the table, or a tombstone that must be checked against it."""
 
-    place: int
+    index: int
+    transaction_id: int
     relation: Relation
     row: dict[str, Any]
     missing: tuple[str, ...]
@@ -93,12 +96,12 @@ class Rows:
         self._types = transformer.set_loader_types
         self._relation: Relation | None = None
 
-    def values(self, relation: Relation, texts: Values) -> tuple[Any, ...]:
+    def values(self, relation: Relation, fields: Values) -> tuple[Any, ...]:
         """Return the values of a row as JSON-serializable objects."""
         if relation is not self._relation:
             self._types(relation.types, 0)
             self._relation = relation
-        found: tuple[Any, ...] = self._load(texts)
+        found: tuple[Any, ...] = self._load(fields)
         return found
 
 
@@ -108,6 +111,11 @@ def key_of(relation: Relation, values: tuple[Any, ...]) -> bytes | None:
         return None
     names = relation.columns
     return msgspec.json.encode({**relation.key_prefix, **{names[at]: values[at] for at in relation.keys}})
+
+
+def truncation_key(relation: Relation) -> bytes | None:
+    """Return the key of the record that reports a table's truncation."""
+    return msgspec.json.encode(relation.key_prefix) if relation.keys else None
 
 
 def headers_of(relation: Relation, operation: bytes, transaction: int | None, timestamp: int) -> Headers:
@@ -124,7 +132,7 @@ def headers_of(relation: Relation, operation: bytes, transaction: int | None, ti
 
 
 class Changes:
-    """A pgoutput decoder that buffers records until `take_away` is called."""
+    """A pgoutput decoder that buffers records until `drain` is called."""
 
     def __init__(self, rows: Rows, describe: Describe) -> None:
         """Create a decoder.
@@ -132,7 +140,7 @@ class Changes:
         Args:
             rows: The decoder for row values.
             describe: A function that builds a `Relation` from a table's OID, schema, name, column names,
-                column types and key column indexes.
+                column types and key column indexes. It returns `None` for a table that is not captured.
         """
         self.records: list[Record] = []
         self.incomplete: list[Incomplete] = []
@@ -140,12 +148,16 @@ class Changes:
         self.transaction: Transaction | None = None
         self.committed_to = 0
         """The LSN after the last completely received transaction."""
-        self.already: tuple[int, int] = (0, 0)
+        self.partly_stored: tuple[int, int] = (0, 0)
         """The commit LSN of a partly stored transaction, and the number of its changes that are stored."""
+        self.start_lsns: dict[int, int] = {}
+        """The LSN before which a table's changes are skipped because its snapshot has them, by OID."""
+        self.ranks: dict[int, int] = {}
+        """The order of tables by OID, referenced ones first. Truncations are reported in reverse order."""
         self._rows = rows
         self._describe = describe
-        self._relations: dict[int, Relation] = {}
-        self._takes = {
+        self._relations: dict[int, Relation | None] = {}
+        self._handlers = {
             ord("B"): self._begin,
             ord("C"): self._commit,
             ord("R"): self._relate,
@@ -155,13 +167,13 @@ class Changes:
             ord("T"): self._truncate,
         }
 
-    def take(self, message: bytes) -> None:
+    def decode(self, message: bytes) -> None:
         """Decode one message."""
-        take = self._takes.get(message[0])
-        if take is not None:
-            take(message)
+        handler = self._handlers.get(message[0])
+        if handler is not None:
+            handler(message)
 
-    def take_away(self) -> list[Record]:
+    def drain(self) -> list[Record]:
         """Return the buffered records and clear the buffer."""
         records, self.records, self.incomplete, self.size_bytes = self.records, [], [], 0
         return records
@@ -169,104 +181,122 @@ class Changes:
     # -- messages --------------------------------------------------------------------------------------------
 
     def _begin(self, message: bytes) -> None:
-        commit_lsn, microseconds, number = _BEGIN.unpack_from(message, 1)
-        self.transaction = Transaction(commit_lsn, EPOCH_MS + microseconds // 1000, number)
+        commit_lsn, microseconds, xid = _BEGIN.unpack_from(message, 1)
+        self.transaction = Transaction(commit_lsn, EPOCH_MS + microseconds // 1000, xid)
 
     def _commit(self, message: bytes) -> None:
         _, self.committed_to = _COMMIT.unpack_from(message, 2)
         self.transaction = None
 
     def _relate(self, message: bytes) -> None:
-        (number,) = _NUMBER.unpack_from(message, 1)
+        (oid,) = _NUMBER.unpack_from(message, 1)
         schema, at = _text(message, 5)
         name, at = _text(message, at)
-        is_told = message[at] not in _TELLS_NO_KEY
+        has_key_flags = message[at] not in _WITHOUT_KEY_FLAGS
         (count,) = _SHORT.unpack_from(message, at + 1)
         at += 3
         columns, types, keys = [], [], []
-        for place in range(count):
-            if is_told and message[at]:
-                keys.append(place)
+        for index in range(count):
+            if has_key_flags and message[at]:
+                keys.append(index)
             column, at = _text(message, at + 1)
             columns.append(column)
             types.append(_NUMBER.unpack_from(message, at)[0])
             at += 8
-        self._relations[number] = self._describe(number, schema or "pg_catalog", name, columns, types, keys)
+        self._relations[oid] = self._describe(oid, schema or "pg_catalog", name, columns, types, keys)
 
     def _insert(self, message: bytes) -> None:
-        if (number := self._counted(message)) is not None:
-            texts, _, _ = _row(message, 6)
-            self._add(number, CREATED, texts)
+        if (relation := self._counted(message)) is not None:
+            fields, unchanged, _ = _row(message, 6)  # an update into a row filter arrives as an insert
+            self._add(relation, CREATED, fields, unchanged)
 
     def _update(self, message: bytes) -> None:
-        if (number := self._counted(message)) is None:
+        if (relation := self._counted(message)) is None:
             return
-        relation, at = self._relations[number], 5
-        if message[at] == _NEW:
-            texts, unchanged, _ = _row(message, at + 1)
-            self._add(number, UPDATED, texts, unchanged)
+        if message[5] == _NEW:
+            fields, unchanged, _ = _row(message, 6)
+            self._add(relation, UPDATED, fields, unchanged)
             return
-        is_whole = message[at] == _OLD
-        old, _, at = _row(message, at + 1)
-        texts, unchanged, _ = _row(message, at + 1)
-        said = [place for place in unchanged if is_whole or place in relation.keys]
-        for place in said:
-            texts[place] = old[place]
-        old_key = key_of(relation, self._rows.values(relation, old))
-        is_moved = old_key != key_of(relation, self._rows.values(relation, texts))
+        old, _, at = _row(message, 6)
+        fields, unchanged, _ = _row(message, at + 1)
+        for index in unchanged:
+            fields[index] = old[index]  # NULL unless the column is part of the replica identity
+        old_values = self._rows.values(relation, old)
+        new_key = key_of(relation, self._rows.values(relation, fields))
+        is_moved = key_of(relation, old_values) != new_key
         if is_moved:
-            self._put(number, DELETED, old_key, None)
-        missing = [place for place in unchanged if place not in said]
-        self._add(number, CREATED if is_moved else UPDATED, texts, missing)
+            self._remove(relation, old_values)
+            if not relation.is_key_deferrable:  # otherwise the new key may still belong to another row
+                tombstone = self.records[-1]
+                headers = (*tombstone.headers, (NEW_KEY, new_key))
+                self.records[-1] = msgspec.structs.replace(tombstone, headers=headers)
+        missing = [index for index in unchanged if old[index] is None]
+        self._add(relation, CREATED if is_moved else UPDATED, fields, missing)
 
     def _delete(self, message: bytes) -> None:
-        if (number := self._counted(message)) is not None:
-            relation = self._relations[number]
-            texts, _, _ = _row(message, 6)
-            self._put(number, DELETED, key_of(relation, self._rows.values(relation, texts)), None)
+        if (relation := self._counted(message)) is not None:
+            fields, _, _ = _row(message, 6)
+            self._remove(relation, self._rows.values(relation, fields))
 
     def _truncate(self, message: bytes) -> None:
         (count,) = _NUMBER.unpack_from(message, 1)
         if self._is_new():
-            for at in range(6, 6 + 4 * count, 4):
-                (number,) = _NUMBER.unpack_from(message, at)
-                if number in self._relations:
-                    relation = self._relations[number]
-                    key = msgspec.json.encode(relation.key_prefix) if relation.keys else None
-                    self._put(number, TRUNCATED, key, None)
+            oids = struct.unpack_from(f">{count}I", message, 6)
+            for oid in sorted(oids, key=lambda oid: -self.ranks.get(oid, 0)):
+                if (relation := self._captured(oid)) is not None:
+                    self._put(relation, TRUNCATED, truncation_key(relation), None)
 
     # -- records ---------------------------------------------------------------------------------------------
 
-    def _counted(self, message: bytes) -> int | None:
-        """Count a change and return its table's OID, or `None` if the change is already stored."""
-        (number,) = _NUMBER.unpack_from(message, 1)
-        return int(number) if self._is_new() else None
+    def _counted(self, message: bytes) -> Relation | None:
+        """Count a change and return its table, or `None` if the change is already stored or not captured.
+
+        Changes to other tables of the publication count too, as they do in stored positions.
+        """
+        return self._captured(_NUMBER.unpack_from(message, 1)[0]) if self._is_new() else None
+
+    def _captured(self, oid: int) -> Relation | None:
+        if oid in self.start_lsns:
+            assert self.transaction is not None
+            if self.transaction.commit_lsn < self.start_lsns[oid]:
+                return None
+        return self._relations.get(oid)
 
     def _is_new(self) -> bool:
         assert self.transaction is not None
         self.transaction.changes += 1
-        commit_lsn, stored = self.already
+        commit_lsn, stored = self.partly_stored
         return self.transaction.commit_lsn != commit_lsn or self.transaction.changes > stored
 
-    def _add(self, number: int, operation: bytes, texts: Values, unchanged: Iterable[int] = ()) -> None:
-        relation = self._relations[number]
-        values = self._rows.values(relation, texts)
+    def _add(self, relation: Relation, operation: bytes, fields: Values, unchanged: list[int]) -> None:
+        values = self._rows.values(relation, fields)
         row = dict(zip(relation.columns, values, strict=True))
-        missing = tuple(relation.columns[place] for place in unchanged)
-        if missing:
-            self.incomplete.append(Incomplete(len(self.records), relation, row, missing))
-        self._put(number, operation, key_of(relation, values), msgspec.json.encode(row))
+        if unchanged:
+            self._mark_incomplete(relation, row, unchanged)
+        self._put(relation, operation, key_of(relation, values), msgspec.json.encode(row))
 
-    def _put(self, number: int, operation: bytes, key: bytes | None, value: bytes | None) -> None:
+    def _remove(self, relation: Relation, values: tuple[Any, ...]) -> None:
+        if relation.is_key_deferrable:  # another row may have taken the key already
+            others = [index for index in range(len(values)) if index not in relation.keys]
+            self._mark_incomplete(relation, dict(zip(relation.columns, values, strict=True)), others)
+        self._put(relation, DELETED, key_of(relation, values), None)
+
+    def _mark_incomplete(self, relation: Relation, row: dict[str, Any], indexes: list[int]) -> None:
+        """Note that the next record needs these columns from the table."""
+        assert self.transaction is not None
+        missing = tuple(relation.columns[index] for index in indexes)
+        self.incomplete.append(Incomplete(len(self.records), self.transaction.id, relation, row, missing))
+
+    def _put(self, relation: Relation, operation: bytes, key: bytes | None, value: bytes | None) -> None:
         transaction = self.transaction
         assert transaction is not None
-        headers = transaction.headers.get((number, operation))
+        headers = transaction.headers.get((relation.oid, operation))
         if headers is None:
-            headers = headers_of(self._relations[number], operation, transaction.id, transaction.timestamp)
-            transaction.headers[number, operation] = headers
+            headers = headers_of(relation, operation, transaction.id, transaction.timestamp)
+            transaction.headers[relation.oid, operation] = headers
         self.records.append(
             Record(
-                topic=self._relations[number].topic,
+                topic=relation.topic,
                 key=key,
                 value=value,
                 headers=headers,  # holds the commit time; as the timestamp it could be past retention
@@ -284,17 +314,17 @@ def _row(message: bytes, at: int) -> tuple[Values, list[int], int]:
     """Parse a row and return its values, the indexes of omitted unchanged values, and its end offset."""
     (count,) = _SHORT.unpack_from(message, at)
     at += 2
-    texts: Values = []
+    fields: Values = []
     unchanged: list[int] = []
-    for place in range(count):
+    for index in range(count):
         kind = message[at]
         at += 1
         if kind == _VALUE:
             start = at + 4
             at = start + int.from_bytes(message[at:start], "big")
-            texts.append(message[start:at])
+            fields.append(message[start:at])
             continue
         if kind == _UNCHANGED:
-            unchanged.append(place)
-        texts.append(None)
-    return texts, unchanged, at
+            unchanged.append(index)
+        fields.append(None)
+    return fields, unchanged, at

@@ -1,153 +1,105 @@
-"""Read rows directly from tables, for the initial snapshot and for values that the log omits.
+"""Read rows from PostgreSQL tables to supply what the change log does not say.
 
-The initial snapshot sees the database as of the slot's start LSN. After an interruption, the scan resumes in
-the same data file after the last row. It skips rows written since the snapshot, because the log contains
-them. Each row is therefore delivered once.
+* An update message omits large (TOAST) values that did not change.
+* With a deferrable key, a row can take a key before the previous owner gives it up. A delete message then
+  does not mean that the key is unused.
 
-    snapshot "740:743:741"    740 and 742 were committed; 741, 743 and all later transactions were not
-    after [16385, "(7,12)"]   the table's OID, and the ctid of the last row read
-
-Invariants: a data file is scanned from start to end. A scan never resumes on a table that has since been
-rewritten to a new file (by ALTER TABLE or VACUUM FULL).
+The table has the latest state. If that is newer than the change, the change that wrote it follows later in
+the log, so the last record for each key is always correct.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.postgres_changes import READ, Incomplete, Relation, headers_of, key_of
-from streamlog.connectors.databases.postgres_tables import Table, quoted
-from streamlog.connectors.running.source_part import Batch
+from streamlog.connectors.databases.postgres_changes import UPDATED, Incomplete
+from streamlog.connectors.databases.postgres_tables import Catalog, quoted
 from streamlog.record import Record
+from streamlog.runtime import ThreadWaiter
 
-ROWS_MAX: Final = 5_000
-BYTES_MAX: Final = 4 * 1024 * 1024
-"""A batch ends with the row that reaches `ROWS_MAX` or `BYTES_MAX`."""
+UNAVAILABLE: Final = "__unavailable"
+"""The header that lists, as a JSON array, the columns whose values are in neither the log nor the table."""
+VISIBLE_POLL_MS: Final = 10
+VISIBLE_POLLS_MAX: Final = 1_000
 
-COLUMNS_THERE: Final = (
-    "SELECT attname FROM pg_attribute WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped"
-)
-IN_ORDER: Final = "SET synchronize_seqscans = off; SET max_parallel_workers_per_gather = 0"
-_DISTANCE: Final = "((xmin::text::bigint - {first}) & 4294967295)"
-_SINCE: Final = f"""
-{_DISTANCE} < pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {{first}}
-AND ({_DISTANCE} >= {{count}} OR {_DISTANCE} = ANY ('{{{{{{open}}}}}}'))
+_XIDS: Final = 2**32
+_TABLE: Final = """
+SELECT nspname, relname, relkind = 'p' FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = %s
 """
-"""The template for `_since`. The transaction IDs stored in rows have 32 bits and wrap around."""
+_TYPES: Final = """
+SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute
+WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped
+"""
 
 
-def first_read(connection: Any, tables: list[Table], position: dict[str, Any]) -> Iterator[Batch]:
-    """Yield the initial snapshot of all tables in batches.
+def complete(connection: Any, catalog: Catalog, records: list[Record], incomplete: list[Incomplete]) -> None:
+    """Replace the incomplete records in `records`, by querying the tables.
 
-    Args:
-        connection: A connection with an open transaction.
-        tables: The tables to read.
-        position: The position to resume from. Its fields `snapshot`, `files` and `after` are removed by the
-            caller once the snapshot is complete.
+    If a row or column has since been deleted, its values are left out. That change follows later in the log.
     """
-    [(is_seen, now_ms)] = connection.execute(
-        "SELECT pg_current_snapshot()::text = %s, (extract(epoch FROM now()) * 1000)::bigint",
-        [position["snapshot"]],
-    ).fetchall()
-    since = "" if is_seen else _since(position["snapshot"])
-    by_part = {part: table.relation for table in tables for part in table.parts}
-    begun, place = position.get("after") or (0, None)
-    for part in sorted(map(int, position["files"])):
-        if part < begun or part not in by_part:
-            continue
-        conditions = [f"ctid > '{place}'"] if part == begun else []
-        if since:
-            conditions.append(f"NOT ({since})")
-        for records, last in _rows(connection, part, by_part[part], " AND ".join(conditions), now_ms):
-            yield records, {**position, "after": [part, last]}
-
-
-def _since(snapshot: str) -> str:
-    """Return a SQL condition that matches rows written by transactions not visible in `snapshot`."""
-    first, end, others = snapshot.split(":")
-    return _SINCE.format(
-        first=int(first),
-        count=int(end) - int(first),
-        open=",".join(str(int(one) - int(first)) for one in others.split(",") if one),
-    )
-
-
-def _rows(
-    connection: Any, part: int, relation: Relation, condition: str, now_ms: int
-) -> Iterator[tuple[list[Record], str]]:
-    [(name,)] = connection.execute("SELECT %s::regclass::text", [part]).fetchall()
-    columns = ", ".join(["ctid::text", *map(quoted, relation.columns)])
-    statement = f"COPY (SELECT {columns} FROM ONLY {name}{' WHERE ' * bool(condition)}{condition}) TO STDOUT"
-    headers = headers_of(relation, READ, None, now_ms)
-    records: list[Record] = []
-    size_bytes, place = 0, ""
-    with connection.cursor() as cursor, cursor.copy(statement) as copy:
-        copy.set_types(["text", *relation.types])
-        for place, *values in copy.rows():
-            value = msgspec.json.encode(dict(zip(relation.columns, values, strict=True)))
-            size_bytes += len(value)
-            records.append(
-                Record(
-                    topic=relation.topic,
-                    key=key_of(relation, values),
-                    value=value,
-                    headers=headers,
-                )
-            )
-            if len(records) >= ROWS_MAX or size_bytes >= BYTES_MAX:
-                yield records, place
-                records, size_bytes = [], 0
-    if records:
-        yield records, place
-
-
-def complete(connection: Any, records: list[Record], incomplete: list[Incomplete]) -> None:
-    """Fill in the unchanged large values that update messages omitted, by querying the tables.
-
-    If the row or column has since been deleted, the value is left out. That change follows later in the log.
-    """
-    groups: dict[tuple[int, tuple[str, ...]], list[Incomplete]] = {}
+    _wait_until_visible(connection, {one.transaction_id for one in incomplete})
+    groups: dict[tuple[Any, ...], list[Incomplete]] = {}
     for one in incomplete:
-        groups.setdefault((one.relation.oid, one.missing), []).append(one)
-    for some in groups.values():
-        found = _values_there(connection, some)
-        for one in some:
-            record = records[one.place]
-            values = found.get(record.key, {})
-            for name in one.missing:
-                del one.row[name]
-            row = {
-                name: {**one.row, **values}[name]
-                for name in one.relation.columns
-                if name in one.row or name in values
-            }
-            records[one.place] = msgspec.structs.replace(record, value=msgspec.json.encode(row))
+        groups.setdefault((one.relation.oid, one.relation.keys, one.missing), []).append(one)
+    for group in groups.values():
+        found = _current_values(connection, catalog, group)
+        for one in group:
+            record = records[one.index]
+            if record.value is not None or record.key in found:
+                records[one.index] = _completed(record, one, found.get(record.key, {}))
 
 
-def _values_there(connection: Any, some: list[Incomplete]) -> dict[bytes | None, dict[str, Any]]:
-    """Fetch the missing values for rows of one table, indexed by record key."""
-    relation = some[0].relation
-    keys = [relation.columns[place] for place in relation.keys]
-    there = {name for (name,) in connection.execute(COLUMNS_THERE, [relation.oid])}
-    missing = [name for name in some[0].missing if name in there]
-    if not missing or not there.issuperset(keys):
+def _completed(record: Record, incomplete: Incomplete, values: dict[str, Any]) -> Record:
+    unavailable = [name for name in incomplete.missing if name not in values]
+    row = {name: values.get(name, value) for name, value in incomplete.row.items() if name not in unavailable}
+    headers = dict(record.headers)
+    if record.value is None:
+        headers["__op"] = UPDATED
+    if unavailable:
+        headers[UNAVAILABLE] = msgspec.json.encode(unavailable)
+    return msgspec.structs.replace(record, value=msgspec.json.encode(row), headers=tuple(headers.items()))
+
+
+def _wait_until_visible(connection: Any, transaction_ids: set[int]) -> None:
+    """Wait until queries see these transactions. A commit appears in the log before it becomes visible."""
+    for _ in range(VISIBLE_POLLS_MAX):
+        [(snapshot,)] = connection.execute("SELECT pg_current_snapshot()::text").fetchall()
+        _, end, others = snapshot.split(":")
+        running = {int(one) % _XIDS for one in others.split(",") if one}
+        if not any(one in running or (one - int(end)) % _XIDS < _XIDS // 2 for one in transaction_ids):
+            return
+        ThreadWaiter().wait(VISIBLE_POLL_MS)
+    raise ConnectionError("a committed transaction is not visible yet; it may be waiting for a standby")
+
+
+def _current_values(
+    connection: Any, catalog: Catalog, group: list[Incomplete]
+) -> dict[bytes | None, dict[str, Any]]:
+    """Fetch the missing values for published rows of one table, indexed by record key."""
+    relation = group[0].relation
+    keys = [relation.columns[index] for index in relation.keys]
+    table = connection.execute(_TABLE, [relation.oid]).fetchone()
+    types = dict(connection.execute(_TYPES, [relation.oid]).fetchall())
+    if table is None or not keys or not types.keys() >= set(keys):
         return {}
-    [(table,)] = connection.execute("SELECT %s::regclass::text", [relation.oid]).fetchall()
-    wanted = [{name: _as_input(one.row[name]) for name in keys} for one in some]
-    columns = ", ".join(map(quoted, [*keys, *missing]))
-    names = ", ".join(map(quoted, keys))
-    keys_there = f"SELECT {names} FROM json_populate_recordset(NULL::{table}, "
-    statement = f"SELECT {columns} FROM {table} WHERE ({names}) IN ({keys_there}"
-    found = connection.execute(statement.replace("%", "%%") + "%s))", [msgspec.json.encode(wanted).decode()])
+    schema, name, is_partitioned = table
+    membership = catalog.membership(relation.oid, schema, name)
+    published = (membership and membership.columns) or types
+    missing = [column for column in group[0].missing if column in published]
+    wanted = [{column: _as_input(one.row[column]) for column in keys} for one in group]
+    head = (
+        f"SELECT {', '.join(map(quoted, [*keys, *missing]))} "
+        f"FROM {'' if is_partitioned else 'ONLY '}{quoted(schema, name)} "
+        f"WHERE ({(membership and membership.row_filter) or 'true'}) AND ({', '.join(map(quoted, keys))}) IN "
+    )
+    definitions = ", ".join(f"{quoted(column)} {types[column]}" for column in keys)
+    statement = f"{head.replace('%', '%%')}(SELECT * FROM json_to_recordset(%s) AS k ({definitions.replace('%', '%%')}))"
     rows: dict[bytes | None, dict[str, Any]] = {}
-    for values in found:
-        key = dict(zip(keys, values, strict=False))
-        rows[msgspec.json.encode({**relation.key_prefix, **key})] = dict(
-            zip(missing, values[len(keys) :], strict=True)
-        )
+    for values in connection.execute(statement, [msgspec.json.encode(wanted).decode()]):
+        key = msgspec.json.encode({**relation.key_prefix, **dict(zip(keys, values, strict=False))})
+        rows[key] = dict(zip(missing, values[len(keys) :], strict=True))
     return rows
 
 

@@ -1,8 +1,8 @@
 """Change data capture (CDC) for PostgreSQL tables, using logical replication.
 
-    create a slot --> snapshot the tables at its start --> stream transactions from the log
-                                                             ^                          |
-                                                             +-- confirm when stored ---+
+    check the tables --> create a slot --> snapshot the tables --> stream transactions from the log
+                                                                     ^                          |
+                                                                     +-- confirm when stored ---+
 
 The replication slot makes the database retain its log until the connector has read it. The slot follows the
 connector's position, and after a crash the log is read again from there.
@@ -17,25 +17,30 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
+from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.postgres_changes import Changes, Rows
-from streamlog.connectors.databases.postgres_log import ChangeLog, lsn_of, told_lsn
-from streamlog.connectors.databases.postgres_rows import BYTES_MAX, IN_ORDER, ROWS_MAX, complete, first_read
-from streamlog.connectors.databases.postgres_tables import (
-    Catalog,
-    Table,
-    publications_for,
-    publish,
-    unpublished,
+from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
+from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
+from streamlog.connectors.databases.postgres_rows import complete
+from streamlog.connectors.databases.postgres_snapshot import (
+    BYTES_MAX,
+    ROWS_MAX,
+    Position,
+    read_snapshot,
+    restart_rewritten,
+    rewritten,
+    start_snapshot,
 )
+from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.running.source_part import Batch
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
 """A transaction with at most this many changes is never split across batches."""
@@ -54,13 +59,24 @@ TIMEOUTS: Final = {
 """Connection timeouts in seconds and keepalive settings, which detect a server that fails silently."""
 DETAILS_MS: Final = 1_000
 """The time for which the result of `details` is cached."""
-SERVER_MIN: Final = 130_000
+RECHECK_MS: Final = 10_000
+RECHECK_FACTOR: Final = 100
+"""The tables are checked again after `RECHECK_MS`, or after this multiple of the last check's duration."""
+SLOT_POLL_MS: Final = 20
+SLOT_POLLS_MAX: Final = 250
 
 _SLOT: Final = """
 SELECT confirmed_flush_lsn::text, wal_status = 'lost', (pg_current_wal_lsn() - restart_lsn)::bigint
 FROM pg_replication_slots WHERE slot_name = %s AND database = current_database()
 """
-_FIRST_READ: Final = ("snapshot", "files", "after")
+_ACTIVE: Final = "SELECT FROM pg_replication_slots WHERE slot_name = %s AND active"
+_DROP_SLOT: Final = (
+    "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = %s"
+)
+_SYSTEM: Final = "SELECT system_identifier::text FROM pg_control_system()"
+_BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+_SESSION_OPTIONS: Final = "-c synchronous_commit=local"
+"""The connector's own commits never wait for a standby."""
 
 
 def postgres(
@@ -68,13 +84,17 @@ def postgres(
 ) -> PostgresSource:
     """Create a source that reads a snapshot of PostgreSQL tables and then every change to them.
 
+    The tables are checked before anything is created in the database. Changes that PostgreSQL cannot report,
+    such as updates of a table without a primary key, are logged as warnings when the connector starts.
+
     Args:
         url: `postgresql://user:password@host/database`. The user needs the REPLICATION attribute, and the
             server needs `wal_level = logical`.
         tables: The table names, with a schema where needed, such as `"orders"` or `"sales.orders"`.
         topic_per_table: Whether each table gets its own topic. With `to="shop"`, the table `orders` is then
             written to `shop.orders`. By default all tables are written to `shop`.
-        publication: An existing publication that includes all the tables. By default one is created, which
+        publication: An existing publication that includes all the tables. Its column lists and row
+            filters apply, and its other tables are ignored. By default a publication is created, which
             requires the user to own the tables.
 
     Raises:
@@ -83,18 +103,23 @@ def postgres(
     names = [tables] if isinstance(tables, str) else list(tables)
     if not names or not all(isinstance(name, str) and name for name in names) or len(set(names)) < len(names):
         raise ConfigError(
-            f"tables={tables!r:.80}; allowed: names of tables, each once",
+            f"tables={tables!r:.80}; expected one or more distinct table names",
             option="tables",
             value=repr(tables)[:80],
         )
     database = Database(url)
     if database.engine.driver != "psycopg":
-        raise ConfigError("the change log is PostgreSQL's, read by psycopg: postgresql://...", option="url")
+        raise ConfigError(
+            "change data capture requires a postgresql:// URL and the psycopg driver", option="url"
+        )
     return PostgresSource(database, names, topic_per_table, publication)
 
 
 class PostgresSource:
     """A source that reads a snapshot of the tables and then streams the change log."""
+
+    closes_when_paused = True
+    """A paused connector must not hold table locks, a transaction or a replication connection."""
 
     def __init__(
         self, database: Database, names: list[str], topic_per_table: bool, publication: str | None
@@ -103,48 +128,44 @@ class PostgresSource:
         self._database = database
         self._names = names
         self._publication = publication
-        self._slot = "streamlog"
-        self._topic = "streamlog"
-        self._clock = ThreadedRuntime().clock
+        self._name = self._slot = self._topic = "streamlog"
+        self._runtime = ThreadedRuntime()
         self._details: dict[str, Any] = {}
-        self._looked_ms = 0
+        self._details_ms = 0
+        self._warnings: list[str] = []
 
     def introduce(self, name: str, cluster: str, topic: str) -> None:
         """Set the topic and derive a slot name that is unique to this connector and cluster."""
-        self._topic = topic
+        self._name, self._topic = name, topic
         words = re.sub(r"[^a-z0-9]+", "_", name.lower())[:30]
         self._slot = f"streamlog_{words}_{hashlib.sha256(f'{cluster} {name}'.encode()).hexdigest()[:12]}"
 
     def details(self) -> dict[str, Any]:
-        """Return the slot name and the bytes of log retained for it, even while the source is not reading."""
-        now_ms = self._clock.monotonic_ms()
-        if now_ms - self._looked_ms >= DETAILS_MS or self._details.get("slot") != self._slot:
+        """Return the slot name, the bytes of log retained for it, and the warnings logged so far, if any."""
+        now_ms = self._runtime.clock.monotonic_ms()
+        if now_ms - self._details_ms >= DETAILS_MS or self._details.get("slot") != self._slot:
             with self._database.errors(), self._connected(connect_timeout=2) as connection:
                 found = connection.execute(_SLOT, [self._slot]).fetchone()
             self._details = {"slot": self._slot, "kept_bytes": found[2] if found else None}
-            self._looked_ms = now_ms
-        return self._details
+            self._details_ms = now_ms
+        return {**self._details, "warnings": [*self._warnings]} if self._warnings else self._details
 
-    def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
+    def __call__(self, position: Position | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
         with self._database.errors(), self._connected() as connection:
-            self._check_server(connection)
+            checks.check_server(connection)
             catalog = Catalog(connection, self._names, self._topic if self.names_topics else None)
-            tables = catalog.tables()
-            if position is None or _is_rewritten(tables, position):
-                position, tables = self._begin(connection, catalog, tables)
+            if position is None:
+                position = self._begin(connection, catalog)
             else:
-                self._check(connection, tables, position)
-                connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-            if "snapshot" in position:
-                yield from first_read(connection, tables, position)
-            connection.execute("COMMIT")
-            position = {name: value for name, value in position.items() if name not in _FIRST_READ}
+                position = self._resume(connection, catalog, position)
+            position = yield from self._snapshot(connection, catalog, position)
+            self._wait_for_slot(connection)
             with closing(ChangeLog(self._arguments())) as log:
-                log.start(self._slot, position["lsn"], [*self._publications(tables)])
+                log.start(self._slot, position["lsn"], catalog.publications, connection)
                 yield from self._changes(connection, catalog, log, position)
 
-    # -- setup -----------------------------------------------------------------------------------------------
+    # -- connections -----------------------------------------------------------------------------------------
 
     def _arguments(self) -> dict[str, Any]:
         """Return the connection arguments for psycopg."""
@@ -156,160 +177,285 @@ class PostgresSource:
     @contextmanager
     def _connected(self, **options: Any) -> Iterator[Any]:
         arguments = {**self._arguments(), **options}
-        arguments["options"] = f"{arguments.get('options', '')} {OPTIONS}".strip()
+        arguments["options"] = f"{arguments.get('options', '')} {OPTIONS} {_SESSION_OPTIONS}".strip()
         with closing(self._database.engine.dialect.dbapi.connect(**arguments, autocommit=True)) as connection:
             adapt(connection)
-            connection.execute(IN_ORDER)
             yield connection
 
-    def _check_server(self, connection: Any) -> None:
-        version = connection.info.server_version
-        if version < SERVER_MIN:
-            raise ConnectorError(f"PostgreSQL {version // 10_000} is too old; allowed: 13 and newer")
-        [(level,)] = connection.execute("SHOW wal_level").fetchall()
-        if level != "logical":
-            raise ConnectorError(
-                f"wal_level is {level}; the change log needs wal_level = logical in postgresql.conf, and a restart"
-            )
+    def _wait_for_slot(self, connection: Any) -> None:
+        """Give the server time to release the slot after the previous connection has closed."""
+        for _ in range(SLOT_POLLS_MAX):
+            if connection.execute(_ACTIVE, [self._slot]).fetchone() is None:
+                return
+            self._runtime.waiter().wait(SLOT_POLL_MS)
 
-    def _begin(
-        self, connection: Any, catalog: Catalog, tables: list[Table]
-    ) -> tuple[dict[str, Any], list[Table]]:
-        """Recreate the slot, open a transaction on its snapshot, and return the position and tables."""
-        if self._publication is None:
-            publish(connection, self._publications(tables))
-        elif missing := unpublished(connection, self._publications(tables)):
-            raise ConnectorError(missing)
-        connection.execute(
-            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = %s",
-            [self._slot],
-        )
-        with closing(ChangeLog(self._arguments())) as log:
-            lsn, snapshot = self._made_slot(log)
-            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-            connection.execute(f"SET TRANSACTION SNAPSHOT '{snapshot}'")
-        [(seen, system)] = connection.execute(
-            "SELECT pg_current_snapshot()::text, system_identifier::text FROM pg_control_system()"
-        ).fetchall()
-        tables = catalog.tables()  # a table may have gained a partition
-        position = {
+    # -- starting and resuming -------------------------------------------------------------------------------
+
+    def _begin(self, connection: Any, catalog: Catalog) -> Position:
+        """Check the tables, recreate the slot, open a transaction on its snapshot, and return the position."""
+        catalog.publications = [] if self._publication is None else [self._publication]
+        tables = catalog.tables()
+        checks.check_standby_names(connection)
+        checks.check_publishable(connection, tables)
+        if self._publication is not None:
+            checks.check_published(connection, self._publication, tables)
+        checks.check_topics(tables)
+        checks.check_readable(connection, tables)
+        with closing(ChangeLog(self._arguments())) as log:  # fails if the user lacks REPLICATION
+            self._wait_for_slot(connection)
+            connection.execute(_DROP_SLOT, [self._slot])
+            with self._published(connection, catalog, tables):
+                lsn, snapshot = log.create_slot(self._slot)
+            _import_snapshot(connection, snapshot)
+        with _locks_released(connection):
+            tables = catalog.tables()  # a table may have gained a partition
+            self._warn(checks.limitations(connection, tables, self._publication is None))
+        [(system,)] = connection.execute(_SYSTEM).fetchall()
+        return {
             "database": system,
-            "tables": _names_of(tables),
             "lsn": lsn,
-            "snapshot": seen,
-            "files": {str(part): file for table in tables for part, file in table.parts.items()},
+            **self._identifiers(tables),
+            **start_snapshot(connection, catalog.referenced_first()),
         }
-        return position, tables
 
-    def _made_slot(self, log: ChangeLog) -> tuple[str, str]:
+    @contextmanager
+    def _published(self, connection: Any, catalog: Catalog, tables: list[Table]) -> Iterator[None]:
+        """Create the connector's publications if it needs them, and drop them again if the block fails."""
+        if self._publication is not None:
+            yield
+            return
+        publications = Publications(connection, self._slot)
+        publications.create(tables)
+        catalog.publications = publications.existing()
         try:
-            return log.create_slot(self._slot)
-        except self._database.engine.dialect.dbapi.errors.LockNotAvailable:
-            raise ConnectionError(
-                "the change log begins when the transactions have ended that are open at the moment; one takes long "
-                "(see pg_stat_activity)"
-            ) from None
+            yield
+        except Exception:
+            publications.drop()
+            raise
 
-    def _check(self, connection: Any, tables: list[Table], position: dict[str, Any]) -> None:
-        """Verify that the source can resume from `position`.
+    def _resume(self, connection: Any, catalog: Catalog, position: Position) -> Position:
+        """Verify that the source can resume from `position`, and return it with current identifiers.
 
         Raises:
             ConnectorError: Changes have been lost.
             ConfigError: The configured tables differ from those in the position.
         """
-        if position["tables"] != _names_of(tables):
+        own = Publications(connection, self._slot)
+        catalog.publications = own.existing() if self._publication is None else [self._publication]
+        tables = self._current_tables(connection, catalog)
+        checks.check_topics(tables)
+        identifiers = self._identifiers(tables)
+        if position["tables"] != identifiers["tables"]:
             raise ConfigError(
-                f"tables={_names_of(tables)}, but the position is that of {position['tables']}; copy others by another "
-                "connector",
+                f"tables={identifiers['tables']}, but the stored position is for {position['tables']}; use "
+                "another connector for different tables",
                 option="tables",
             )
-        [(system,)] = connection.execute("SELECT system_identifier::text FROM pg_control_system()").fetchall()
+        if cause := self._slot_problem(connection, position) or self._table_problem(tables, position):
+            raise ConnectorError(_lost(cause))
+        if "snapshot" in position:
+            checks.check_readable(connection, tables)
+        return self._reviewed(connection, tables, position)
+
+    def _current_tables(self, connection: Any, catalog: Catalog) -> list[Table]:
+        """Look up the tables, after making sure that the connector's publication does not block updates."""
+        tables = catalog.tables()
+        if self._publication is None and Publications(connection, self._slot).unblock_updates(tables):
+            return catalog.tables()
+        return tables
+
+    def _identifiers(self, tables: list[Table]) -> Position:
+        """Return the position fields that reveal whether a table was replaced or published differently."""
+        found: Position = {
+            "tables": [table.name for table in tables],
+            "oids": [table.root.oid for table in tables],
+        }
+        if self._publication is not None:
+            found["memberships"] = [table.membership and table.membership.oid for table in tables]
+        return found
+
+    def _slot_problem(self, connection: Any, position: Position) -> str | None:
+        """Return the reason why the slot cannot supply the log after `position`, if there is one."""
+        [(system,)] = connection.execute(_SYSTEM).fetchall()
         found = connection.execute(_SLOT, [self._slot]).fetchone()
         if system != position["database"]:
-            what = "this is another database than the one that was read until now"
-        elif found is None:
-            what = f"the replication slot {self._slot!r} is gone"
-        elif found[1]:
-            what = f"the replication slot {self._slot!r} has lost its log (max_slot_wal_keep_size)"
-        elif lsn_of(found[0]) > lsn_of(position["lsn"]):
-            what = (
-                f"the replication slot {self._slot!r} was made anew, or read by somebody else: it begins at {found[0]}, "
-                f"and stored is what was before {position['lsn']}"
+            return "the stored position belongs to a different PostgreSQL server"
+        if found is None:
+            return f"the replication slot {self._slot!r} does not exist"
+        if found[1]:
+            return f"the replication slot {self._slot!r} has lost its log (max_slot_wal_keep_size)"
+        if parse_lsn(found[0]) > parse_lsn(position["lsn"]):
+            return (
+                f"the replication slot {self._slot!r} was recreated or read by another client: it starts at "
+                f"{found[0]}, but the stored position is {position['lsn']}"
             )
-        elif missing := unpublished(connection, self._publications(tables)):
-            what = f"{missing}: the table was made anew, or has another key"
-        else:
-            return
-        raise ConnectorError(
-            f"{what}. Changes are lost; alter_offsets(NAME) and restart(NAME) read the tables anew"
-        )
+        return None
 
-    def _publications(self, tables: list[Table]) -> dict[str, list[Table]]:
-        if self._publication is not None:
-            return {self._publication: tables}
-        return publications_for(self._slot, tables)
+    def _table_problem(self, tables: list[Table], position: Position) -> str | None:
+        """Return the reason why the log lacks changes to a table, if there is one."""
+        oids = position.get("oids") or [table.root.oid for table in tables]
+        for table, oid in zip(tables, oids, strict=True):
+            if table.membership is None:
+                publication = self._publication or self._slot
+                return f"publication {publication!r} does not have {table.name}: the table was recreated or removed"
+            if table.root.oid != oid:
+                return f"table {table.name} was recreated or replaced by another table"
+            if self._publication is None and not table.identity_problem and not publishes_updates(table):
+                return (
+                    f"table {table.name} has gained a replica identity, but only its inserts were published"
+                )
+        return None
+
+    def _reviewed(self, connection: Any, tables: list[Table], position: Position) -> Position:
+        """Warn about changes that the log does not report, and return `position` with current identifiers."""
+        self._warn(checks.limitations(connection, tables, self._publication is None))
+        identifiers = self._identifiers(tables)
+        before, now = position.get("memberships", ()), identifiers.get("memberships", ())
+        self._warn(
+            f"table {table.name} was added to the publication {self._publication!r} again, or its row filter or "
+            f"column list changed. Rows copied earlier are not updated; {checks.NEW_SNAPSHOT}"
+            for table, old, new in zip(tables, before, now, strict=False)
+            if old != new
+        )
+        return {**position, **identifiers}
+
+    def _warn(self, messages: Iterable[str]) -> None:
+        """Log each message once, however often the connector reconnects."""
+        for message in messages:
+            if message not in self._warnings:
+                self._warnings.append(message)
+                Logger("streamlog.connectors").log(WARNING, "connector %s: %s", self._name, message)
+
+    # -- the snapshot ----------------------------------------------------------------------------------------
+
+    def _snapshot(
+        self, connection: Any, catalog: Catalog, position: Position
+    ) -> Generator[Batch, None, Position]:
+        """Yield the rest of the snapshot, and return the position from which to stream the log."""
+        while "snapshot" in position:
+            if connection.info.transaction_status.name != "IDLE":
+                pass  # `_begin` has opened the transaction
+            elif rewritten(catalog.tables(), position):
+                with closing(ChangeLog(self._arguments())) as log:
+                    lsn, snapshot = log.create_slot(None)
+                    _import_snapshot(connection, snapshot)
+                with _locks_released(connection):
+                    records, position = restart_rewritten(connection, catalog.tables(), position, lsn)
+                if records:  # an empty batch would mean that the source has no more data
+                    yield records, position
+            else:
+                connection.execute(_BEGIN)
+            with _locks_released(connection):
+                tables = catalog.tables()
+            position = yield from read_snapshot(connection, tables, position)
+            connection.execute("COMMIT")
+        return position
 
     # -- the log ---------------------------------------------------------------------------------------------
 
     def _changes(
-        self, connection: Any, catalog: Catalog, log: ChangeLog, position: dict[str, Any]
+        self, connection: Any, catalog: Catalog, log: ChangeLog, position: Position
     ) -> Iterator[Batch]:
         from psycopg.adapt import Transformer
 
-        changes = Changes(Rows(Transformer(connection)), catalog.relation)
-        changes.committed_to = lsn_of(position["lsn"])
-        changes.already = tuple(position.get("within", (0, 0)))
+        changes = Changes(Rows(Transformer(connection)), catalog.logged_relation)
+        changes.committed_to = parse_lsn(position["lsn"])
+        changes.partly_stored = tuple(position.get("within", (0, 0)))
+        changes.start_lsns = {
+            int(oid): parse_lsn(one["lsn"]) for oid, one in position.get("reread", {}).items()
+        }
+        changes.ranks = {table.root.oid: rank for rank, table in enumerate(catalog.referenced_first())}
+        now_ms = self._runtime.clock.monotonic_ms
+        check_ms = now_ms() + RECHECK_MS
         while True:
-            self._receive(connection, log, changes)
+            if (started_ms := now_ms()) >= check_ms:
+                position = self._rechecked(connection, catalog, position)
+                check_ms = now_ms() + max(RECHECK_MS, RECHECK_FACTOR * (now_ms() - started_ms))
+            _receive(connection, log, changes)
             if changes.incomplete:
-                complete(connection, changes.records, changes.incomplete)
-            records = changes.take_away()
-            is_far = changes.committed_to - lsn_of(position["lsn"]) >= LOG_BYTES_IDLE
+                complete(connection, catalog, changes.records, changes.incomplete)
+            records = changes.drain()
+            is_far = changes.committed_to - parse_lsn(position["lsn"]) >= LOG_BYTES_IDLE
             if records or is_far or "within" in position:
-                position = {**position, "lsn": told_lsn(changes.committed_to)}
-                position.pop("within", None)
-                if changes.transaction is not None:
-                    position["within"] = [changes.transaction.commit_lsn, changes.transaction.changes]
+                position = _advanced(position, changes)
             yield records, position
-            log.confirm(lsn_of(position["lsn"]))
+            log.confirm(parse_lsn(position["lsn"]))
 
-    def _receive(self, connection: Any, log: ChangeLog, changes: Changes) -> None:
-        """Receive messages until the batch is full or all transactions committed so far have arrived."""
-        end: int | None = None
-        is_pushed = False
-        while len(changes.records) < ROWS_MAX and changes.size_bytes < BYTES_MAX:
-            message = log.next()
-            if message is not None:
-                changes.take(message)
-                if changes.transaction is None and len(changes.records) >= TRANSACTION_ROWS_MAX:
-                    return
-            elif changes.transaction is not None:
-                log.wait(SILENCE_SECONDS)
-            elif changes.records:
+    def _rechecked(self, connection: Any, catalog: Catalog, position: Position) -> Position:
+        """Repeat the checks of the tables while streaming. Problems are logged, and the log is still read."""
+        from psycopg.errors import LockNotAvailable
+
+        try:
+            with connection.transaction():
+                connection.execute("SET LOCAL lock_timeout = '1s'")
+                tables = self._current_tables(connection, catalog)
+                cause = self._table_problem(tables, position)
+                if cause is None:
+                    return self._reviewed(connection, tables, position)
+            self._warn([_lost(cause)])
+        except LockNotAvailable:
+            pass  # the application is altering a table; the next check sees the result
+        except ConfigError as error:
+            self._warn([f"a captured table was dropped or renamed: {error}"])
+        return position
+
+
+def _import_snapshot(connection: Any, snapshot: str) -> None:
+    """Open a transaction that sees the snapshot that a replication connection has exported."""
+    connection.execute(_BEGIN)
+    connection.execute(f"SET TRANSACTION SNAPSHOT '{snapshot}'")
+
+
+@contextmanager
+def _locks_released(connection: Any) -> Iterator[None]:
+    """Release the table locks that the block takes, without ending the open transaction."""
+    connection.execute("SAVEPOINT lookup")
+    yield
+    connection.execute("ROLLBACK TO lookup")
+
+
+def _receive(connection: Any, log: ChangeLog, changes: Changes) -> None:
+    """Receive messages until the batch is full or all transactions committed so far have arrived."""
+    end: int | None = None
+    is_flushed = False
+    while len(changes.records) < ROWS_MAX and changes.size_bytes < BYTES_MAX:
+        message = log.next()
+        if message is not None:
+            changes.decode(message)
+            if changes.transaction is None and len(changes.records) >= TRANSACTION_ROWS_MAX:
                 return
-            elif end is None:
-                end = _asked(connection, "SELECT pg_current_wal_flush_lsn()::text")
-                log.ask()
-            elif log.read_to >= end:
-                changes.committed_to = max(changes.committed_to, log.read_to)
-                return
-            elif not log.wait(SILENCE_SECONDS):
-                if not is_pushed:  # the last WAL record may be partly flushed; a new one flushes it
-                    is_pushed = True
-                    end = _asked(connection, "SELECT pg_logical_emit_message(true, 'streamlog', '')::text")
-                log.ask()
+        elif changes.transaction is not None:
+            log.wait(SILENCE_SECONDS)
+        elif changes.records:
+            return
+        elif end is None:
+            end = _select_lsn(connection, "SELECT pg_current_wal_flush_lsn()::text")
+            log.request_keepalive()
+        elif log.read_to >= end:
+            changes.committed_to = max(changes.committed_to, log.read_to)
+            return
+        elif not log.wait(SILENCE_SECONDS):
+            if not is_flushed:  # the last WAL record may be partly flushed; a new one flushes it
+                is_flushed = True
+                end = _select_lsn(connection, "SELECT pg_logical_emit_message(true, 'streamlog', '')::text")
+            log.request_keepalive()
 
 
-def _asked(connection: Any, statement: str) -> int:
+def _advanced(position: Position, changes: Changes) -> Position:
+    """Return the position after the changes decoded so far."""
+    position = {**position, "lsn": format_lsn(changes.committed_to)}
+    position.pop("within", None)
+    if changes.transaction is not None:
+        position["within"] = [changes.transaction.commit_lsn, changes.transaction.changes]
+    if all(lsn <= changes.committed_to for lsn in changes.start_lsns.values()):
+        position.pop("reread", None)
+    return position
+
+
+def _select_lsn(connection: Any, statement: str) -> int:
     [(lsn,)] = connection.execute(statement).fetchall()
-    return lsn_of(lsn)
+    return parse_lsn(lsn)
 
 
-def _names_of(tables: list[Table]) -> list[str]:
-    return [table.relation.as_written for table in tables]
-
-
-def _is_rewritten(tables: list[Table], position: dict[str, Any]) -> bool:
-    """Return whether a table's data file has changed while the initial snapshot is incomplete."""
-    files = {str(part): file for table in tables for part, file in table.parts.items()}
-    return any(files.get(part, file) != file for part, file in position.get("files", {}).items())
+def _lost(cause: str) -> str:
+    return f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}"

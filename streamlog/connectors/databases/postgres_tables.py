@@ -1,9 +1,4 @@
-"""Look up captured tables in PostgreSQL's catalog and manage their publications.
-
-A table without a key is captured as append-only, because publishing its updates would make PostgreSQL reject
-them for every client. There are therefore two publications: one for all changes, and one for inserts and
-truncations only.
-"""
+"""Look up captured tables in PostgreSQL's catalog: their columns, keys, partitions and replica identities."""
 
 from __future__ import annotations
 
@@ -17,46 +12,135 @@ from streamlog.connectors.databases.postgres_values import learn
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
 
+FILTERS_SINCE: Final = 150_000
+"""The first server version with column lists and row filters in publications."""
+GENERATED_SINCE: Final = 180_000
+"""The first server version that can publish stored generated columns."""
+
 _NOT_IN_TOPICS: Final = re.compile(r"[^a-zA-Z0-9._-]")
-ALL_CHANGES: Final = "insert, update, delete, truncate"
-NEW_ROWS: Final = "insert, truncate"
-OF_NEW_ROWS: Final = "_new_rows"
+_FULL, _NOTHING = "f", "n"
+_STORED: Final = "s"
 
 _FIND: Final = """
-SELECT c.oid, n.nspname, c.relname, c.relreplident
+SELECT c.oid, n.nspname, c.relname, c.relkind = 'p'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'p')
   AND (n.nspname || '.' || c.relname = %(name)s OR c.relname = %(name)s AND pg_table_is_visible(c.oid))
 ORDER BY pg_table_is_visible(c.oid) DESC LIMIT 1
 """
 _NAMES: Final = """
-SELECT CASE WHEN pg_table_is_visible(oid) THEN relname ELSE relnamespace::regnamespace || '.' || relname END
-FROM pg_class WHERE relkind IN ('r', 'p') AND relnamespace::regnamespace::text !~ '^(pg_|information_schema)' ORDER BY 1
+SELECT CASE WHEN pg_table_is_visible(c.oid) THEN relname::text ELSE nspname || '.' || relname END
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema)' ORDER BY 1
 """
 _COLUMNS: Final = """
-SELECT attname, atttypid FROM pg_attribute
-WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum
+SELECT attname, atttypid, attgenerated FROM pg_attribute
+WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
-_KEY: Final = """
-SELECT a.attname FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid JOIN pg_attribute a ON a.attrelid = c.oid
+_INDEX_COLUMNS: Final = """
+pg_index i JOIN pg_attribute a
+  ON a.attrelid = i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])
+"""
+_KEY: Final = f"""
+SELECT a.attname, NOT i.indimmediate FROM {_INDEX_COLUMNS} JOIN pg_class c ON c.oid = i.indrelid
 WHERE c.oid = %s AND CASE WHEN c.relreplident = 'i' THEN i.indisreplident ELSE i.indisprimary END
-  AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])
 """
-_PARTS: Final = """
-SELECT oid, pg_relation_filenode(oid) FROM pg_class
-WHERE oid = %(oid)s AND relkind = 'r' OR oid IN (SELECT relid FROM pg_partition_tree(%(oid)s) WHERE isleaf)
+_PARTS: Final = f"""
+SELECT c.oid, c.oid::regclass::text, nullif(c.relfilenode, 0), c.relkind <> 'f' AND c.relpersistence = 'p',
+  c.relreplident, ARRAY(
+    SELECT a.attname FROM {_INDEX_COLUMNS} WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate
+      AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END
+  )
+FROM pg_class c
+WHERE c.oid = ANY (%(oid)s::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(%(oid)s) WHERE isleaf))
+ORDER BY c.oid
 """
+_PUBLISHED: Final = """
+SELECT p.pubname, p.pubinsert, p.pubupdate, p.pubdelete, p.pubtruncate, r.oid, {filters}
+FROM pg_publication p JOIN pg_publication_tables t USING (pubname)
+LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = %s
+WHERE p.pubname = ANY (%s) AND t.schemaname = %s AND t.tablename = %s ORDER BY p.pubupdate DESC LIMIT 1
+"""
+_REFERENCES: Final = """
+SELECT conrelid, confrelid FROM pg_constraint
+WHERE contype = 'f' AND conrelid <> confrelid AND conrelid = ANY (%(oids)s::oid[]) AND confrelid = ANY (%(oids)s::oid[])
+"""
+OPERATIONS: Final = ("insert", "update", "delete", "truncate")
+
+
+class Part(msgspec.Struct, frozen=True):
+    """A table or one of its leaf partitions."""
+
+    oid: int
+    name: str
+    """The name as written in SQL."""
+    file: int | None
+    """The file node, which changes when the table is rewritten or truncated."""
+    is_logged: bool
+    """Whether changes are written to the log. This is false for unlogged and foreign tables."""
+    identity: str
+    """The REPLICA IDENTITY setting, as in `pg_class.relreplident`."""
+    identity_columns: list[str]
+    """The columns of the replica identity index, or an empty list if there is no usable index."""
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The settings with which a publication includes a table."""
+
+    publication: str
+    operations: list[str]
+    oid: int | None
+    """The OID in `pg_publication_rel`. It changes when the table is added again or its filters change."""
+    columns: list[str] | None
+    row_filter: str | None
 
 
 class Table(msgspec.Struct, frozen=True):
     """A captured table."""
 
-    oid: int
     relation: Relation
-    takes_changes: bool
-    """Whether PostgreSQL can identify the row that an update or delete affects."""
-    parts: dict[int, int]
-    """The file node of the table, or of each of its partitions, by OID."""
+    """The table's definition, limited to the published columns."""
+    root: Part
+    parts: list[Part]
+    """The tables that store the rows: the table itself, or its leaf partitions."""
+    is_partitioned: bool
+    membership: Membership | None
+    unpublished_key: list[str]
+    """The key columns that are not published. If there are any, records have no key."""
+    unpublished_generated: list[str]
+    """The generated columns that the log omits."""
+    lacks_identity: list[Part]
+    """The parts on which PostgreSQL rejects UPDATE and DELETE if a publication includes those operations."""
+
+    @property
+    def name(self) -> str:
+        return self.relation.as_written
+
+    @property
+    def identity_problem(self) -> str | None:
+        """The reason why the log cannot identify updated and deleted rows, or `None` if it can."""
+        if self.unpublished_key:
+            return f"its key includes {', '.join(self.unpublished_key)}, which the change log omits"
+        if not self.relation.keys:
+            return "it has no primary key"
+        key = {self.relation.columns[index] for index in self.relation.keys}
+        for part in (self.root, *self.parts):
+            subject = "it" if part is self.root else f"its partition {part.name}"
+            remedy = f"ALTER TABLE {part.name} REPLICA IDENTITY"
+            if part.identity == _NOTHING and part.is_logged:
+                return f"{subject} has REPLICA IDENTITY NOTHING (run {remedy} DEFAULT)"
+            if part not in self.lacks_identity:
+                if part.identity_columns and part in self.parts and not key <= set(part.identity_columns):
+                    return f"the replica identity of {part.name} does not include the key (run {remedy} FULL)"
+            elif part.identity == _FULL or part.identity_columns:
+                return (
+                    f"the replica identity of {part.name} includes a generated column that is not published"
+                )
+            elif self.relation.is_key_deferrable:
+                return f"a DEFERRABLE primary key cannot be a replica identity (run {remedy} FULL)"
+            else:
+                return f"{subject} has no replica identity (run {remedy} FULL)"
+        return None
 
 
 def quoted(*names: str) -> str:
@@ -69,85 +153,135 @@ class Catalog:
 
     def __init__(self, connection: Any, names: list[str], topic: str | None) -> None:
         """Create a catalog. `topic` is the prefix for per-table topics, or `None` for one shared topic."""
+        self.publications: list[str] = []
+        """The publications in use. A table in none of them is described as the connector would publish it."""
         self._connection = connection
+        self._version: int = connection.info.server_version
         self._names = names
         self._topic = topic
+        self._tables: list[Table] = []
 
     def tables(self) -> list[Table]:
         """Look up the configured tables.
 
         Raises:
-            ConfigError: A table does not exist, or it shares a topic and has no primary key.
+            ConfigError: A table does not exist.
         """
-        return [self._table(name) for name in self._names]
+        self._tables = [self._table(name) for name in self._names]
+        return self._tables
 
-    def relation(
+    def referenced_first(self) -> list[Table]:
+        """Return the tables last looked up, each after those that it references unless they form a cycle."""
+        remaining = {table.root.oid: table for table in sorted(self._tables, key=lambda one: one.root.oid)}
+        references = self._connection.execute(_REFERENCES, {"oids": list(remaining)}).fetchall()
+        ordered: list[Table] = []
+        while remaining:
+            waiting = {child for child, parent in references if parent in remaining}
+            ready = [oid for oid in remaining if oid not in waiting] or [next(iter(remaining))]
+            ordered += map(remaining.pop, ready)
+        return ordered
+
+    def membership(self, oid: int, schema: str, name: str) -> Membership | None:
+        """Return the current settings with which a table is published, or `None` if it is not."""
+        filters = "t.attnames, t.rowfilter" if self._version >= FILTERS_SINCE else "NULL, NULL"
+        arguments = [oid, self.publications, schema, name]
+        found = self._connection.execute(_PUBLISHED.format(filters=filters), arguments).fetchone()
+        if found is None:
+            return None
+        publication, *flags, member_oid, columns, row_filter = found
+        operations = [operation for operation, flag in zip(OPERATIONS, flags, strict=True) if flag]
+        return Membership(publication, operations, member_oid, columns, row_filter)
+
+    def logged_relation(
         self, oid: int, schema: str, name: str, columns: list[str], types: list[int], keys: list[int]
-    ) -> Relation:
-        """Build a `Relation`. If `keys` has no column indexes, use the table's current primary key."""
+    ) -> Relation | None:
+        """Build a `Relation` from a definition in the log, or return `None` if the table is not captured.
+
+        If `keys` has no column indexes, use the table's current primary key.
+        """
+        for table in self._tables:
+            known = table.relation
+            if known.oid == oid or (known.schema, known.name) == (schema, name):
+                break
+        else:
+            return None
         learn(self._connection, types)
-        if not keys:
-            found = {column for (column,) in self._connection.execute(_KEY, [oid])}
-            keys = [place for place, column in enumerate(columns) if column in found]
-        relation = Relation(oid, schema, name, tuple(columns), tuple(types), tuple(keys), {})
+        is_deferrable = False
+        if table.unpublished_key:
+            keys = []
+        elif not keys:
+            key, is_deferrable = self._key(oid)
+            keys = [index for index, column in enumerate(columns) if column in key]
+        return msgspec.structs.replace(
+            known,
+            oid=oid,
+            columns=tuple(columns),
+            types=tuple(types),
+            keys=tuple(keys),
+            is_key_deferrable=is_deferrable,
+        )
+
+    def _key(self, oid: int) -> tuple[list[str], bool]:
+        """Return the names of a table's key columns, and whether the key is deferrable."""
+        found = self._connection.execute(_KEY, [oid]).fetchall()
+        return [column for column, _ in found], any(is_deferrable for _, is_deferrable in found)
+
+    def _find(self, name: str) -> tuple[int, str, str, bool]:
+        found: tuple[int, str, str, bool] | None = self._connection.execute(_FIND, {"name": name}).fetchone()
+        if found is None:
+            known = [one for (one,) in self._connection.execute(_NAMES)]
+            near = closest(name, known)
+            hint = f"did you mean {near!r}?" if near else f"available tables: {', '.join(known) or 'none'}"
+            raise ConfigError(f"there is no table {name!r}; {hint}", option="tables", value=name)
+        return found
+
+    def _table(self, configured_name: str) -> Table:
+        oid, schema, name, is_partitioned = self._find(configured_name)
+        membership = self.membership(oid, schema, name)
+        listed = None if membership is None else membership.columns
+        types: dict[str, int] = {}
+        generated: list[str] = []
+        for column, type_oid, generation in self._connection.execute(_COLUMNS, [oid]).fetchall():
+            is_publishable = not generation or (generation == _STORED and self._version >= GENERATED_SINCE)
+            if is_publishable and (listed is None or column in listed):
+                types[column] = type_oid
+            elif generation:
+                generated.append(column)
+        learn(self._connection, types.values())
+        key, is_deferrable = self._key(oid)
+        unpublished_key = [column for column in key if column not in types]
+        keys = () if unpublished_key else tuple(index for index, column in enumerate(types) if column in key)
+        relation = Relation(oid, schema, name, tuple(types), tuple(types.values()), keys, is_deferrable)
+
+        found = [Part(*row) for row in self._connection.execute(_PARTS, {"oid": oid})]
+        root = next(part for part in found if part.oid == oid)
+        parts = [part for part in found if part is not root] if is_partitioned else [root]
+        # PostgreSQL 15 and later check only the partitions, which inherit the table's key.
+        checked = parts if parts and self._version >= FILTERS_SINCE else found
+        lacking = [part for part in checked if part.is_logged and not self._has_identity(part, generated)]
+        return Table(
+            self._routed(relation),
+            root,
+            parts,
+            is_partitioned,
+            membership,
+            unpublished_key,
+            generated,
+            lacking,
+        )
+
+    def _has_identity(self, part: Part, unpublished_generated: list[str]) -> bool:
+        """Return whether PostgreSQL accepts a part's replica identity for published updates and deletes."""
+        forbidden = set(unpublished_generated if self._version >= GENERATED_SINCE else ())
+        if part.identity == _FULL:
+            return not forbidden
+        return bool(part.identity_columns) and forbidden.isdisjoint(part.identity_columns)
+
+    def _routed(self, relation: Relation) -> Relation:
+        """Add the topic or key prefix that distinguishes a table's records from those of other tables."""
         if self._topic is not None:
             topic = f"{self._topic}.{_NOT_IN_TOPICS.sub('_', relation.as_written)}"
             return msgspec.structs.replace(relation, topic=topic)
         if len(self._names) == 1:
             return relation
         return msgspec.structs.replace(relation, key_prefix={TABLE: relation.as_written})
-
-    def _table(self, name: str) -> Table:
-        found = self._connection.execute(_FIND, {"name": name}).fetchone()
-        if found is None:
-            known = [one for (one,) in self._connection.execute(_NAMES)]
-            near = closest(name, known)
-            hint = f"did you mean {near!r}?" if near else f"there are {', '.join(known) or 'none'}"
-            raise ConfigError(f"there is no table {name!r}; {hint}", option="tables", value=name)
-        oid, schema, table, identity = found
-        columns = self._connection.execute(_COLUMNS, [oid]).fetchall()
-        relation = self.relation(
-            oid, schema, table, [column for column, _ in columns], [kind for _, kind in columns], []
-        )
-        if relation.key_prefix and not relation.keys:
-            raise ConfigError(
-                f"table {name!r} has no primary key, and shares no topic; topic_per_table=True gives it its own",
-                option="tables",
-                value=name,
-            )
-        parts = dict(self._connection.execute(_PARTS, {"oid": oid}).fetchall())
-        return Table(oid, relation, bool(relation.keys) and identity != "n", parts)
-
-
-def publications_for(name: str, tables: list[Table]) -> dict[str, list[Table]]:
-    """Return the tables for each of the connector's publications, by publication name."""
-    both = {
-        name: [table for table in tables if table.takes_changes],
-        f"{name}{OF_NEW_ROWS}": [table for table in tables if not table.takes_changes],
-    }
-    return {name: some for name, some in both.items() if some}
-
-
-def publish(connection: Any, publications: dict[str, list[Table]]) -> None:
-    """Create the publications, replacing any that exist."""
-    for name, tables in publications.items():
-        names = ", ONLY ".join(quoted(table.relation.schema, table.relation.name) for table in tables)
-        operations = NEW_ROWS if name.endswith(OF_NEW_ROWS) else ALL_CHANGES
-        connection.execute(f"DROP PUBLICATION IF EXISTS {quoted(name)}")
-        connection.execute(
-            f"CREATE PUBLICATION {quoted(name)} FOR TABLE ONLY {names} "
-            f"WITH (publish = '{operations}', publish_via_partition_root = true)"
-        )
-
-
-def unpublished(connection: Any, publications: dict[str, list[Table]]) -> str | None:
-    """Return a message that names the tables missing from a publication, or `None` if there are none."""
-    for name, tables in publications.items():
-        found = connection.execute(
-            "SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = %s", [name]
-        ).fetchall()
-        relations = [table.relation for table in tables]
-        missing = [one.as_written for one in relations if (one.schema, one.name) not in found]
-        if missing:
-            return f"publication {name!r} does not have {', '.join(missing)}"
-    return None

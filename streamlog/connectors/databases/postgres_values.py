@@ -19,8 +19,8 @@ TEXT_FORMAT: Final = 0
 TEXT: Final = 25
 JSON: Final = ("json", "jsonb")
 NUMBERS: Final = ("numeric", "float4", "float8")
-MOMENTS: Final = ("timestamp", "timestamptz")
-AS_PSYCOPG_HAS_THEM: Final = ("bool", "bytea", "int2", "int4", "int8", "oid", "text", "varchar", "name")
+TIMESTAMPS: Final = ("timestamp", "timestamptz")
+DEFAULT_LOADERS: Final = ("bool", "bytea", "int2", "int4", "int8", "oid", "text", "varchar", "name")
 
 SETTINGS: Final = {
     "datestyle": "ISO",
@@ -53,7 +53,7 @@ class _Number(_Loader):
         return msgspec.Raw(text) if text[-1:].isdigit() else text.decode()
 
 
-class _Moment(_Loader):
+class _Timestamp(_Loader):
     def load(self, data: Any) -> str:
         text = bytes(data).decode().replace(" ", "T", 1)
         return f"{text[:-3]}Z" if text.endswith("+00") else text
@@ -63,9 +63,13 @@ def adapt(connection: Any) -> None:
     """Make a connection, and Transformers created for it, return JSON-serializable values."""
     adapters = connection.adapters
     text = adapters.get_loader(TEXT, TEXT_FORMAT)
-    own = {**dict.fromkeys(JSON, _Json), **dict.fromkeys(NUMBERS, _Number), **dict.fromkeys(MOMENTS, _Moment)}
+    own = {
+        **dict.fromkeys(JSON, _Json),
+        **dict.fromkeys(NUMBERS, _Number),
+        **dict.fromkeys(TIMESTAMPS, _Timestamp),
+    }
     for info in list(adapters.types):
-        if info.name not in AS_PSYCOPG_HAS_THEM:
+        if info.name not in DEFAULT_LOADERS:
             adapters.register_loader(info.oid, own.get(info.name, text))
 
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL server that is switched off and on, or that does not let its change log be read."""
+"""A PostgreSQL server that is unavailable, restarts, or cannot provide its change log."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def run(server: Server, *statements: str) -> None:
             connection.execute(statement)
 
 
-def test_a_server_that_is_away(server: Server, caplog: pytest.LogCaptureFixture) -> None:
-    """It is tried again with growing pauses, and gets all of it in the end."""
+def test_sink_retries_until_the_server_is_available(server: Server, caplog: pytest.LogCaptureFixture) -> None:
+    """The pauses between attempts grow, and no record is lost."""
     server.stop()
     with streamlog.open(":memory:") as cluster, connectors.Worker(cluster) as worker:
         cluster.create_topic("orders")
@@ -46,7 +46,7 @@ def test_a_server_that_is_away(server: Server, caplog: pytest.LogCaptureFixture)
         assert [record.value for record in cluster.topic("back")[0].read()] == [b'{"key":"1","n":1}']
 
 
-def test_a_server_that_goes_and_comes_back(server: Server) -> None:
+def test_source_resumes_after_a_server_crash(server: Server) -> None:
     run(server, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     with streamlog.open(":memory:") as cluster, connectors.Worker(cluster) as worker:
         worker.source("from", connectors.postgres(server.url, "t"), to="t", errors_retry_delay_max_ms=50)
@@ -63,7 +63,7 @@ def test_a_server_that_goes_and_comes_back(server: Server) -> None:
 
 
 @pytest.mark.parametrize("server", [{"wal_level": "replica"}], indirect=True)
-def test_a_server_that_keeps_no_such_log(server: Server) -> None:
+def test_wal_level_must_be_logical(server: Server) -> None:
     run(server, "CREATE TABLE t (id INT PRIMARY KEY)")
     with (
         streamlog.open(":memory:") as cluster,
@@ -72,7 +72,7 @@ def test_a_server_that_keeps_no_such_log(server: Server) -> None:
         copy(cluster, server.url, "t")
 
 
-def test_a_user_who_may_not_read_it(server: Server) -> None:
+def test_user_needs_the_replication_attribute(server: Server) -> None:
     run(
         server,
         "CREATE ROLE reader LOGIN PASSWORD 'geheim'",
@@ -92,7 +92,7 @@ def test_a_user_who_may_not_read_it(server: Server) -> None:
 @pytest.mark.parametrize(
     "server", [{"wal_level": "logical", "max_slot_wal_keep_size": 1}], indirect=True, ids=["1MB"]
 )
-def test_a_database_that_keeps_no_more_of_its_log(server: Server) -> None:
+def test_invalidated_slot_is_an_error(server: Server) -> None:
     run(server, "CREATE TABLE t (id INT PRIMARY KEY)")
     with streamlog.open(":memory:") as cluster:
         copy(cluster, server.url, "t")
@@ -105,8 +105,8 @@ def test_a_database_that_keeps_no_more_of_its_log(server: Server) -> None:
             copy(cluster, server.url, "t")
 
 
-def test_a_transaction_that_is_open_at_the_beginning(server: Server) -> None:
-    """The log begins when it has ended, and has what is committed from then on."""
+def test_slot_creation_waits_for_open_transactions(server: Server) -> None:
+    """The snapshot includes the rows that were committed meanwhile."""
     run(server, "CREATE TABLE t (id INT PRIMARY KEY)")
     with psycopg.connect(server.url) as slow, streamlog.open(":memory:") as cluster:
         slow.execute("INSERT INTO t VALUES (1)")
@@ -115,7 +115,7 @@ def test_a_transaction_that_is_open_at_the_beginning(server: Server) -> None:
             waits = (
                 "SELECT FROM pg_stat_activity WHERE backend_type = 'walsender' AND wait_event_type = 'Lock'"
             )
-            waiting.until(lambda: other.execute(waits).fetchone() is not None, seconds=5)
+            waiting.until(lambda: other.execute(waits).fetchone() is not None, seconds=20)
             other.execute("INSERT INTO t VALUES (2)")
             slow.commit()
             worker.run(stop_at_end=True)

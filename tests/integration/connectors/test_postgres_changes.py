@@ -1,4 +1,4 @@
-"""PostgreSQL's change log into topics, on a real server."""
+"""Change data capture from a real PostgreSQL server into topics."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from streamlog import connectors
 from streamlog.cli import main
 from streamlog.errors import ConfigError, ConnectorError
 from tests import waiting
-from tests.integration.connectors.postgres_database import Tables, copy, server, tables, told
+from tests.integration.connectors.postgres_database import Tables, copy, next_batch, server, summary, tables
 
 __all__ = ["server", "tables"]
 
@@ -27,21 +27,21 @@ def cluster():
         yield cluster
 
 
-def test_rows_that_are_there_and_all_that_changes(cluster, tables: Tables) -> None:
+def test_snapshot_is_followed_by_every_change(cluster, tables: Tables) -> None:
     tables.run("CREATE TABLE people (id INT PRIMARY KEY, name TEXT)", "INSERT INTO people VALUES (1, 'ann')")
-    assert told(copy(cluster, tables.url, "people")) == [("r", b'{"id":1}', b'{"id":1,"name":"ann"}')]
+    assert summary(copy(cluster, tables.url, "people")) == [("r", b'{"id":1}', b'{"id":1,"name":"ann"}')]
     tables.run(
         "INSERT INTO people VALUES (2, 'bob')",
         "UPDATE people SET name = 'eve' WHERE id = 1",
         "UPDATE people SET id = 3 WHERE id = 2",
         "DELETE FROM people WHERE id = 1",
         "BEGIN",
-        "INSERT INTO people VALUES (9, 'nobody')",
+        "INSERT INTO people VALUES (9, 'rolled back')",
         "ROLLBACK",
         "TRUNCATE people",
     )
     records = copy(cluster, tables.url, ["people"])
-    assert told(records) == [
+    assert summary(records) == [
         ("c", b'{"id":2}', b'{"id":2,"name":"bob"}'),
         ("u", b'{"id":1}', b'{"id":1,"name":"eve"}'),
         ("d", b'{"id":2}', None),
@@ -51,33 +51,34 @@ def test_rows_that_are_there_and_all_that_changes(cluster, tables: Tables) -> No
     ]
     headers = [dict(record.headers) for record in records]
     assert {(one["__schema"], one["__table"]) for one in headers} == {(b"public", b"people")}
+    assert [one.get("__debezium.newkey") for one in headers] == [None, None, b'{"id":3}', None, None, None]
     assert len({one["__txId"] for one in headers}) == 5
     assert all(0 <= one.timestamp - int(dict(one.headers)["__source_ts_ms"]) < 600_000 for one in records)
     assert copy(cluster, tables.url, "people") == []
 
 
-def test_who_commits_late_has_a_lower_number(cluster, tables: Tables) -> None:
+def test_late_commit_of_a_lower_id_is_captured(cluster, tables: Tables) -> None:
     tables.run("CREATE TABLE orders (id SERIAL PRIMARY KEY)")
     copy(cluster, tables.url, "orders")
     with tables.connected() as late:
         late.execute("BEGIN")
         late.execute("INSERT INTO orders DEFAULT VALUES")
         tables.run("INSERT INTO orders DEFAULT VALUES")
-        assert [key for _, key, _ in told(copy(cluster, tables.url, "orders"))] == [b'{"id":2}']
+        assert [key for _, key, _ in summary(copy(cluster, tables.url, "orders"))] == [b'{"id":2}']
         late.execute("COMMIT")
-    assert [key for _, key, _ in told(copy(cluster, tables.url, "orders"))] == [b'{"id":1}']
+    assert [key for _, key, _ in summary(copy(cluster, tables.url, "orders"))] == [b'{"id":1}']
 
 
-def test_the_first_read_beside_writers(cluster, tables: Tables) -> None:
-    """Each counter goes on by one, without gap or repeat."""
+def test_snapshot_with_concurrent_writers(cluster, tables: Tables) -> None:
+    """Each counter increases by one per record, without gaps or duplicates."""
     tables.run("CREATE TABLE counters (id INT PRIMARY KEY, n INT)")
     tables.run("INSERT INTO counters SELECT i, 0 FROM generate_series(0, 29) i")
-    is_over = Event()
+    stopping = Event()
 
     def write(first: int) -> None:
         with tables.connected() as connection:
             for number in range(1_000_000):
-                if is_over.is_set():
+                if stopping.is_set():
                     break
                 connection.execute(f"UPDATE counters SET n = n + 1 WHERE id = {(first + number * 7) % 30}")
 
@@ -90,7 +91,7 @@ def test_the_first_read_beside_writers(cluster, tables: Tables) -> None:
             worker.source("from-t", connectors.postgres(tables.url, "counters"), to="t")
             waiting.until(lambda: worker.status()[0].records > 300, seconds=20)
     finally:
-        is_over.set()
+        stopping.set()
         for writer in writers:
             writer.join()
     copy(cluster, tables.url, "counters")
@@ -102,8 +103,8 @@ def test_the_first_read_beside_writers(cluster, tables: Tables) -> None:
     assert {id: numbers[-1] for id, numbers in seen.items()} == dict(tables.run("SELECT id, n FROM counters"))
 
 
-def test_a_first_read_that_is_interrupted(tables: Tables) -> None:
-    """It goes on behind the last row; what has changed since it began comes from the log alone."""
+def test_interrupted_snapshot_resumes(tables: Tables) -> None:
+    """It resumes after the last row, and rows changed since it began come only from the log."""
     tables.run("CREATE TABLE t (id INT PRIMARY KEY, n INT, v TEXT) WITH (fillfactor = 50)")
     tables.run("INSERT INTO t SELECT i, 0 FROM generate_series(1, 20000) i")
     source = connectors.postgres(tables.url, "t")
@@ -127,7 +128,7 @@ def test_a_first_read_that_is_interrupted(tables: Tables) -> None:
     batches.close()
     assert "after" not in position
     rows: dict[int, int] = {}
-    for operation, key, value in told(records):
+    for operation, key, value in summary(records):
         number = json.loads(key)["id"]
         if operation == "d":
             rows.pop(number, None)
@@ -138,32 +139,23 @@ def test_a_first_read_that_is_interrupted(tables: Tables) -> None:
     assert rows == dict(tables.run("SELECT id, n FROM t"))
 
 
-def test_a_large_transaction_comes_in_parts(tables: Tables) -> None:
+def test_large_transaction_is_split_into_batches(tables: Tables) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE TABLE others (id INT)")
     source = connectors.postgres(tables.url, "t")
-
-    def part(position):
-        """The next batch, of a connector that is killed behind it."""
-        batches = source(position)
-        try:
-            return next(batches)
-        finally:
-            batches.close()
-
-    _, position = part(None)
+    _, position = next_batch(source, None)
     tables.run(
         "INSERT INTO others SELECT generate_series(1, 1000)", "INSERT INTO t SELECT generate_series(1, 12000)"
     )
     sizes, keys = [1], []
     while sizes[-1]:
-        records, position = part(position)
+        records, position = next_batch(source, position)
         sizes.append(len(records))
         keys += [record.key for record in records]
     assert max(sizes) == 5_000 and len(keys) == len(set(keys)) == 12_000
 
 
-def test_a_transaction_of_large_rows_is_never_whole_in_memory(tables: Tables) -> None:
-    """60 MB."""
+def test_large_transaction_uses_bounded_memory(tables: Tables) -> None:
+    """The transaction has 60 MB of rows."""
     tables.run("CREATE TABLE t (id INT PRIMARY KEY, text TEXT)")
     batches = connectors.postgres(tables.url, "t")(None)
     next(batches)
@@ -181,15 +173,15 @@ def test_a_transaction_of_large_rows_is_never_whole_in_memory(tables: Tables) ->
         batches.close()
 
 
-def test_a_slot_that_is_gone_or_new(cluster, tables: Tables) -> None:
+def test_dropped_or_recreated_slot_is_an_error(cluster, tables: Tables) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     copy(cluster, tables.url, "t")
     [(slot,)] = tables.run("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()")
     tables.run(f"SELECT pg_drop_replication_slot('{slot}')", "INSERT INTO t VALUES (2)")
-    with pytest.raises(ConnectorError, match=f"slot '{slot}' is gone. Changes are lost"):
+    with pytest.raises(ConnectorError, match=f"slot '{slot}' does not exist. Changes are lost"):
         copy(cluster, tables.url, "t")
     tables.run(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
-    with pytest.raises(ConnectorError, match="made anew, or read by somebody else"):
+    with pytest.raises(ConnectorError, match="recreated or read by another client"):
         copy(cluster, tables.url, "t")
     with connectors.Worker(cluster) as worker:
         worker.source("from-t", connectors.postgres(tables.url, "t"), to="t")
@@ -201,17 +193,17 @@ def test_a_slot_that_is_gone_or_new(cluster, tables: Tables) -> None:
     assert keys == [b'{"id":1}', b'{"id":1}', b'{"id":2}']
 
 
-def test_a_table_that_was_made_anew(cluster, tables: Tables) -> None:
-    """It is in no publication, so nothing of it would come."""
+def test_recreated_table_is_an_error(cluster, tables: Tables) -> None:
+    """The new table is not in the publication, so its changes would be missed."""
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)")
     copy(cluster, tables.url, "t")
     tables.run("DROP TABLE t", "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
-    with pytest.raises(ConnectorError, match=r"does not have t: the table was made anew.* Changes are lost"):
+    with pytest.raises(ConnectorError, match=r"does not have t: the table was recreated.* Changes are lost"):
         copy(cluster, tables.url, "t")
 
 
-def test_what_the_database_keeps(cluster, tables: Tables) -> None:
-    """It grows while nobody reads, also by what others write; and is given back."""
+def test_retained_log_is_reported_and_released(cluster, tables: Tables) -> None:
+    """While the connector is paused, writes to other tables also add to the retained log."""
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE TABLE others (x TEXT)")
     with connectors.Worker(cluster) as worker:
         worker.source("t", connectors.postgres(tables.url, "t"), to="t")
@@ -226,25 +218,28 @@ def test_what_the_database_keeps(cluster, tables: Tables) -> None:
         waiting.until(lambda: kept_bytes() > 40_000_000, seconds=10)
         worker.resume("t")
 
-        def is_given_back() -> bool:
+        def is_released() -> bool:
             tables.run("CHECKPOINT")
             return kept_bytes() < 40_000_000
 
-        waiting.until(is_given_back, seconds=10)
+        waiting.until(is_released, seconds=10)
         assert worker.status()[0].records == 0
 
 
-def test_an_added_column(cluster, tables: Tables) -> None:
+def test_added_and_dropped_column(cluster, tables: Tables) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     copy(cluster, tables.url, "t")
     tables.run(
         "ALTER TABLE t ADD COLUMN n INT DEFAULT 7", "INSERT INTO t VALUES (2)", "ALTER TABLE t DROP COLUMN n"
     )
     tables.run("INSERT INTO t VALUES (3)")
-    assert [value for _, _, value in told(copy(cluster, tables.url, "t"))] == [b'{"id":2,"n":7}', b'{"id":3}']
+    assert [value for _, _, value in summary(copy(cluster, tables.url, "t"))] == [
+        b'{"id":2,"n":7}',
+        b'{"id":3}',
+    ]
 
 
-def test_large_values_that_an_update_leaves(cluster, tables: Tables) -> None:
+def test_unchanged_large_values_are_read_from_the_table(cluster, tables: Tables) -> None:
     tables.run(
         'CREATE TABLE t (a INT, "b %s" TEXT, big TEXT, n INT, PRIMARY KEY ("b %s", a))',
         "ALTER TABLE t ALTER big SET STORAGE EXTERNAL",
@@ -257,9 +252,9 @@ def test_large_values_that_an_update_leaves(cluster, tables: Tables) -> None:
         "ALTER TABLE t REPLICA IDENTITY FULL",
         "UPDATE t SET n = 2",
     )
-    rows = [
-        json.loads(value) for operation, _, value in told(copy(cluster, tables.url, "t")) if operation == "u"
-    ]
+    updates = [record for record in copy(cluster, tables.url, "t") if ("__op", b"u") in record.headers]
+    assert [dict(one.headers).get("__unavailable") for one in updates] == [None, None, b'["big"]', None, None]
+    rows = [json.loads(record.value) for record in updates]
     assert [(row["a"], row["n"], row.get("big")) for row in rows] == [
         *((1, 1, "1" * 9000), (2, 1, "2" * 9000), (3, 1, None)),
         *((1, 2, "1" * 9000), (2, 2, "2" * 9000)),
@@ -267,7 +262,7 @@ def test_large_values_that_an_update_leaves(cluster, tables: Tables) -> None:
 
 
 def test_several_tables(cluster, tables: Tables) -> None:
-    """Partitioned ones are one table; names are what they are."""
+    """A partitioned table is captured as one table, and names may contain any character."""
     tables.run(
         "CREATE SCHEMA sales",
         'CREATE TABLE sales."Odd ""Name"", 1.5%" (id INT PRIMARY KEY)',
@@ -277,7 +272,7 @@ def test_several_tables(cluster, tables: Tables) -> None:
         "INSERT INTO parts VALUES (1, '2010-01-01'), (2, '2030-01-01')",
     )
     names = ["parts", 'sales.Odd "Name", 1.5%']
-    assert sorted(told(copy(cluster, tables.url, names))) == [
+    assert sorted(summary(copy(cluster, tables.url, names))) == [
         ("r", b'{"__table":"parts","id":1,"at":"2010-01-01"}', b'{"id":1,"at":"2010-01-01"}'),
         ("r", b'{"__table":"parts","id":2,"at":"2030-01-01"}', b'{"id":2,"at":"2030-01-01"}'),
     ]
@@ -287,7 +282,7 @@ def test_several_tables(cluster, tables: Tables) -> None:
         "TRUNCATE old",
         "TRUNCATE parts",
     )
-    found = told(copy(cluster, tables.url, names))
+    found = summary(copy(cluster, tables.url, names))
     assert found == [
         ("d", b'{"__table":"parts","id":1,"at":"2010-01-01"}', None),
         ("c", b'{"__table":"parts","id":1,"at":"2031-01-01"}', b'{"id":1,"at":"2031-01-01"}'),
@@ -296,15 +291,15 @@ def test_several_tables(cluster, tables: Tables) -> None:
     ]
 
 
-def test_a_table_without_a_key(cluster, tables: Tables) -> None:
-    """Its new rows are copied, and whoever changes it can go on doing so."""
+def test_table_without_a_key_is_append_only(cluster, tables: Tables) -> None:
+    """The application can still update and delete its rows."""
     tables.run("CREATE TABLE log (line TEXT)", "INSERT INTO log VALUES ('a')")
-    assert told(copy(cluster, tables.url, "log")) == [("r", None, b'{"line":"a"}')]
+    assert summary(copy(cluster, tables.url, "log")) == [("r", None, b'{"line":"a"}')]
     tables.run("INSERT INTO log VALUES ('b')", "UPDATE log SET line = 'c'", "DELETE FROM log")
-    assert told(copy(cluster, tables.url, "log")) == [("c", None, b'{"line":"b"}')]
+    assert summary(copy(cluster, tables.url, "log")) == [("c", None, b'{"line":"b"}')]
 
 
-def test_a_topic_for_each_table(cluster, tables: Tables) -> None:
+def test_topic_per_table(cluster, tables: Tables) -> None:
     tables.run(
         "CREATE TABLE orders (id INT PRIMARY KEY)",
         'CREATE TABLE "log lines" (line TEXT)',
@@ -319,15 +314,15 @@ def test_a_topic_for_each_table(cluster, tables: Tables) -> None:
             source = connectors.postgres(tables.url, ["orders", "log lines"], topic_per_table=True)
             worker.source("shop", source, to="shop")
             worker.run(stop_at_end=True)
-    assert told(cluster.topic("shop.orders")[0].read()) == [
+    assert summary(cluster.topic("shop.orders")[0].read()) == [
         ("r", b'{"id":1}', b'{"id":1}'),
         ("d", b'{"id":1}', None),
     ]
-    assert told(cluster.topic("shop.log_lines")[0].read()) == [("c", None, b'{"line":"a"}')]
+    assert summary(cluster.topic("shop.log_lines")[0].read()) == [("c", None, b'{"line":"a"}')]
 
 
-def test_a_file_of_connectors(tables: Tables, tmp_path: Path) -> None:
-    """`tables` says that changes are wanted, not new rows."""
+def test_configuration_file(tables: Tables, tmp_path: Path) -> None:
+    """`tables` selects change data capture instead of the query source."""
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     step = {"from": tables.url, "to": "shop", "tables": ["t"], "topic_per_table": True}
     (tmp_path / "connectors.json").write_text(json.dumps({"shop": step}))
@@ -337,28 +332,28 @@ def test_a_file_of_connectors(tables: Tables, tmp_path: Path) -> None:
         )
         tables.run("DELETE FROM t")
     with streamlog.open(tmp_path / "data") as cluster:
-        assert told(cluster.topic("shop.t")[0].read()) == [
+        assert summary(cluster.topic("shop.t")[0].read()) == [
             ("r", b'{"id":1}', b'{"id":1}'),
             ("d", b'{"id":1}', None),
         ]
 
 
-def test_mistakes(cluster, tables: Tables) -> None:
+def test_invalid_arguments(cluster, tables: Tables) -> None:
     tables.run(
         "CREATE TABLE orders (id INT PRIMARY KEY)",
         "CREATE TABLE log (line TEXT)",
         "CREATE PUBLICATION p FOR TABLE log",
     )
-    for given, says in (
+    for given, message in (
         (["order"], "did you mean 'orders'"),
         (["orders", "log"], "'log' has no primary key"),
     ):
-        with pytest.raises(ConnectorError, match=says):
+        with pytest.raises(ConnectorError, match=message):
             copy(cluster, tables.url, given)
     with pytest.raises(ConnectorError, match="publication 'p' does not have orders"):
         copy(cluster, tables.url, "orders", publication="p")
-    assert told(copy(cluster, tables.url, "log", publication="p")) == []
-    with pytest.raises(ConnectorError, match="the position is that of"):
+    assert summary(copy(cluster, tables.url, "log", publication="p")) == []
+    with pytest.raises(ConnectorError, match="the stored position is for"):
         copy(cluster, tables.url, "orders")
     for url, names in ((tables.url, []), (tables.url, ["a", "a"]), ("sqlite:///x.db", "a")):
         with pytest.raises(ConfigError):

@@ -1,4 +1,4 @@
-"""A table copied through a topic into another database is equal, whatever is in it."""
+"""A table that is copied through a topic into another database keeps all its values."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def prepare(tables: Tables) -> None:
 
 
 def rows(tables: Tables) -> list[tuple]:
-    """As PostgreSQL writes them, so that nothing is equal that only looks so to Python."""
+    """Return the rows as text, so that Python's conversions cannot hide a difference."""
     return tables.run("SELECT things::text FROM things ORDER BY 1")
 
 
 @pytest.mark.parametrize("copies", [0, 100])
-def test_equal(server, tables: Tables, copies: int) -> None:
-    """copies: of the first row, so that COPY writes them."""
+def test_values_of_every_type_are_equal(server, tables: Tables, copies: int) -> None:
+    """With enough copies of the first row, the sink uses COPY."""
     target = Tables(server)
     prepare(tables)
     prepare(target)
@@ -81,8 +81,8 @@ def test_equal(server, tables: Tables, copies: int) -> None:
     target.connection.close()
 
 
-def test_a_table_that_is_made(server, tables: Tables) -> None:
-    """With its key, and numbers as exact as they are; several tables of one topic are several again."""
+def test_created_tables_have_keys_and_exact_numbers(server, tables: Tables) -> None:
+    """Tables that share a topic are separated again."""
     target = Tables(server)
     tables.run(
         "CREATE TABLE a (x INT, y TEXT, n NUMERIC, PRIMARY KEY (x, y))",
@@ -102,8 +102,8 @@ def test_a_table_that_is_made(server, tables: Tables) -> None:
     target.connection.close()
 
 
-def test_an_added_column(server, tables: Tables) -> None:
-    """The sink stops and says what to do, or does it."""
+def test_added_column_needs_auto_evolve(server, tables: Tables) -> None:
+    """Without it, the sink stops with the statement to run."""
     target = Tables(server)
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 
@@ -123,8 +123,8 @@ def test_an_added_column(server, tables: Tables) -> None:
     target.connection.close()
 
 
-def test_a_topic_that_keeps_the_last_state_of_each_row(server, tables: Tables) -> None:
-    """TRUNCATE, too, has a key there."""
+def test_truncation_in_a_compacted_topic(server, tables: Tables) -> None:
+    """A compacted topic requires a key on every record."""
     target = Tables(server)
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     with streamlog.open(":memory:") as cluster:

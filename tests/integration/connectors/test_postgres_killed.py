@@ -1,4 +1,4 @@
-"""From one database to another through a topic, by a process that is killed again and again: every row once."""
+"""Each row is copied between databases exactly once by a process that is killed repeatedly."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ ROWS = 12_000
 
 @pytest.mark.storm
 @pytest.mark.parametrize("kind", ["changes", "query"])
-def test_killed_again_and_again(server, tables: Tables, tmp_path: Path, kind: str) -> None:
-    """Killed when the slot is made, within the first read, and within the log, while others write."""
+def test_exactly_once_despite_kills(server, tables: Tables, tmp_path: Path, kind: str) -> None:
+    """The kills occur after slot creation, in the snapshot and while streaming, with concurrent writes."""
     target = Tables(server)
     tables.run(
         "CREATE TABLE t (id SERIAL PRIMARY KEY, amount INT, changes INT DEFAULT 0)",
