@@ -1,5 +1,6 @@
-"""What the questions in `questions.sql` are about: real weather and flights (see `data/README.md`), made-up prices and
-log lines, as rows for topics and as tables of DuckDB.
+"""The data for `questions.sql`, as topics and as DuckDB tables.
+
+Weather and flights are real (see `data/README.md`). Prices and log lines are generated.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ LINES = {
     "ssh": "{time:%b %d %H:%M:%S} web1 sshd[{pid}]: {message}",
     "hdfs": "{time:%y%m%d %H%M%S} {pid} {LEVEL} {component}: {message}",
 }
-IN_DUCKDB = {  # columns, where the time is, how it is written
+IN_DUCKDB = {  # The pattern, its columns, and the expression that parses the time.
     "apache": (r"\[(.{24})\] \[(\w+)\] (.*)", "time level message", "strptime(time, '%a %b %d %H:%M:%S %Y')"),
     "spark": (r"(\S+ \S+) (\w+) (\S+): (.*)", "time level component message", "strptime(time, '%y/%m/%d %H:%M:%S')"),
     "zookeeper": (
@@ -56,7 +57,7 @@ IN_DUCKDB = {  # columns, where the time is, how it is written
 
 
 def rows_of(name):
-    """The rows of a file, numbers as numbers."""
+    """Read a CSV file, converting numeric cells to numbers."""
 
     def value(text):
         for kind in (int, float):
@@ -71,43 +72,43 @@ def rows_of(name):
 
 
 def stocks():
-    chance = random.Random(1)
+    rng = random.Random(1)
     for symbol, price in (("AAPL", 26.0), ("AMZN", 65.0), ("GOOG", 102.0), ("IBM", 100.0), ("MSFT", 40.0)):
         for number in range(123):
             month = date(2000 + number // 12, number % 12 + 1, 1)
             yield {"symbol": symbol, "date": f"{month:%b} 1 {month.year}", "price": round(price, 2)}
-            price *= chance.uniform(0.88, 1.15)
+            price *= rng.uniform(0.88, 1.15)
 
 
 def sp500():
-    chance, close = random.Random(2), 1455.0
+    rng, close = random.Random(2), 1455.0
     for number in range(700):
         day = date(2000, 1, 3) + timedelta(days=number)
         if day.weekday() < 5:
-            before, close = close, close * chance.uniform(0.98, 1.02)
+            before, close = close, close * rng.uniform(0.98, 1.02)
             low, high = (
-                min(before, close) * chance.uniform(0.99, 1),
-                max(before, close) * chance.uniform(1, 1.01),
+                min(before, close) * rng.uniform(0.99, 1),
+                max(before, close) * rng.uniform(1, 1.01),
             )
             prices = {"open": before, "high": high, "low": low, "close": close, "adjclose": close}
             yield {
                 "date": str(day),
                 **{name: round(price, 6) for name, price in prices.items()},
-                "volume": chance.randrange(800, 2000) * 1_000_000,
+                "volume": rng.randrange(800, 2000) * 1_000_000,
             }
 
 
 def log_lines(name, count=600):
-    chance = random.Random(3)
+    rng = random.Random(3)
     time = {"apache": datetime(2005, 12, 4, 4, 47, 44), "ssh": datetime(2026, 3, 10, 6, 55, 46)}.get(
         name, datetime(2015, 7, 29, 17, 41, 44)
     )
     for _ in range(count):
-        time += timedelta(seconds=chance.randrange(300 if name != "spark" else 3))
-        level = chance.choice(["error", "notice"] if name == "apache" else ["info", "info", "info", "warn"])
-        message = chance.choice(MESSAGES[name]).format(n=chance.randrange(20))
-        component = chance.choice(COMPONENTS.get(name, [""]))
-        number = chance.randrange(1000)
+        time += timedelta(seconds=rng.randrange(300 if name != "spark" else 3))
+        level = rng.choice(["error", "notice"] if name == "apache" else ["info", "info", "info", "warn"])
+        message = rng.choice(MESSAGES[name]).format(n=rng.randrange(20))
+        component = rng.choice(COMPONENTS.get(name, [""]))
+        number = rng.randrange(1000)
         yield LINES[name].format(
             time=time,
             ms=number,
@@ -120,14 +121,14 @@ def log_lines(name, count=600):
 
 
 def tables():
-    """Rows by the name of their topic."""
+    """Return the rows of each topic."""
     airports = [{"iata": iata, "city": city} for iata, city in AIRPORTS.items()]
     files = {name: rows_of(name) for name in ("weather", "flights")}
     return {**files, "stocks": list(stocks()), "sp500": list(sp500()), "airports": airports}
 
 
 def fill(cluster, written_ms):
-    """Topics, as people fill them. written_ms: when the log lines were written."""
+    """Create and fill the topics. `written_ms` is the record timestamp of the log lines."""
     for name, rows in tables().items():
         cluster.create_topic(name, config={"retention.ms": -1})
         with cluster.producer(value_serializer="json") as producer:
@@ -141,7 +142,7 @@ def fill(cluster, written_ms):
 
 
 def fill_duckdb(database, folder):
-    """The same as tables."""
+    """Load the same data into DuckDB."""
     times = {
         "flights": "strptime(date, '%Y/%m/%d %H:%M')",
         "weather": "CAST(date AS DATE)",

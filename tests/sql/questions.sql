@@ -1,4 +1,4 @@
--- What analysts and operators ask, line by line. DuckDB is asked the same, or what stands behind =>: see the rules in docs/sql.md.
+-- One query per line. DuckDB runs the same text, or the next line if it starts with =>. See the differences in docs/sql.md.
 
 -- weather
 SELECT COUNT(*) FROM weather

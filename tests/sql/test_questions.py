@@ -1,4 +1,4 @@
-"""A hundred questions, answered as DuckDB answers them over the same rows."""
+"""Compare a hundred typical analytical queries with DuckDB over the same rows."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.sql.material import fill, fill_duckdb
 
 LINES = (Path(__file__).parent / "questions.sql").read_text().splitlines()
 QUESTIONS = [
-    (line, behind.removeprefix("=> ") if behind.startswith("=> ") else line)
-    for line, behind in zip(LINES, [*LINES[1:], ""], strict=True)
+    (line, following.removeprefix("=> ") if following.startswith("=> ") else line)
+    for line, following in zip(LINES, [*LINES[1:], ""], strict=True)
     if line.startswith("SELECT")
 ]
 
@@ -36,7 +36,7 @@ def duck(tmp_path_factory):
 
 
 def plain(value):
-    """Dates are texts in JSON; exact numbers are compared as others are."""
+    """Normalize dates, which are strings in JSON, and convert decimals to floats."""
     if isinstance(value, str) and value[:4].isdecimal() and value[4:5] in ("-", "/"):
         try:
             return str(to_timestamp(value))
@@ -47,15 +47,15 @@ def plain(value):
     return float(value) if isinstance(value, Decimal) else value
 
 
-def test_there_are_a_hundred():
+def test_all_queries_are_loaded():
     assert len(QUESTIONS) >= 100
 
 
 @pytest.mark.parametrize(("question", "in_duckdb"), QUESTIONS, ids=[question for question, _ in QUESTIONS])
-def test_the_answer_is_that_of_another_database(cluster, duck, question, in_duckdb):
+def test_result_matches_duckdb(cluster, duck, question, in_duckdb):
     expected = duck.execute(in_duckdb).fetchall()
     found = cluster.sql(question)
-    assert expected, "a question that nothing answers says nothing"
+    assert expected, "an empty result would prove nothing"
     assert len(found) == len(expected)
     for row, other in zip(found, expected, strict=True):
         assert list(map(plain, row)) == pytest.approx(list(map(plain, other)))

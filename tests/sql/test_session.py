@@ -171,14 +171,14 @@ def test_a_record_meets_the_row_of_its_time_whatever_the_partitions():
         assert sorted(rows(cluster, "SELECT id, city FROM sent")) == [("1", "Oulu"), ("2", "Turku")]
 
 
-def test_sessions_end_behind_their_last_record(cluster):
+def test_session_ends_at_its_last_record(cluster):
     cluster.sql(
         "CREATE TABLE visits AS SELECT id, COUNT(*) AS n FROM clicks WINDOW SESSION (30 SECONDS) GROUP BY id"
     )
     assert rows(cluster, "SELECT * FROM visits") == [
-        ("ann", 1, 1000, 1001),
-        ("ann", 2, 61000, 62001),
-        ("bob", 1, 2000, 2001),
+        ("ann", 1, 1000, 1000),
+        ("ann", 2, 61000, 62000),
+        ("bob", 1, 2000, 2000),
     ]
 
 

@@ -7,6 +7,7 @@ integer column without NULLs is compared with Python's native operators.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -16,9 +17,11 @@ from streamlog.client.rows import Row
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import syntax
+from streamlog.sql.columns import provenance
 from streamlog.sql.columns.compiler import Compiled, Known, Scope
+from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler
-from streamlog.sql.columns.topic_source import Block, exact_type
+from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate, numbers_only
 from streamlog.sql.functions.functions import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
@@ -39,7 +42,7 @@ if TYPE_CHECKING:
     from typing import TypeGuard
 
 WINDOW_COLUMNS: Final = ("windowstart", "windowend")
-"""The columns that hold the bounds of a window, in milliseconds. The end is exclusive."""
+"""The columns that hold the bounds of a window, in milliseconds. The end is exclusive, except for sessions."""
 
 _PREDICATES: Final = (syntax.Between, syntax.In, syntax.Like, syntax.IsNull, syntax.IsDistinct, InSet)
 _BOOLEAN_OPERATORS: Final = ("AND", "OR", "=", "<>", "<", "<=", ">", ">=")
@@ -48,7 +51,14 @@ Named = tuple["str | None", str]
 """The source of a column and the column's name within that source."""
 
 
-class Table(Protocol):
+class Readable(Protocol):
+    """A source of blocks."""
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        """Yield the row count and columns of each block. If `follows` is true, wait for new records."""
+
+
+class Table(Readable, Protocol):
     """The input of a query: a topic or a join of several topics."""
 
     @property
@@ -62,12 +72,6 @@ class Table(Protocol):
     @property
     def shown(self) -> Sequence[str]:
         """The columns that `*` expands to."""
-
-    def look_at_all(self) -> bool:
-        """Scan beyond the sample for more columns, and return whether there were more records to scan."""
-
-    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        """Yield the row count and columns of each block. If `follows` is true, wait for new records."""
 
 
 class Expressions:
@@ -92,6 +96,7 @@ class Expressions:
         """
         self._text, self._columns, self._parameters = text, columns, parameters
         self.named = named or {name: (source, name) for name in columns}
+        self._scope: Scope | None = None
         self._loops: dict[Any, Callable[..., list[Any]]] = {}
         self._used: dict[int, tuple[syntax.Expression, list[str]]] = {}
         """A cache of the columns that each previously evaluated expression refers to."""
@@ -100,6 +105,8 @@ class Expressions:
 
     def scope(self, types: Mapping[str, tuple[SqlType, bool]] | None = None) -> Scope:
         """Return the scope for name resolution, using the actual `types` of a block if they are given."""
+        if types is None and self._scope is not None:
+            return self._scope
         known = [
             (
                 source,
@@ -107,7 +114,10 @@ class Expressions:
             )
             for name, (source, shown) in self.named.items()
         ]
-        return Scope(self._text, known, self._parameters)
+        scope = Scope(self._text, known, self._parameters)
+        if types is None:
+            self._scope = scope
+        return scope
 
     def check(self, expression: syntax.Expression) -> Compiled:
         """Type-check an expression against these columns, and raise `SqlError` if it is invalid."""
@@ -130,9 +140,20 @@ class Expressions:
             names += [self._by_variable[scope.find(column).source] for column in columns_in(expression)]
         return list(dict.fromkeys(names))
 
+    def identity(self, node: syntax.Node) -> Any:
+        """Return a key that is equal for expressions that differ only in how they qualify their columns."""
+        scope = self.scope()
+
+        def resolved(part: syntax.Node) -> syntax.Node | None:
+            with suppress(SqlError):  # An unknown name is reported when the expression is checked.
+                return syntax.Name(scope.find(part).source, "#") if isinstance(part, syntax.Name) else None
+            return None
+
+        return shape(changed(node, resolved))
+
     def bind(self, parameters: Sequence[Any]) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the previous values."""
-        self._parameters = parameters
+        self._parameters, self._scope = parameters, None
         values = {f"p{number}": value for number, value in enumerate(parameters)}
         for loop in self._loops.values():
             loop.__globals__.update(values)
@@ -164,7 +185,7 @@ class Expressions:
 
     def mask(
         self, condition: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
-    ) -> Sequence[bool | None]:
+    ) -> Sequence[Any]:
         """Evaluate a condition for each row of a block. A value that is not a boolean counts as false."""
         values = self.compute(condition, block, count)
         is_boolean = isinstance(condition, _PREDICATES) or (
@@ -212,45 +233,19 @@ class Plan:
         self._check_functions()
         self.selected = self._selected(query, table)
         self.names = _unique_names([column.name for column in self.selected])
-        aliases = {
+        self._aliases = {
             name.upper(): column.expression for name, column in zip(self.names, self.selected, strict=True)
         }
-        known = {name.upper() for _, name in self.rows.named.values()}
-
-        def resolved(expression: syntax.Expression) -> syntax.Expression:
-            """Resolve an alias or ordinal in GROUP BY, HAVING or ORDER BY to its select expression."""
-            if isinstance(expression, syntax.Literal) and type(expression.value) is int:
-                if not 0 < expression.value <= len(self.selected):
-                    raise error_at(
-                        text,
-                        expression.at,
-                        expression.width,
-                        f"position {expression.value} is not among the {plural(len(self.selected), 'result column')}",
-                    )
-                return self.selected[expression.value - 1].expression
-            if isinstance(expression, syntax.Name) and expression.name.upper() not in known:
-                return aliases.get(expression.name.upper(), expression)
-            return expression
-
-        self.groups = [resolved(one) for one in query.group_by]
-        if query.is_distinct:
-            self.groups = [column.expression for column in self.selected]
-        elif [shape(one) for one in query.group_by] == [shape(syntax.Name("ALL"))] and "ALL" not in known:
-            self.groups = [
-                one.expression
-                for one in self.selected
-                if not any(map(_is_aggregate, parts_of(one.expression)))
-            ]
+        self._input_names = {name.upper() for _, name in self.rows.named.values()}
+        self.groups = self._groups()
         self.order = [
-            aliases.get(one.expression.name.upper(), one.expression)
+            self._aliases.get(one.expression.name.upper(), one.expression)
             if isinstance(one.expression, syntax.Name) and one.expression.source is None
-            else resolved(one.expression)
+            else self._resolved(one.expression)
             for one in query.order_by
         ]
-        self.having = (
-            None
-            if query.having is None
-            else changed(query.having, lambda node: resolved(node) if isinstance(node, syntax.Name) else None)
+        self.having: syntax.Expression | None = changed(
+            query.having, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
         )
         self.folds: list[Folded] = []
         results = [*(column.expression for column in self.selected), *self.order]
@@ -272,12 +267,29 @@ class Plan:
             for one in results:
                 self.rows.check(one)
             if self.having is not None:
-                raise error_at(
-                    text,
-                    self.having.at,
-                    self.having.width,
-                    "HAVING requires GROUP BY or an aggregate; use WHERE",
-                )
+                message = "HAVING requires GROUP BY or an aggregate; use WHERE"
+                raise error_at(text, self.having.at, self.having.width, message)
+
+    def _resolved(self, expression: syntax.Expression) -> syntax.Expression:
+        """Resolve an alias or ordinal in GROUP BY, HAVING or ORDER BY to its select expression."""
+        if isinstance(expression, syntax.Literal) and type(expression.value) is int:
+            if not 0 < expression.value <= len(self.selected):
+                columns = plural(len(self.selected), "result column")
+                message = f"position {expression.value} is not among the {columns}"
+                raise error_at(self.text, expression.at, expression.width, message)
+            return self.selected[expression.value - 1].expression
+        if isinstance(expression, syntax.Name) and expression.name.upper() not in self._input_names:
+            return self._aliases.get(expression.name.upper(), expression)
+        return expression
+
+    def _groups(self) -> list[syntax.Expression]:
+        """Return the grouping expressions of GROUP BY, GROUP BY ALL or DISTINCT."""
+        group_by, selected = self.query.group_by, [column.expression for column in self.selected]
+        if self.query.is_distinct:
+            return selected
+        if shape(group_by) == shape((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
+            return [one for one in selected if not any(map(_is_aggregate, parts_of(one)))]
+        return [self._resolved(one) for one in group_by]
 
     def _check_functions(self) -> None:
         """Report an unknown function before any errors in its arguments."""
@@ -323,10 +335,12 @@ class Plan:
         """Rewrite SELECT, HAVING and ORDER BY in terms of the grouping keys and aggregates."""
         types: dict[str, SqlType] = {}
         computed: dict[Any, str] = {}
+        columns: dict[Any, str] = {}
         for name in WINDOW_COLUMNS if self.query.window is not None else ():
             computed[shape(syntax.Name(name))], types[name] = name, BIGINT
         for number, one in enumerate(self.groups):
             computed.setdefault(shape(one), f"group {number}")
+            columns.setdefault(self.rows.identity(one), f"group {number}")
             types[f"group {number}"] = self.rows.check(one).type
 
         def change(node: syntax.Node) -> syntax.Node | None:
@@ -337,6 +351,8 @@ class Plan:
                 types[name] = self.folds[-1].type
             if known in computed:
                 return syntax.Name(computed[known], at=node.at, width=node.width)
+            if group := columns.get(self.rows.identity(node)):
+                return syntax.Name(group, at=node.at, width=node.width)
             if isinstance(node, syntax.Name):
                 column = self.rows.scope().find(node).name
                 message = (
@@ -444,7 +460,7 @@ def chosen_rows(
 
 
 def filtered(
-    table: Table,
+    table: Readable,
     names: Sequence[str],
     rows: Expressions,
     condition: syntax.Expression | None,
@@ -456,6 +472,7 @@ def filtered(
         return
     for count, block in table.blocks(list(dict.fromkeys([*rows.used([condition]), *names])), follows):
         mask = rows.mask(condition, block, count)
+        provenance.keep(mask)
         kept = mask.count(True)
         if kept and kept == count:
             yield count, block

@@ -200,4 +200,4 @@ def _span(mark: bytes, size_ms: int) -> tuple[int | None, int | None]:
     start, _, last = mark.partition(b"-")
     if not start.isdigit() or (last and not last.isdigit()):
         return None, None
-    return int(start), int(last) + 1 if last else int(start) + size_ms
+    return int(start), int(last) if last else int(start) + size_ms

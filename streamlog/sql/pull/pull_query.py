@@ -1,44 +1,40 @@
 """Execute a pull query over the current rows of a table.
 
-    blocks --WHERE--> used columns --SELECT--> columns --ORDER BY, LIMIT--> Answer
-                      groups and windows, aggregated --HAVING, SELECT--> columns
+    blocks --WHERE--> used columns ------------------------SELECT, ORDER BY, LIMIT--> blocks
+                      groups and windows, aggregated --HAVING--^
 
-Windows and aggregates come from `streams`. All input is available from the start, so no record is late.
+Rows flow through block by block, so an enclosing query can read the result as it is computed. Only OVER and an
+ORDER BY without LIMIT hold all rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import compress
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import GroupKeys, ordered
-from streamlog.sql.columns.plan import (
-    WINDOW_COLUMNS,
-    Folded,
-    Plan,
-    Selected,
-    Table,
-    argument,
-    chosen_rows,
-)
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
-from streamlog.sql.functions.aggregates import COUNT_ROWS
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import changed, parts_of
 from streamlog.sql.persistent.explode import exploded
-from streamlog.streams.rows.windows import TimeWindows, hopping, share_out, tumbling
-from streamlog.streams.steps.aggregates import Aggregates
-from streamlog.streams.steps.sessions import session
+from streamlog.sql.pull.grouping import grouped
+from streamlog.sql.pull.ranges import Ranges, Seekable, ranges_of
+from streamlog.sql.pull.top_rows import TopRows
 
-_NEVER_LATE_MS: Final = 1 << 62
+Chunk = tuple[int, list[Sequence[Any]]]
+"""A number of result rows, and their columns."""
+_EXPLODED_ROWS: Final = 256
+"""The number of input rows that are exploded at a time. Each can become many rows."""
 
 
 class Answer(msgspec.Struct):
@@ -56,28 +52,21 @@ class Answer(msgspec.Struct):
 def answer(
     text: str, query: syntax.Query, table: Table, parameters: Sequence[Any], time: syntax.Expression
 ) -> Answer:
-    """Execute a pull query. If it fails with a sampled schema, retry with the schema of all records.
-
-    Args:
-        text: The SQL text, for error positions.
-        query: The parsed query.
-        table: The table to read.
-        parameters: The values of the `?` placeholders.
-        time: The expression for a row's timestamp, used to assign windows.
+    """Plan and execute a pull query. The arguments are those of `PullQuery`.
 
     Raises:
         SqlError: The query is invalid or cannot be evaluated.
     """
-    try:
-        return PullQuery(text, query, table, parameters, time).answer()
-    except SqlError:
-        if not table.look_at_all():
-            raise
-        return PullQuery(text, query, table, parameters, time).answer()
+    return PullQuery(text, query, table, parameters, time).answer()
 
 
 class PullQuery:
-    """A validated query over a table that can be executed repeatedly."""
+    """A validated query over a table that can be executed repeatedly.
+
+    Attributes:
+        names: The names of the result columns.
+        types: Their types.
+    """
 
     def __init__(
         self,
@@ -89,13 +78,20 @@ class PullQuery:
     ) -> None:
         """Plan and validate the query.
 
+        Args:
+            text: The SQL text, for error positions.
+            query: The parsed query.
+            table: The table to read.
+            parameters: The values of the `?` placeholders.
+            time: The expression for a row's timestamp, used to assign windows.
+
         Raises:
             SqlError: The query is invalid.
         """
         if query.partition_by:
             at, width = query.partition_by[0].at, query.partition_by[0].width
-            told = "PARTITION BY is for queries that go on: CREATE STREAM ... AS SELECT"
-            raise error_at(text, at, width, told)
+            message = "PARTITION BY requires a persistent query: CREATE STREAM ... AS SELECT"
+            raise error_at(text, at, width, message)
         self._exploded = exploded(text, query)
         query = self._exploded.query
         self._plan = plan = Plan(text, query, table, parameters)
@@ -105,26 +101,30 @@ class PullQuery:
         shown = list(plan.selected)
         if query.window is not None:
             if not plan.is_grouped:
-                raise error_at(text, query.window.at, query.window.width, "a window is for GROUP BY")
+                message = "WINDOW requires GROUP BY or an aggregate"
+                raise error_at(text, query.window.at, query.window.width, message)
             known = [name.lower() for name in plan.names]
             shown += [Selected(name, syntax.Name(name)) for name in WINDOW_COLUMNS if name not in known]
-        self._names = [*plan.names, *(column.name for column in shown[len(plan.names) :])]
-        self._types = [
+        self.names = [*plan.names, *(column.name for column in shown[len(plan.names) :])]
+        self.types = [
             self._exploded.type_of(text, column.expression, plan.results.check(column.expression).type)
             for column in shown
         ]
         self._expressions = [*(column.expression for column in shown), *plan.order]
-        self._used = plan.rows.used([*plan.inputs, *([time] if query.window is not None else [])])
+        inputs = plan.inputs if query.where is None else plan.inputs[1:]
+        self._used = plan.rows.used([*inputs, *([time] if query.window is not None else [])])
         self._overs: list[syntax.Over] = []
         """The window function calls (OVER), which are computed before the other expressions."""
         self._results = plan.results
         if any(isinstance(part, syntax.Over) for one in self._expressions for part in parts_of(one)):
             if self._exploded.cubes:
-                told = "EXPLODE makes rows: look OVER them in a query around this one"
-                raise error_at(text, query.at, query.width, told)
+                message = "EXPLODE cannot be combined with OVER; move EXPLODE to a subquery"
+                raise error_at(text, query.at, query.width, message)
             self._expressions = [changed(one, self._column_of) for one in self._expressions]
             types = {f"over {number}": plan.results.check(one).type for number, one in enumerate(self._overs)}
             self._results = plan.results.with_more(types)
+        if query.where is not None and isinstance(table, Seekable):
+            table.restrict(ranges_of(query.where, plan.rows))
 
     def _column_of(self, node: syntax.Node) -> syntax.Node | None:
         """Replace a window function call with a reference to the column that will hold its results."""
@@ -134,166 +134,145 @@ class PullQuery:
         return syntax.Name(f"over {len(self._overs) - 1}", at=node.at, width=node.width)
 
     def bind(self, parameters: Sequence[Any]) -> None:
-        """Bind new values to the `?` placeholders. They must have the same types as the original values."""
+        """Bind new values to the `?` placeholders. They must have the same types as the original values.
+
+        The table must not be `Seekable`, because it would keep the ranges of the original values.
+        """
         for one in {id(one): one for one in (self._plan.rows, self._plan.results, self._results)}.values():
             one.bind(parameters)
 
+    def restrict(self, ranges: Mapping[int, Ranges]) -> None:
+        """Pass ranges of result columns, by position, on to the table if its rows map directly to result rows."""
+        query, plan = self._query, self._plan
+        if plan.is_grouped or self._overs or self._exploded.cubes or query.limit is not None or query.offset:
+            return
+        for position, some in ranges.items():
+            expression = self._expressions[position]
+            if isinstance(expression, syntax.Name) and isinstance(self._table, Seekable):
+                self._table.restrict({plan.rows.used([expression])[0]: some})
+
     def answer(self) -> Answer:
         """Execute the query against the current data."""
+        positions = range(len(self.names))
+        return Answer(self.names, self.types, concatenated(self.chunks(positions), len(positions))[1])
+
+    def chunks(self, positions: Sequence[int]) -> Iterator[Chunk]:
+        """Execute the query, and yield the result columns at the given positions."""
         query = self._query
-        columns = self._grouped() if self._plan.is_grouped else self._plain()
-        places: Sequence[int] = range(len(columns[0]))
-        if query.order_by:
-            places = ordered(columns[len(self._names) :], query.order_by)
-        places = places[query.offset :][: query.limit]
-        if len(places) < len(columns[0]) or query.order_by:
-            columns = [[column[place] for place in places] for column in columns]
-        return Answer(self._names, self._types, columns[: len(self._names)])
+        if query.limit == 0:
+            return
+        expressions = [self._expressions[position] for position in positions]
+        expressions += self._expressions[len(self.names) :]
+        end = None if query.limit is None else query.offset + query.limit
+        chunks = self._sorted(expressions, end) if query.order_by else self._evaluated(expressions)
+        seen = 0
+        for count, columns in chunks:
+            low, high = max(0, query.offset - seen), count if end is None else min(count, end - seen)
+            if high - low == count:
+                yield count, columns[: len(positions)]
+            elif low < high:
+                yield high - low, [column[low:high] for column in columns[: len(positions)]]
+            seen += count
+            if end is not None and seen >= end:
+                return
 
-    def _plain(self) -> list[Sequence[Any]]:
-        plan, query = self._plan, self._query
-        if self._overs:
-            return self._computed(*_as_one(chosen_rows(plan, self._table, self._used), self._used))
-        columns: list[list[Any]] = [[] for _ in self._expressions]
-        explodes = bool(self._exploded.cubes)
-        limit = None if plan.order or explodes or query.limit is None else query.offset + query.limit
-        if limit == 0:
-            return list(columns)
-        for count, block in chosen_rows(plan, self._table, self._used):
-            for column, expression in zip(columns, self._expressions, strict=True):
-                column.extend(plan.rows.compute(expression, block, count))
-            if limit is not None and len(columns[0]) >= limit:
-                break
-        if explodes:
-            return list(self._exploded.rows(self._expressions, columns, len(columns[0]))[0])
-        return list(columns)
-
-    def _grouped(self) -> list[Sequence[Any]]:
-        plan = self._plan
-        keys = GroupKeys([False] * len(plan.groups))
-        block, count = self._groups(keys)
-        while mixed := keys.mixed():
-            keys = mixed
-            block, count = self._groups(keys)
-        if plan.having is not None:
-            mask = [one is True for one in plan.results.compute(plan.having, block, count)]
-            block, count = {name: list(compress(column, mask)) for name, column in block.items()}, sum(mask)
-        return self._computed(block, count)
-
-    def _groups(self, groups: GroupKeys) -> tuple[Block, int]:
-        """Return the grouping values and aggregates as columns, and the number of groups."""
-        plan = self._plan
-        parts = [
-            COUNT_ROWS.make(None),
-            *(fold.aggregate for fold in plan.folds),
-        ]  # The leading row count ensures that every group appears.
-        aggregates = Aggregates(None, {str(number): one for number, one in enumerate(parts)})
-        partials = aggregates.begin()
-        windows = None if plan.query.window is None else _windows_of(plan.query.window)
-        is_plain = len(plan.groups) == 1 and windows is None
-        for count, block in chosen_rows(plan, self._table, self._used):
-            columns = [argument(plan.rows, fold, block, count) for fold in plan.folds if fold.arguments]
-            keys = groups.of([plan.rows.compute(one, block, count) for one in plan.groups], count, is_plain)
-            shares: Iterator[tuple[list[Any], list[Sequence[Any]]]] = iter([(keys, columns)])
-            if windows is not None:
-                shares = _in_windows(windows, plan.rows.compute(self._time, block, count), keys, columns)
-            try:
-                for some, values in shares:
-                    aggregates.add_to(partials, some, values)
-            except TypeError as error:
-                told = (
-                    f"values of several kinds cannot be aggregated: {error}. CAST(column AS DOUBLE) makes numbers of "
-                    "them, and NULL of what is none"
-                )
-                raise error_at(plan.text, plan.query.at, plan.query.width, told) from error
-        found, states = aggregates.end(partials)
-        if isinstance(windows, session):
-            found, states = _sessions(windows, aggregates, found, states)
+    def _sorted(self, expressions: Sequence[syntax.Expression], limit: int | None) -> Iterator[Chunk]:
+        """Yield the first `limit` rows in sort order. The last of the expressions are the sort keys."""
+        order = self._query.order_by
+        first_key = len(expressions) - len(order)
+        if limit is None:
+            count, columns = concatenated(self._evaluated(expressions), len(expressions))
+            rows = ordered(columns[first_key:], order)
+            yield count, [list(map(column.__getitem__, rows)) for column in columns[:first_key]]
+            return
+        top = TopRows(len(expressions), order, limit)
+        if self._exploded.cubes:
+            for _, columns in self._evaluated(expressions):
+                top.add(columns)
         else:
-            states = aggregates.join([None] * len(found), states)
-        if not found and not plan.groups and windows is None:
-            found, states = [()], [(0, *[None] * len(plan.folds))]
-        columns = [found] if is_plain else list(zip(*found, strict=True))
-        return _results(plan, columns, states, groups), len(found)
+            for count, block in self._inputs(expressions):
+                keys = self._results.compute(expressions[first_key], block, count)
+                rows = top.candidates(keys)
+                if rows:
+                    block = {name: list(map(column.__getitem__, rows)) for name, column in block.items()}
+                    known = {id(expressions[first_key]): list(map(keys.__getitem__, rows))}
+                    top.add(self._computed(expressions, block, len(rows), known))
+        result: list[Sequence[Any]] = [*top.columns()]
+        yield len(result[-1]), result
 
-    def _computed(self, block: Block, count: int) -> list[Sequence[Any]]:
-        """Evaluate the window functions and then the result expressions over all rows."""
+    def _evaluated(self, expressions: Sequence[syntax.Expression]) -> Iterator[Chunk]:
+        """Yield the values of the expressions, in input order."""
+        if not self._exploded.cubes:
+            for count, block in self._inputs(expressions):
+                yield count, self._computed(expressions, block, count, {})
+            return
+        # Every exploded column affects the number of rows, whether or not it was requested.
+        every = [*expressions, *filter(self._exploded.is_one, self._expressions)]
+        for count, block in self._inputs(every):
+            for start in range(0, count, _EXPLODED_ROWS):
+                check_cancelled()
+                size = min(_EXPLODED_ROWS, count - start)
+                part = {name: column[start : start + size] for name, column in block.items()}
+                columns, sizes = self._exploded.rows(every, self._computed(every, part, size, {}), size)
+                yield sum(sizes), [*columns[: len(expressions)]]
+
+    def _computed(
+        self,
+        expressions: Sequence[syntax.Expression],
+        block: Block,
+        count: int,
+        known: dict[int, Sequence[Any]],
+    ) -> list[Sequence[Any]]:
+        """Evaluate expressions. `known` caches columns by `id()`, since ORDER BY can repeat a selected one."""
+        for one in expressions:
+            if id(one) not in known:
+                known[id(one)] = self._results.compute(one, block, count)
+        return [known[id(one)] for one in expressions]
+
+    def _inputs(self, expressions: Sequence[syntax.Expression]) -> Iterable[tuple[int, Block]]:
+        """Return the blocks from which the result expressions are computed."""
+        plan = self._plan
+        if plan.is_grouped:
+            count, block = self._groups()
+        elif self._overs:
+            chunks = (
+                (count, [block[name] for name in self._used])
+                for count, block in chosen_rows(plan, self._table, self._used)
+            )
+            count, columns = concatenated(chunks, len(self._used))
+            block = dict(zip(self._used, columns, strict=True))
+        else:
+            is_all = len(expressions) == len(self._expressions) and not self._exploded.cubes
+            return chosen_rows(plan, self._table, self._used if is_all else plan.rows.used(expressions))
         for number, one in enumerate(self._overs):
             try:
                 column = over(one, lambda part: self._results.compute(part, block, count), count)
             except SqlError:
                 raise
             except (TypeError, ValueError) as error:
-                raise error_at(self._plan.text, one.at, one.width, f"{one.name}: {error}") from error
+                raise error_at(plan.text, one.at, one.width, f"{one.name}: {error}") from error
             block[f"over {number}"] = column
-        return [self._results.compute(one, block, count) for one in self._expressions]
+        return [(count, block)] if count else []
+
+    def _groups(self) -> tuple[int, Block]:
+        """Return the groups that satisfy HAVING. If a key turns out to have mixed types, group again."""
+        plan = self._plan
+        keys: GroupKeys | None = GroupKeys([False] * len(plan.groups))
+        while keys is not None:
+            count, block = grouped(plan, chosen_rows(plan, self._table, self._used), keys, self._time)
+            keys = keys.mixed()
+        if plan.having is None:
+            return count, block
+        mask = plan.results.mask(plan.having, block, count)
+        return mask.count(True), {name: list(compress(column, mask)) for name, column in block.items()}
 
 
-def _as_one(blocks: Iterator[tuple[int, Block]], names: Sequence[str]) -> tuple[Block, int]:
-    found: dict[str, list[Any]] = {name: [] for name in names}
+def concatenated(chunks: Iterable[Chunk], width: int) -> Chunk:
+    """Combine chunks of `width` columns into one."""
     total = 0
-    for count, block in blocks:
+    columns: list[list[Any]] = [[] for _ in range(width)]
+    for count, some in chunks:
         total += count
-        for name in names:
-            found[name].extend(block[name])
-    return dict(found), total
-
-
-# -- groups --------------------------------------------------------------------------------------------------
-
-
-def _results(plan: Plan, columns: Sequence[Sequence[Any]], states: list[Any], groups: GroupKeys) -> Block:
-    """Convert group keys and aggregate states to a block of columns."""
-    windows = () if plan.query.window is None else WINDOW_COLUMNS
-    names = [*windows, *(f"group {number}" for number in range(len(plan.groups)))]
-    found: Block = dict(zip(names, columns or [() for _ in names], strict=True))
-    for number in range(len(plan.groups)):
-        found[f"group {number}"] = groups.values(number, found[f"group {number}"])
-    for number, fold in enumerate(plan.folds, 1):
-        found[f"aggregate {number - 1}"] = [_result(fold, state[number]) for state in states]
-    return found
-
-
-def _result(fold: Folded, state: Any) -> Any:
-    return fold.about.of_nothing if state is None else fold.aggregate.result(state)
-
-
-# -- windows -------------------------------------------------------------------------------------------------
-
-
-def _windows_of(window: syntax.Window) -> TimeWindows | session:
-    if window.kind == "SESSION":
-        return session(gap_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
-    if window.kind == "HOPPING":
-        return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=_NEVER_LATE_MS)
-    return tumbling(size_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
-
-
-def _in_windows(
-    windows: TimeWindows | session, times: Sequence[Any], keys: list[Any], columns: list[Sequence[Any]]
-) -> Iterator[tuple[list[Any], list[Sequence[Any]]]]:
-    """Prefix each group key with its window start and end, or for sessions with the row's time twice."""
-    if None in times:  # An outer join can produce rows without a timestamp.
-        there = [time is not None for time in times]
-        times, keys = list(compress(times, there)), list(compress(keys, there))
-        columns = [list(compress(column, there)) for column in columns]
-    if isinstance(windows, session):
-        yield [(time, time, *key) for time, key in zip(times, keys, strict=True)], columns
-    elif times:
-        shares, _, _ = share_out(list(times), [keys, *columns], -1, windows)
-        for start_ms, _, (some, *rest) in shares:
-            yield [(start_ms, start_ms + windows.size_ms, *key) for key in some], rest
-
-
-def _sessions(
-    windows: session, aggregates: Aggregates, keys: list[Any], partials: list[Any]
-) -> tuple[list[Any], list[Any]]:
-    """Merge per-timestamp partial aggregates into session windows."""
-    by_group: dict[Any, list[Any]] = {}
-    for (time, _, *group), partial in sorted(
-        zip(keys, partials, strict=True), key=lambda one: int(one[0][0])
-    ):
-        kept = by_group.setdefault(tuple(group), [])
-        kept[-1:] = windows.add(kept[-1:], time, partial, aggregates, -1) or []
-    found = [(group, one) for group, sessions in by_group.items() for one in sessions]
-    return [(start, end + 1, *group) for group, (start, end, _) in found], [state for _, (*_, state) in found]
+        for column, values in zip(columns, some, strict=True):
+            column.extend(values)
+    return total, [*columns]

@@ -1,7 +1,10 @@
 """Resolve the sources of a pull query: topics, tables, joins, subqueries, or a single row without FROM.
 
-SELECT ... FROM clicks c JOIN (SELECT ...) u ON ... WHERE ms > (SELECT AVG(ms) FROM clicks)
-                topic         Held                             scalar, evaluated first
+    SELECT ... FROM clicks c JOIN (SELECT ...) u ON ... WHERE ms > (SELECT AVG(ms) FROM clicks)
+                    Scan          Subquery                         scalar, evaluated first
+
+The columns of an undeclared topic come from a sample. If a query is invalid, it is checked again with the types of
+those columns unknown. That shows whether more records could make it valid, and only then are they read.
 """
 
 from __future__ import annotations
@@ -11,42 +14,34 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns.membership import InSet, Members
 from streamlog.sql.columns.plan import Table
-from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, name_of, parts_of
+from streamlog.sql.parsing.rewriting import changed, name_of, parts_of, shape
+from streamlog.sql.pull import rare_fields
 from streamlog.sql.pull.joins import JoinedRows, Side
 from streamlog.sql.pull.materialised import Materialised
-from streamlog.sql.pull.pull_query import Answer, answer
-from streamlog.sql.pull.set_operations import united
+from streamlog.sql.pull.pull_query import Answer, PullQuery
+from streamlog.sql.pull.rare_fields import NewFields
+from streamlog.sql.pull.scan import Scan
+from streamlog.sql.pull.subqueries import SingleRow, Subquery
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
-_OF_NOW: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP")
-"""Functions that return the same value for every row of a result."""
-
-
-class Held:
-    """An in-memory table that holds the result of a subquery."""
-
-    named = None
-
-    def __init__(self, found: Answer) -> None:
-        self.columns: Mapping[str, SqlType] = dict(zip(found.names, found.types, strict=True))
-        self.shown: Sequence[str] = found.names
-        self._block: Block = dict(zip(found.names, found.columns, strict=True))
-
-    def look_at_all(self) -> bool:
-        return False
-
-    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        count = len(next(iter(self._block.values()), [0]))
-        if count:
-            yield count, {name: self._block[name] for name in names}
+_OF_NOW: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE")
+"""Functions that return the same value for every row of a result if they have no arguments."""
+_UNORDERED: Final = (
+    *("COUNT", "COUNT_IF", "COUNT_DISTINCT", "SUM", "SUM_DISTINCT", "AVG", "AVG_DISTINCT", "MIN", "MAX"),
+    *("STDDEV_SAMP", "VARIANCE", "CORRELATION", "MEDIAN", "PERCENTILE", "PERCENTILE_DISC", "HISTOGRAM"),
+)
+"""Aggregates whose result does not depend on the order of the rows."""
 
 
 def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Answer:
@@ -55,46 +50,9 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[A
     Raises:
         SqlError: The query is invalid or cannot be evaluated.
     """
-    query = _with_values(context, text, query, parameters)
-    sources = [query.source, *(join.source for join in query.joins)]
-    tables = [_table(context, text, source, parameters) for source in sources]
-    names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
-    times: tuple[syntax.Expression, ...] = tuple(
-        syntax.Name("rowtime", name, at=source.at, width=source.width)
-        for name, source, (table, is_table) in zip(names, sources, tables, strict=True)
-        if not is_table and "rowtime" in table.columns
-    )
-    if query.window is not None and not times:
-        raise error_at(text, query.window.at, query.window.width, "a window needs the column rowtime, in ms")
-    time = times[0] if len(times) == 1 else syntax.Call("GREATEST", times)
-    if not query.joins:
-        table = tables[0][0]
-        if isinstance(table, Materialised):
-            table = table.narrowed(query.where, parameters)
-        return answer(text, query, table, parameters, time)
-    sides = [Side(name, table) for name, (table, _) in zip(names, tables, strict=True)]
-    matched = JoinedRows(text, query.joins, sides, parameters, query.where)
-    return answer(text, query, matched, parameters, time)
-
-
-def _table(
-    context: Context, text: str, source: syntax.Source, parameters: Sequence[Any]
-) -> tuple[Table, bool]:
-    """Return the rows of a source, and whether it is a table with one row per key."""
-    if source.query is not None:
-        found = ask(context, text, source.query, parameters)
-        for kind, other in source.united:
-            more = ask(context, text, other, parameters)
-            if len(more.names) != len(found.names):
-                told = f"{kind} is of queries with as many columns; here are {len(found.names)} and {len(more.names)}"
-                raise error_at(text, other.at, other.width, told)
-            found = united(kind, found, more)
-        return Held(found), False
-    if not source.name:
-        return Held(Answer([], [], [])), False
-    context.catch_up([source.name])
-    kept = context.stores.table(source.name)
-    return context.planner.table(text, source) if kept is None else (kept, True)
+    statement = _Statement(context, text, query, parameters)
+    result = statement.validated().answer()
+    return statement.validated().answer() if statement.add_new_fields() else result
 
 
 def depends(query: syntax.Query) -> bool:
@@ -106,47 +64,218 @@ def depends(query: syntax.Query) -> bool:
     )
 
 
-def _with_values(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> syntax.Query:
-    """Return the query with its subqueries and current-time calls replaced by their values."""
-    if not depends(query):
-        return query
-    known: dict[str, Any] = {}
+def _depends_on_order(query: syntax.Query) -> bool:
+    """Return whether the values in a result, as opposed to their order, depend on the order of joined rows."""
+    unordered = [AGGREGATES[name] for name in _UNORDERED]
+    return any(
+        isinstance(part, syntax.Over)
+        or (isinstance(part, syntax.Call) and AGGREGATES.get(part.name) not in (None, *unordered))
+        for part in parts_of(query)
+    )
 
-    def change(node: syntax.Node) -> syntax.Node | None:
+
+class _Untyped:
+    """An empty table with the columns of a topic, in which the inferred fields can have any type."""
+
+    named = None
+
+    def __init__(self, topic: TopicSource) -> None:
+        inferred = topic.inferred_fields
+        self.shown: Sequence[str] = topic.shown
+        self.columns: Mapping[str, SqlType] = {
+            name: UNKNOWN if name in inferred else type for name, type in topic.columns.items()
+        }
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        return iter(())
+
+
+class _Statement:
+    """The planner of one statement. All its queries share the inferred columns and the current time."""
+
+    def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> None:
+        self._context, self._text, self._query, self._parameters = context, text, query, parameters
+        self._sources: dict[str, tuple[TopicSource | Materialised, bool]] = {}
+        self._new_fields: list[NewFields] = []
+        self._members: dict[Any, Members] = {}
+        self._now: dict[str, Any] = {}
+        self._is_dry_run = False
+        """Whether the statement is only being checked, with the types of sampled columns unknown."""
+
+    def validated(self) -> PullQuery:
+        """Plan the statement, inferring columns from more records if that can make it valid."""
+        while True:
+            self._new_fields, self._members = [], {}
+            try:
+                return self._planned(self._query)
+            except SqlError:
+                if not self._samples or not self._infer_more():
+                    raise
+
+    def add_new_fields(self) -> bool:
+        """Add the fields that `*` lacked in the last execution, and return whether there were any."""
+        return any([one.add_to_topic() for one in self._new_fields])  # noqa: C419 (each call is needed)
+
+    # -- sampled columns -------------------------------------------------------------------------------------
+
+    @property
+    def _samples(self) -> list[TopicSource]:
+        """The topics whose columns were inferred from only some of their records."""
+        return [one for one, _ in self._sources.values() if isinstance(one, TopicSource) and one.is_sample]
+
+    def _infer_more(self) -> bool:
+        """Read the records that could make the statement valid, and return whether to plan again."""
+        self._is_dry_run = True
+        try:
+            self._planned(self._query)
+        except SqlError as remaining:
+            name = self._name_at(remaining)
+            return name is not None and self._find_field(name, remaining)
+        finally:
+            self._is_dry_run = False
+        return any([topic.look_at_all() for topic in self._samples])  # noqa: C419 (each call is needed)
+
+    def _name_at(self, error: SqlError) -> syntax.Name | None:
+        """Return the column reference that an error points at, if any."""
+        lines = self._text.split("\n")[: (error.line or 1) - 1]
+        at = sum(map(len, lines)) + len(lines) + (error.column or 0) - 1
+        names = (part for part in parts_of(self._query) if isinstance(part, syntax.Name))
+        return next((name for name in names if name.at == at), None)
+
+    def _find_field(self, name: syntax.Name, error: SqlError) -> bool:
+        """Search the sampled topics for a field, and return whether one has it.
+
+        Raises:
+            SqlError: The name was not found, but a topic was only spot-checked.
+        """
+        is_quoted = any(quote + name.name + quote in self._text for quote in '"`')
+        is_found = False
+        unsearched = []
+        for topic in self._samples:
+            if rare_fields.has_column(topic, name.name):
+                continue
+            is_typo = not is_quoted and rare_fields.is_misspelling(name.name, topic.columns)
+            if is_typo and rare_fields.is_absent_from_spot_checks(topic, name.name):
+                unsearched.append(topic.name)
+            elif rare_fields.find_field(topic, name.name):
+                is_found = True
+        if unsearched and not is_found:
+            message, _, excerpt = str(error).partition("\n")
+            note = f'Only a sample of {unsearched[0]} was checked; write "{name.name}" in quotes to search all records'
+            raise SqlError(f"{message}. {note}\n{excerpt}", line=error.line, column=error.column) from None
+        return is_found
+
+    # -- planning --------------------------------------------------------------------------------------------
+
+    def _planned(self, query: syntax.Query) -> PullQuery:
+        text, parameters = self._text, self._parameters
+        query = self._with_values(query)
+        sources = [query.source, *(join.source for join in query.joins)]
+        tables = [self._table(source) for source in sources]
+        names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
+        times: tuple[syntax.Expression, ...] = tuple(
+            syntax.Name("rowtime", name, at=source.at, width=source.width)
+            for name, source, (table, is_table) in zip(names, sources, tables, strict=True)
+            if not is_table and "rowtime" in map(str.lower, table.columns)
+        )
+        if query.window is not None and not times:
+            message = "WINDOW requires a stream, or a subquery with a column named rowtime"
+            raise error_at(text, query.window.at, query.window.width, message)
+        time = times[0] if len(times) == 1 else syntax.Call("GREATEST", times)
+        table = tables[0][0]
+        if query.joins:
+            sides = [Side(name, table) for name, (table, _) in zip(names, tables, strict=True)]
+            keeps_order = _depends_on_order(self._query)
+            table = JoinedRows(text, query.joins, sides, parameters, query.where, keeps_order)
+        elif isinstance(table, Materialised):
+            table = table.narrowed(query.where, parameters)
+        return PullQuery(text, query, table, parameters, time)
+
+    def _table(self, source: syntax.Source) -> tuple[Table, bool]:
+        """Return the rows of a source, and whether it is a table with one row per key."""
+        if source.query is not None:
+            return self._subquery(source.query, source.united), False
+        if not source.name:
+            return SingleRow(), False
+        if source.name not in self._sources:
+            context = self._context
+            context.catch_up([source.name])
+            stored = context.stores.table(source.name)
+            self._sources[source.name] = (
+                context.planner.table(self._text, source) if stored is None else (stored, True)
+            )
+        table, is_table = self._sources[source.name]
+        if isinstance(table, Materialised):
+            return table, is_table
+        if not table.is_sample or not table.inferred_fields:
+            return Scan(table), is_table
+        if self._is_dry_run:
+            return _Untyped(table), is_table
+        if not any(isinstance(part, syntax.Selected) and _is_star(part) for part in parts_of(self._query)):
+            return Scan(table), is_table
+        self._new_fields.append(NewFields(table))
+        return Scan(table, self._new_fields[-1]), is_table
+
+    def _subquery(self, query: syntax.Query, united: Sequence[tuple[str, syntax.Query]]) -> Subquery:
+        first = self._planned(query)
+        others = []
+        for kind, operand in united:
+            other = self._planned(operand)
+            if len(other.names) != len(first.names):
+                counts = f"{len(first.names)} and {len(other.names)}"
+                message = f"both sides of {kind} must have the same number of columns, not {counts}"
+                raise error_at(self._text, operand.at, operand.width, message)
+            others.append((kind, other))
+        return Subquery(first, others)
+
+    def _with_values(self, query: syntax.Query) -> syntax.Query:
+        """Return the query with its subqueries and current-time calls replaced by their values."""
+        if not depends(query):
+            return query
+        change = self._value
+        select = []
+        for number, one in enumerate(query.select, 1):
+            expression = changed(one.expression, change)
+            alias = (
+                one.alias if expression == one.expression else one.alias or name_of(one.expression, number)
+            )
+            select.append(msgspec.structs.replace(one, expression=expression, alias=alias))
+        fields = {
+            name: changed(getattr(query, name), change)
+            for name in ("where", "group_by", "having", "order_by")
+        }
+        joins = tuple(msgspec.structs.replace(join, on=changed(join.on, change)) for join in query.joins)
+        return msgspec.structs.replace(query, select=tuple(select), joins=joins, **fields)
+
+    def _value(self, node: syntax.Node) -> syntax.Node | None:
+        at, width = node.at, node.width
         if isinstance(node, syntax.In) and node.values and isinstance(node.values[0], syntax.Subquery):
-            found = _column(context, text, node.values[0], parameters)
-            values = tuple(syntax.Literal(one, at=node.at, width=node.width) for one in dict.fromkeys(found))
-            operand = changed(node.operand, change)
-            return syntax.In(operand, values, node.is_not, at=node.at, width=node.width)
+            key = shape(node.values[0])  # GROUP BY can repeat a selected expression, and both must be equal.
+            if key not in self._members:
+                self._members[key] = Members(self._column(node.values[0]))
+            members = self._members[key]
+            return InSet(changed(node.operand, self._value), members, node.is_not, at=at, width=width)
         if isinstance(node, syntax.Subquery):
-            found = _column(context, text, node, parameters)
-            if len(found) > 1:
-                raise error_at(
-                    text, node.at, node.width, f"this query gives {len(found)} rows; one value is needed"
-                )
-            return syntax.Literal(found[0] if found else None, at=node.at, width=node.width)
+            column = self._column(node)
+            value = next(column, None)
+            if more := sum(1 for _ in column):
+                message = f"a subquery used as a value must return at most one row, not {more + 1}"
+                raise error_at(self._text, at, width, message)
+            return syntax.Literal(value, at=at, width=width)
         if isinstance(node, syntax.Call) and not node.arguments:
             name = SYNONYMS.get(node.name, node.name)
-            if name in _OF_NOW:
-                known.setdefault(name, FUNCTIONS[name].call())
-                return syntax.Literal(known[name], at=node.at, width=node.width)
+            if name in _OF_NOW and not FUNCTIONS[name].least:
+                return syntax.Literal(self._now.setdefault(name, FUNCTIONS[name].call()), at=at, width=width)
         return None
 
-    select = []
-    for number, one in enumerate(query.select, 1):
-        expression = changed(one.expression, change)
-        alias = one.alias if expression == one.expression else one.alias or name_of(one.expression, number)
-        select.append(msgspec.structs.replace(one, expression=expression, alias=alias))
-    fields = {
-        name: changed(getattr(query, name), change) for name in ("where", "group_by", "having", "order_by")
-    }
-    joins = tuple(msgspec.structs.replace(join, on=changed(join.on, change)) for join in query.joins)
-    return msgspec.structs.replace(query, select=tuple(select), joins=joins, **fields)
+    def _column(self, node: syntax.Subquery) -> Iterator[Any]:
+        planned = self._planned(node.query)
+        if len(planned.names) != 1:
+            message = f"this subquery must return one column, not {len(planned.names)}"
+            raise error_at(self._text, node.at, node.width, message)
+        for _, (column,) in () if self._is_dry_run else planned.chunks([0]):
+            yield from column
 
 
-def _column(context: Context, text: str, node: syntax.Subquery, parameters: Sequence[Any]) -> Sequence[Any]:
-    found = ask(context, text, node.query, parameters)
-    if len(found.columns) != 1:
-        told = f"this query gives {len(found.columns)} columns; one is needed"
-        raise error_at(text, node.at, node.width, told)
-    return found.columns[0]
+def _is_star(selected: syntax.Selected) -> bool:
+    return isinstance(selected.expression, syntax.Star)

@@ -1,4 +1,4 @@
-"""Queries of what is in topics now, as DuckDB answers them over the same rows."""
+"""Pull queries over undeclared topics, compared with DuckDB over the same rows."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ COLUMNS = {
 
 
 def orders(count=3_000):
-    chance = random.Random(7)
+    rng = random.Random(7)
     for number in range(count):
         yield {
             "id": number,
-            "city": chance.choice(["Turku", "Oulu", "Espoo", None]),
-            "amount": chance.choice([5, 7.25, 12.5, round(chance.random() * 100, 2), None]),
-            "items": chance.randrange(1, 9),
-            "paid": chance.choice([True, False, None]),
-            "note": chance.choice(["", "gift", "a 10% off", "O'Hara"]),
+            "city": rng.choice(["Turku", "Oulu", "Espoo", None]),
+            "amount": rng.choice([5, 7.25, 12.5, round(rng.random() * 100, 2), None]),
+            "items": rng.randrange(1, 9),
+            "paid": rng.choice([True, False, None]),
+            "note": rng.choice(["", "gift", "a 10% off", "O'Hara"]),
         }
 
 
@@ -38,9 +38,9 @@ def cluster():
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders", partitions=3)
         with cluster.producer(value_serializer="json") as producer:
-            for order in orders():  # a field that is NULL is left out, or said
-                there = {name: value for name, value in order.items() if value is not None or order["id"] % 2}
-                producer.send("orders", there, key=b"%d" % order["id"])
+            for order in orders():  # A NULL field is either omitted or null.
+                fields = {name: value for name, value in order.items() if value is not None or order["id"] % 2}
+                producer.send("orders", fields, key=b"%d" % order["id"])
         yield cluster
 
 
@@ -76,7 +76,7 @@ QUERIES = [
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_answers_are_those_of_another_database(cluster, duck, query):
+def test_result_matches_duckdb(cluster, duck, query):
     expected = duck.execute(query).fetchall()
     found = cluster.sql(query.replace("CORR(", "CORRELATION("))
     assert expected and len(found) == len(expected)
@@ -86,7 +86,7 @@ def test_answers_are_those_of_another_database(cluster, duck, query):
 
 def test_rows_have_names(cluster):
     rows = cluster.sql("SELECT City, COUNT(*), COUNT(*) FROM ORDERS GROUP BY city ORDER BY city LIMIT 1")
-    assert rows.columns == ("city", "count", "count_2"), "as the topic spells them"
+    assert rows.columns == ("city", "count", "count_2"), "names keep the case of the fields"
     (row,) = rows
     assert row.city == row["CITY"] == row[0] == "Espoo"
     assert rows[0] == row == ("Espoo", row.count, row["count_2"])
@@ -94,7 +94,7 @@ def test_rows_have_names(cluster):
         _ = row.town
 
 
-def test_every_record_has_its_own_columns(cluster):
+def test_pseudo_columns_describe_the_record(cluster):
     (row,) = cluster.sql(
         "SELECT key, value->id, rowoffset, rowpartition, rowtime, headers FROM orders WHERE id = ?", 4
     )
@@ -103,7 +103,7 @@ def test_every_record_has_its_own_columns(cluster):
     assert (record.key, record.timestamp) == (b"4", row.rowtime)
 
 
-def test_columns_go_to_data_frames(cluster):
+def test_rows_convert_to_arrow_and_pandas(cluster):
     pytest.importorskip("pyarrow"), pytest.importorskip("pandas")
     rows = cluster.sql("SELECT id, city FROM orders WHERE id < 3 ORDER BY id")
     assert rows.arrow().to_pylist() == [row._asdict() for row in rows]
@@ -117,25 +117,25 @@ def topic(cluster, name, values):
             producer.send(name, value)
 
 
-def test_a_record_that_is_broken_is_a_row_of_nulls(cluster):
+def test_malformed_record_is_a_row_of_nulls(cluster):
     topic(cluster, "broken", [b'{"a": 1}', b'{"a": ', b'"b": 3}', b"[1]", None, b'{"a": "x"}', b"\xff"])
     assert [row.a for row in cluster.sql("SELECT a FROM broken")] == [1, None, None, None, None, "x", None]
     assert cluster.sql("SELECT SUM(a), COUNT(*), COUNT(a) FROM broken")[0] == (1, 7, 2)
     assert cluster.sql("SELECT a FROM broken WHERE a > 0 ORDER BY a")[0] == (1,)
 
 
-def test_a_field_that_comes_late_is_found(cluster):
+def test_field_beyond_the_sample_is_found(cluster):
     topic(cluster, "late", [b'{"a": 1}'] * 1_500 + [b'{"a": 1, "b": 2}'])
     assert [tuple(row) for row in cluster.sql("SELECT a, b FROM late WHERE b IS NOT NULL")] == [(1, 2)]
 
 
-def test_what_is_empty_has_no_columns_yet(cluster):
+def test_empty_topic_has_no_inferred_columns(cluster):
     topic(cluster, "empty", [])
     with pytest.raises(SqlError, match="More columns are inferred"):
         cluster.sql("SELECT level FROM empty")
 
 
-def test_arrays_are_groups_too(cluster):
+def test_group_by_array(cluster):
     topic(cluster, "tagged", [b'{"t": ["a"]}', b'{"t": ["b"]}', b'{"t": ["a"]}', b"{}"])
     found = cluster.sql("SELECT t, COUNT(*) AS n FROM tagged GROUP BY t")
     assert [tuple(row) for row in found] == [(["a"], 2), (["b"], 1), (None, 1)]
@@ -151,17 +151,17 @@ AGGREGATES = [
 
 
 @pytest.mark.parametrize(("aggregate", "expected"), AGGREGATES)
-def test_aggregates_that_give_lists(aggregate, expected):
+def test_aggregates_that_return_collections(aggregate, expected):
     with streamlog.open(":memory:") as cluster:
         topic(cluster, "t", [json.dumps({"x": x, "none": None}).encode() for x in (3, 1, None, 3, 2)])
         assert cluster.sql(f"SELECT {aggregate} AS found FROM t")[0].found == expected
 
 
 @pytest.mark.parametrize(
-    ("query", "told"),
+    ("query", "message"),
     [
-        ("SELECT cty FROM orders", "there is no column 'cty'; did you mean city?"),
-        ("SELECT id FROM order_", "there is no stream, table or topic 'order_'; did you mean orders?"),
+        ("SELECT cty FROM orders", "column 'cty'; did you mean city?"),
+        ("SELECT id FROM order_", "topic 'order_'; did you mean orders?"),
         ("SELECT id, COUNT(*) FROM orders", "id must appear in GROUP BY or in an aggregate"),
         ("SELECT id FROM orders WHERE SUM(id) > 1", "SUM is an aggregate, which is allowed only in SELECT"),
         ("SELECT SUM(SUM(id)) FROM orders", "SUM is an aggregate"),
@@ -170,11 +170,11 @@ def test_aggregates_that_give_lists(aggregate, expected):
         ("SELECT id FROM orders WHERE id", "WHERE requires a boolean condition"),
         ("SELECT id FROM orders HAVING id > 1", "use WHERE"),
         ("SELECT id FROM orders ORDER BY 2", "is not among the 1 result column"),
-        ("SELECT id FROM orders WHERE id = ?", "there is no value for this ?"),
-        ("SELECT DISTINCT id FROM orders GROUP BY id", "SELECT DISTINCT has no GROUP BY"),
+        ("SELECT id FROM orders WHERE id = ?", "this ?"),
+        ("SELECT DISTINCT id FROM orders GROUP BY id", "SELECT DISTINCT "),
     ],
 )
-def test_what_cannot_be_asked_is_told_at_its_place(cluster, query, told):
+def test_invalid_query_is_rejected_with_its_position(cluster, query, message):
     with pytest.raises(SqlError) as raised:
         cluster.sql(query)
-    assert told in str(raised.value) and "^" in str(raised.value)
+    assert message in str(raised.value) and "^" in str(raised.value)

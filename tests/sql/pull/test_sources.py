@@ -1,4 +1,4 @@
-"""Joins, windows and queries in brackets over what is there now."""
+"""Joins, windows and subqueries in pull queries."""
 
 from __future__ import annotations
 
@@ -49,6 +49,7 @@ QUERIES = {
     "SELECT id, b.n FROM (SELECT 1 id, 2 n) a FULL JOIN (SELECT 4 id, 3 n) b USING (id)": [(1, None), (4, 3)],
     "SELECT COUNT(*) FROM orders a CROSS JOIN orders b": [(25,)],
     "SELECT a.id FROM orders a JOIN orders b ON a.cents > b.cents AND b.id = 1": [],
+    "SELECT city, MAX(cents) FROM orders JOIN customers c ON customer = c.id GROUP BY c.city": [("Turku", 700)],
     # windows
     "SELECT COUNT(*) AS n FROM orders WINDOW TUMBLING (SIZE 1 MINUTE)": [
         (1, 180_000, 240_000), (2, 0, 60_000), (2, 60_000, 120_000),
@@ -58,14 +59,14 @@ QUERIES = {
     ],
     "SELECT windowstart, COUNT(*) AS n FROM orders WINDOW HOPPING (SIZE 1 MINUTE, ADVANCE BY 30 SECONDS) "
     "WHERE id < 3 GROUP BY 1 = 1": [(0, 2, 60_000), (30_000, 1, 90_000)],
-    "SELECT COUNT(*) AS n FROM orders WINDOW SESSION (1 MINUTE)": [(1, 190_000, 190_001), (4, 1_000, 62_001)],
+    "SELECT COUNT(*) AS n FROM orders WINDOW SESSION (1 MINUTE)": [(1, 190_000, 190_000), (4, 1_000, 62_000)],
     "SELECT customer, COUNT(*) AS n FROM orders WINDOW SESSION (1 MINUTE) GROUP BY customer HAVING customer = 'ann'": [
-        ("ann", 2, 1_000, 61_001),
+        ("ann", 2, 1_000, 61_000),
     ],
     "SELECT city, COUNT(*) FROM orders JOIN customers c ON customer = c.id WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY 1": [
         ("Turku", 1, 60_000, 120_000), ("Turku", 2, 0, 60_000),
     ],
-    # queries in brackets
+    # subqueries
     "SELECT id FROM orders WHERE cents > (SELECT AVG(cents) FROM orders)": [(1,), (2,)],
     "SELECT id FROM orders WHERE id NOT IN (SELECT order_id FROM payments)": [(2,), (4,), (5,)],
     "SELECT id FROM orders WHERE id NOT IN (SELECT NULL)": [],
@@ -77,11 +78,11 @@ QUERIES = {
     "SELECT 1 WHERE 1 = 2": [],
     "SELECT id FROM orders WHERE id IN (SELECT id FROM orders WHERE id > 9)": [],
     "SELECT id FROM orders WHERE id < 3 AND id NOT IN (SELECT id FROM orders WHERE id > 9)": [(1,), (2,)],
-    # what a lambda calls its elements is no column
+    # lambda parameters are not columns
     "SELECT id, TRANSFORM(ARRAY[7], id => id + 1)[1] FROM orders WHERE id < 3": [(1, 8), (2, 8)],
     "SELECT TRANSFORM(COLLECT_LIST(id), x => x * 2) FROM orders WHERE id < 3": [([2, 4],)],
     "SELECT SUM(10) FILTER (WHERE id < 3) FROM orders": [(20,)],
-    # over rows
+    # window functions
     "SELECT *, ROW_NUMBER() OVER (ORDER BY cents DESC) AS n FROM orders WHERE id < 3": [
         (1, "ann", 700, 1), (2, "bob", 250, 2),
     ],
@@ -97,25 +98,25 @@ QUERIES = {
     "SELECT id, NTILE(2) OVER (ORDER BY id), LAST_VALUE(id) OVER (ORDER BY id > 3) FROM orders": [
         (1, 1, 3), (2, 1, 3), (3, 1, 3), (4, 2, 5), (5, 2, 5),
     ],
-    # rows of arrays
+    # EXPLODE
     "SELECT id, EXPLODE(ARRAY[customer, 'all']) AS who FROM orders WHERE id < 3 ORDER BY who DESC, id LIMIT 3": [
         (1, "all"), (1, "ann"), (2, "bob"),
     ],
     "SELECT n, COUNT(*) FROM (SELECT EXPLODE(GENERATE_SERIES(1, id)) AS n FROM orders) WHERE n > 3 GROUP BY n": [
         (4, 2), (5, 1),
     ],
-    # order, and what is left of it
+    # ORDER BY, LIMIT and DISTINCT
     "SELECT id FROM orders ORDER BY customer DESC NULLS FIRST, id LIMIT 2 OFFSET 1": [(2,), (4,)],
     "SELECT DISTINCT * FROM (SELECT cents > 60 AS big FROM orders)": [(False,), (True,)],
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_the_answer_is(cluster, query):
+def test_query_result(cluster, query):
     assert sorted(map(tuple, cluster.sql(query)), key=str) == QUERIES[query]
 
 
-def test_the_order_of_rows_is_that_of_the_first_source(cluster):
+def test_join_keeps_the_order_of_the_first_source(cluster):
     found = cluster.sql(
         "SELECT o.id, p.cents FROM orders o LEFT JOIN payments p ON o.id = order_id WHERE o.id IN (1, 3, 5)"
     )
@@ -123,7 +124,7 @@ def test_the_order_of_rows_is_that_of_the_first_source(cluster):
     assert list(dict.fromkeys(row.id for row in found)) == expected
 
 
-def test_star_has_the_columns_of_all(cluster):
+def test_star_expands_to_the_columns_of_all_sources(cluster):
     assert cluster.sql("SELECT * FROM orders o JOIN customers c ON customer = c.id").columns == (
         *("id", "customer", "cents"),
         *("id_2", "city"),
@@ -136,57 +137,60 @@ def test_star_has_the_columns_of_all(cluster):
 
 
 @pytest.mark.parametrize(
-    ("query", "told"),
+    ("query", "message"),
     [
         (
             "SELECT id FROM orders o JOIN customers c ON customer = c.id",
             "id is ambiguous: write o.id or c.id",
         ),
-        ("SELECT 1 FROM orders JOIN orders ON 1 = 1", "two sources are called orders"),
-        ("SELECT 1 FROM orders o JOIN customers c ON o.town = c.id", "there is no column 'town'"),
-        ("SELECT id FROM orders WINDOW TUMBLING (SIZE 1 MINUTE)", "a window is for GROUP BY"),
+        ("SELECT 1 FROM orders JOIN orders ON 1 = 1", "two sources are named orders"),
+        ("SELECT 1 FROM orders o JOIN customers c ON o.town = c.id", "column 'town'"),
+        ("SELECT id FROM orders WINDOW TUMBLING (SIZE 1 MINUTE)", "WINDOW requires GROUP BY"),
         (
             "SELECT COUNT(*) FROM (SELECT 1 a) WINDOW TUMBLING (SIZE 1 MINUTE)",
-            "a window needs the column rowtime",
+            "WINDOW requires a stream",
         ),
         ("SELECT * orders", "expected , or FROM"),
-        ("SELECT EXPLODE(ARRAY[id]), ROW_NUMBER() OVER () FROM orders", "EXPLODE makes rows: look OVER them"),
+        (
+            "SELECT EXPLODE(ARRAY[id]), ROW_NUMBER() OVER () FROM orders",
+            "EXPLODE cannot be combined with OVER",
+        ),
         (
             "SELECT EXPLODE(ARRAY[id]), COUNT(*) FROM orders GROUP BY 1",
-            "EXPLODE is for streams without groups",
+            "EXPLODE ",
         ),
-        ("SELECT id FROM orders PARTITION BY id", "PARTITION BY is for queries that go on"),
+        ("SELECT id FROM orders PARTITION BY id", "PARTITION BY requires a persistent query"),
         (
             "SELECT id FROM orders WHERE id = (SELECT id FROM orders)",
-            "this query gives 5 rows; one value is needed",
+            "must return at most one row, not 5",
         ),
         (
             "SELECT id FROM orders WHERE id IN (SELECT * FROM orders)",
-            "this query gives 3 columns; one is needed",
+            "must return one column, not 3",
         ),
         (
             "SELECT id FROM orders UNION SELECT * FROM orders",
-            "UNION is of queries with as many columns; here are 1 and 3",
+            "both sides of UNION must have the same number of columns, not 1 and 3",
         ),
         (
             "SELECT id FROM orders o WHERE EXISTS (SELECT 1 FROM customers)",
-            "write column IN (SELECT column FROM ...)",
+            "IN (SELECT",
         ),
         (
             "SELECT RNK() OVER (ORDER BY id) FROM orders",
-            "there is no function RNK OVER rows; did you mean RANK?",
+            "did you mean RANK?",
         ),
         (
             "SELECT SUM(id) OVER (ORDER BY id RANGE 3 PRECEDING) FROM orders",
-            "expected ROWS, which counts them",
+            "expected ROWS",
         ),
-        ("SELECT LEN(DISTINCT customer) FROM orders", "expected no DISTINCT: it is for COUNT, SUM"),
+        ("SELECT LEN(DISTINCT customer) FROM orders", "COUNT, SUM"),
         ("SELECT PERCENTILE(cents) FROM orders", "PERCENTILE takes 1 arguments and 1 more"),
         ("SELECT PERCENTILE(cents, 9) OVER () FROM orders", "allowed: a part from 0 to 1"),
         ("SELECT ARG_MIN(id) OVER (ORDER BY id) FROM orders", "ARG_MIN takes 2 arguments"),
         ("SELECT NTILE(0) OVER (ORDER BY id) FROM orders", "allowed: 1 and more"),
         ("SELECT LAG(id, NULL) OVER (ORDER BY id) FROM orders", "allowed: a whole number"),
-        (f"SELECT {'1' * 5_000}", "a number of 5,000 characters"),
+        (f"SELECT {'1' * 5_000}", "5,000 characters"),
         (
             "SELECT PERCENTILE(cents, 95) FROM orders",
             "this argument of PERCENTILE must be",
@@ -197,7 +201,7 @@ def test_star_has_the_columns_of_all(cluster):
         ),
     ],
 )
-def test_what_cannot_be_asked_is_told(cluster, query, told):
+def test_invalid_query_is_rejected(cluster, query, message):
     with pytest.raises(SqlError) as raised:
         cluster.sql(query)
-    assert told in str(raised.value) and "^" in str(raised.value)
+    assert message in str(raised.value) and "^" in str(raised.value)

@@ -1,0 +1,251 @@
+"""GROUP BY and time windows for pull queries.
+
+Windows and aggregates come from `streams`. All input is available from the start, so no record is late.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import compress
+from types import NoneType
+from typing import Any, Final
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.sql import syntax
+from streamlog.sql.columns.event_time import milliseconds
+from streamlog.sql.columns.ordering import GroupKeys
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, Folded, Plan, argument
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.functions.aggregates import COUNT_ROWS
+from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.rewriting import shape
+from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.windows import TimeWindows, hopping, share_out, tumbling
+from streamlog.streams.steps.aggregates import Aggregate, Aggregates, sum_
+from streamlog.streams.steps.sessions import session
+
+_NEVER_LATE_MS: Final = 1 << 62
+_SMALL_PARTIAL: Final = 64
+_ROWS_PER_GROUP_MIN: Final = 4
+"""With fewer rows per group in a block, sums and counts are faster to update row by row."""
+_WINDOWED_ROWS_MAX: Final = 500_000
+"""The number of pairs of a row and a hopping window that are in memory at a time."""
+_SUM: Final = type(sum_())
+
+
+def grouped(
+    plan: Plan, blocks: Iterable[tuple[int, Block]], groups: GroupKeys, time: syntax.Expression
+) -> tuple[int, Block]:
+    """Aggregate rows, and return the number of groups and the columns of their keys and aggregates.
+
+    Args:
+        plan: The query.
+        blocks: The rows that satisfy its WHERE clause.
+        groups: The builder of the grouping keys.
+        time: The expression for a row's timestamp, used to assign windows.
+
+    Raises:
+        SqlError: An aggregate cannot combine its values.
+    """
+    windows = None if plan.query.window is None else _windows_of(plan.query.window)
+    is_plain = len(plan.groups) == 1 and windows is None
+    is_single = not plan.groups and windows is None
+    folding = _Folding(plan.folds)
+    try:
+        for count, block in blocks:
+            columns = [argument(plan.rows, fold, block, count) for fold in folding.arguments]
+            if is_single:
+                folding.add_to_one_group(count, columns)
+                continue
+            keys = groups.of([plan.rows.compute(one, block, count) for one in plan.groups], count, is_plain)
+            if windows is None:
+                folding.add(keys, columns)
+            else:
+                for share in _in_windows(windows, plan.rows.compute(time, block, count), keys, columns):
+                    check_cancelled()
+                    folding.add(*share)
+        keys, partials = folding.end()
+    except TypeError as error:
+        message = f"cannot aggregate values of different types: {error}. Use CAST to convert them to one type"
+        raise error_at(plan.text, plan.query.at, plan.query.width, message) from error
+    if isinstance(windows, session):
+        keys, states = _sessions(windows, plan.folds, keys, partials)
+    else:
+        states = [
+            fold.aggregate.join_all([None] * len(keys), some)
+            for fold, some in zip(plan.folds, partials[1:], strict=True)
+        ]
+    if is_single and not keys:
+        keys, states = [()], [[None] for _ in plan.folds]
+    return len(keys), _results(plan, [keys] if is_plain else list(zip(*keys, strict=True)), states, groups)
+
+
+def _results(
+    plan: Plan, keys: Sequence[Sequence[Any]], states: Sequence[Sequence[Any]], groups: GroupKeys
+) -> Block:
+    """Convert the columns of group keys and aggregate states to a block."""
+    windows = () if plan.query.window is None else WINDOW_COLUMNS
+    names = [*windows, *(f"group {number}" for number in range(len(plan.groups)))]
+    block: Block = dict(zip(names, keys or [() for _ in names], strict=True))
+    for number in range(len(plan.groups)):
+        block[f"group {number}"] = groups.values(number, block[f"group {number}"])
+    for number, (fold, column) in enumerate(zip(plan.folds, states, strict=True)):
+        empty, result = fold.about.of_nothing, fold.aggregate.result
+        block[f"aggregate {number}"] = [empty if state is None else result(state) for state in column]
+    return block
+
+
+class _Partials:
+    """The partial results of one aggregate, by group.
+
+    Combining two partials copies them, which would take quadratic time for one that grows with every block, as
+    that of MEDIAN does. A large partial therefore waits until the later ones have reached a similar size.
+    """
+
+    def __init__(self, aggregate: Aggregate) -> None:
+        self.aggregate = aggregate
+        self.latest: dict[Any, Any] = {}
+        self._earlier: dict[Any, list[Any]] = {}
+
+    def add(self, values_by_key: dict[Any, Any]) -> None:
+        """Add non-empty lists of non-NULL values."""
+        latest, earlier = self.latest, self._earlier
+        gather, combined = self.aggregate.gather, self.aggregate.combined
+        for key, values in values_by_key.items():
+            partial, before = gather(values), latest.get(key)
+            while before is not None:
+                if isinstance(before, (list, dict)) and len(before) > _SMALL_PARTIAL + 2 * _size(partial):
+                    earlier.setdefault(key, []).append(before)
+                    break
+                partial = combined(before, partial)
+                before = earlier[key].pop() if earlier and earlier.get(key) else None
+            latest[key] = partial
+
+    def end(self, keys: Sequence[Any]) -> list[Any]:
+        """Return the partial of each key, or None if it had no values."""
+        for key, partials in self._earlier.items():
+            for before in reversed(partials):
+                self.latest[key] = self.aggregate.combined(before, self.latest[key])
+        return list(map(self.latest.get, keys))
+
+
+def _size(partial: Any) -> int:
+    return len(partial) if isinstance(partial, (list, dict)) else 0
+
+
+class _Folding:
+    """The aggregates of a query. Each distinct argument is evaluated and split by group once per block."""
+
+    def __init__(self, folds: Sequence[Folded]) -> None:
+        self._counts: Counter[Any] = Counter()
+        self._partials = [_Partials(fold.aggregate) if fold.arguments else None for fold in folds]
+        self.arguments: list[Folded] = []
+        """One aggregate call for each column that `add` takes."""
+        users: dict[Any, list[_Partials]] = {}
+        for fold, partials in zip(folds, self._partials, strict=True):
+            key = shape(fold.arguments), fold.takes_numbers
+            if partials is not None:
+                self.arguments += [] if key in users else [fold]
+                users.setdefault(key, []).append(partials)
+        self._users = list(users.values())
+        self._has_large_groups = True
+
+    def add(self, keys: Sequence[Any], columns: Sequence[Sequence[Any]]) -> None:
+        """Add rows, given their group keys and arguments."""
+        is_counted = False
+        for column, users in zip(columns, self._users, strict=True):
+            gathering = [one for one in users if self._gathers(one.aggregate)]
+            for one in users:
+                if one not in gathering:
+                    one.aggregate.add_to(one.latest, keys, column)
+            if not gathering:
+                continue
+            by_key: dict[Any, list[Any]] = defaultdict(list)
+            deque(map(list.append, map(by_key.__getitem__, keys), column), 0)
+            if not is_counted:
+                self._counts.update(dict(zip(by_key, map(len, by_key.values()), strict=True)))
+                is_counted = True
+            self._has_large_groups = len(by_key) * _ROWS_PER_GROUP_MIN <= len(keys)
+            if has_none(column):
+                by_key = _without_nulls(by_key)
+            for one in gathering:
+                one.add(by_key)
+        if not is_counted:
+            self._counts.update(keys)
+
+    def add_to_one_group(self, count: int, columns: Sequence[Sequence[Any]]) -> None:
+        """Add rows to the only group of a query without GROUP BY."""
+        self._counts[()] += count
+        for column, users in zip(columns, self._users, strict=True):
+            by_key: dict[Any, list[Any]] = {(): list(column)}
+            by_key = _without_nulls(by_key) if has_none(column) else by_key
+            for one in users:
+                if self._gathers(one.aggregate):
+                    one.add(by_key)
+                else:
+                    one.aggregate.add_to(one.latest, [()] * count, column)
+
+    def _gathers(self, aggregate: Aggregate) -> bool:
+        """Return whether to pass an aggregate lists of values. One with its own `add_to` may need the NULLs."""
+        kind = type(aggregate)
+        return kind.add_to is Aggregate.add_to or (kind is _SUM and self._has_large_groups)
+
+    def end(self) -> tuple[list[Any], list[list[Any]]]:
+        """Return the keys in order of appearance, and columns of the row counts and each aggregate's partials."""
+        keys, counts = list(self._counts), list(self._counts.values())
+        return keys, [counts, *(counts if one is None else one.end(keys) for one in self._partials)]
+
+
+def _without_nulls(by_key: dict[Any, list[Any]]) -> dict[Any, list[Any]]:
+    return {
+        key: kept for key, values in by_key.items() if (kept := [one for one in values if one is not None])
+    }
+
+
+# -- windows -------------------------------------------------------------------------------------------------
+
+
+def _windows_of(window: syntax.Window) -> TimeWindows | session:
+    if window.kind == "SESSION":
+        return session(gap_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
+    if window.kind == "HOPPING":
+        return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=_NEVER_LATE_MS)
+    return tumbling(size_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
+
+
+def _in_windows(
+    windows: TimeWindows | session, times: Sequence[Any], keys: list[Any], columns: list[Sequence[Any]]
+) -> Iterator[tuple[list[Any], list[Sequence[Any]]]]:
+    """Prefix each group key with its window start and end, or for sessions with the row's time twice."""
+    if not set(map(type, times)) <= {int, NoneType}:  # A column named rowtime can have any type.
+        times = milliseconds(times)
+    if has_none(times):  # An outer join can produce rows without a timestamp.
+        has_time = [time is not None for time in times]
+        times, keys = list(compress(times, has_time)), list(compress(keys, has_time))
+        columns = [list(compress(column, has_time)) for column in columns]
+    if isinstance(windows, session):
+        yield [(time, time, *key) for time, key in zip(times, keys, strict=True)], columns
+        return
+    step = max(1, _WINDOWED_ROWS_MAX * windows.advance_ms // windows.size_ms)
+    for first in range(0, len(times), step):
+        part = [column[first : first + step] for column in (keys, *columns)]
+        shares, _, _ = share_out(list(times[first : first + step]), part, -1, windows)
+        for start_ms, _, (some, *rest) in shares:
+            yield [(start_ms, start_ms + windows.size_ms, *key) for key in some], rest
+
+
+def _sessions(
+    windows: session, folds: Sequence[Folded], keys: list[Any], partials: list[list[Any]]
+) -> tuple[list[Any], list[list[Any]]]:
+    """Merge per-timestamp partial aggregates into session windows."""
+    parts = [COUNT_ROWS.make(None), *(fold.aggregate for fold in folds)]
+    aggregates = Aggregates(None, {str(number): one for number, one in enumerate(parts)})
+    by_group: dict[Any, list[Any]] = {}
+    rows = zip(keys, zip(*partials, strict=True), strict=True)
+    for (time, _, *group), partial in sorted(rows, key=lambda one: int(one[0][0])):
+        kept = by_group.setdefault(tuple(group), [])
+        kept[-1:] = windows.add(kept[-1:], time, partial, aggregates, -1) or []
+    found = [(group, one) for group, sessions in by_group.items() for one in sessions]
+    states = [[state[number] for _, (*_, state) in found] for number in range(1, len(parts))]
+    return [(start, end, *group) for group, (start, end, _) in found], states

@@ -1,0 +1,159 @@
+"""Find the JSON fields that the sample of an undeclared topic missed.
+
+A query that names an unknown column triggers a search for that name in the raw bytes, and only the matching
+records are decoded. If the name is one typing error away from a known column, a large topic is only spot-checked.
+The error message then says so, and a quoted name is always searched in full.
+
+`SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.client.rows import ResultWarning
+from streamlog.columns import Columns
+from streamlog.record import TopicPartition
+from streamlog.sql.columns.decoding import can_be_field
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.execution import warn
+from streamlog.sql.pull.ranges import EVERYTHING, Ranges, union
+from streamlog.sql.pull.scan import read_ranges, selected
+
+SEARCHED_MAX: Final = 100_000
+"""A topic with up to this many records is searched in full even for a likely misspelling."""
+NEW_FIELDS_MAX: Final = 200
+"""The number of columns that `*` can gain. Objects with more names than this are maps rather than rows."""
+_SPOTS: Final = 4
+_SPOT_RECORDS: Final = 5_000
+_NEVER_ESCAPED: Final = re.compile(r"[A-Za-z0-9_ .@$-]+")
+_ESCAPED_ASCII: Final = re.compile(rb"\\u00[2-7]")
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError)
+
+
+def is_misspelling(name: str, columns: Iterable[str]) -> bool:
+    """Return whether one inserted, deleted, replaced or transposed letter turns `name` into a column's name.
+
+    Digits do not count, because `sensor2` is rarely a misspelling of `sensor1`.
+    """
+    for column in columns:
+        left, right = name.upper(), column.upper()
+        while left and left[:1] == right[:1]:
+            left, right = left[1:], right[1:]
+        while left and left[-1:] == right[-1:]:
+            left, right = left[:-1], right[:-1]
+        is_one_edit = max(len(left), len(right)) == 1 or (len(left) == 2 and left == right[::-1])
+        if is_one_edit and min(len(name), len(column)) > 1 and not any(map(str.isdigit, left + right)):
+            return True
+    return False
+
+
+def is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
+    """Return whether a topic is large and has no such field at several evenly spaced offsets, including its end."""
+    with topic.consumer() as consumer:
+        partitions = _partitions(topic)
+        starts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+    if sum(ends.values()) - sum(starts.values()) <= SEARCHED_MAX:
+        return False
+    size = max(1, _SPOT_RECORDS // len(partitions))
+    spots = {}
+    for partition, start in starts.items():
+        stops = [start + (ends[partition] - start) * (number + 1) // _SPOTS for number in range(_SPOTS)]
+        spots[partition] = union((stop - size, stop) for stop in stops)
+    return not _search(topic, name, spots)
+
+
+def find_field(topic: TopicSource, name: str) -> bool:
+    """Search all records for a field, add it to the topic's columns, and return whether it was found."""
+    return _search(topic, name, dict.fromkeys(_partitions(topic), EVERYTHING))
+
+
+def has_column(topic: TopicSource, name: str) -> bool:
+    """Return whether a topic has a column with this name in any letter case."""
+    return name.upper() in map(str.upper, topic.columns)
+
+
+def _partitions(topic: TopicSource) -> list[TopicPartition]:
+    return [TopicPartition(topic.name, number) for number in range(topic.partitions)]
+
+
+def _search(topic: TopicSource, name: str, ranges: Mapping[TopicPartition, Ranges]) -> bool:
+    with topic.consumer() as consumer:
+        consumer.assign(list(ranges))
+        topic.widen(_candidates(read_ranges(consumer, ranges, {"value", "headers"}), name))
+    return has_column(topic, name)
+
+
+def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:
+    """Yield the records that may have a field called `name`, in any letter case."""
+    if not _NEVER_ESCAPED.fullmatch(name):
+        yield from parts
+        return
+    needle = b'"%b"' % name.lower().encode()
+    for part in parts:
+        values = part.values or ()
+        data = b"".join(filter(None, values))
+        if b"\\" in data and _ESCAPED_ASCII.search(data):
+            yield part
+        elif needle in data.lower():
+            yield selected(part, [value is not None and needle in value.lower() for value in values])
+
+
+class NewFields:
+    """A collector of the records that have fields which the topic's inferred columns lack."""
+
+    def __init__(self, topic: TopicSource) -> None:
+        self._topic = topic
+        self._known = set(topic.inferred_fields)
+        self._new: dict[tuple[str, bytes], Columns] = {}
+        """An example record for each new field and each first byte of its value, which indicates the type."""
+        self._names: set[str] = set()
+        self._check: Any = None
+
+    @property
+    def _exceeds_limit(self) -> bool:
+        return len(self._names) > NEW_FIELDS_MAX
+
+    def inspect(self, part: Columns) -> None:
+        """Collect the new fields of some records."""
+        if self._exceeds_limit or self._has_only_known_fields(filter(None, part.values or ())):
+            return
+        for index, value in enumerate(part.values or ()):
+            try:
+                row = _decode_object(value or b"")
+            except _UNDECODABLE:
+                continue
+            for name in () if self._known.issuperset(row) else row:
+                if name not in self._known:
+                    self._names.add(name)
+                    if (kind := (name, bytes(row[name])[:1])) not in self._new:
+                        self._new[kind] = part.between(index, index + 1)
+
+    def _has_only_known_fields(self, values: Iterable[bytes]) -> bool:
+        if self._check is None:
+            names = {f"f{number}": name for number, name in enumerate(filter(can_be_field, self._known))}
+            fields = [(field, msgspec.Raw, None) for field in names]
+            row = msgspec.defstruct("Known", fields, rename=names, forbid_unknown_fields=True, gc=False)
+            self._check = msgspec.json.Decoder(row).decode
+        try:
+            deque(map(self._check, values), 0)
+        except _UNDECODABLE:
+            return False
+        return True
+
+    def add_to_topic(self) -> bool:
+        """Add the collected fields to the topic's columns, and return whether the columns changed."""
+        if self._exceeds_limit:
+            message = (
+                f"* omits fields of {self._topic.name}, such as {min(self._names)!r:.80}: more than {NEW_FIELDS_MAX} "
+                "are missing from its first records. Select them by name, or select rowvalue"
+            )
+            warn([ResultWarning(message, len(self._names))])
+            return False
+        return bool(self._new) and self._topic.widen(self._new.values())

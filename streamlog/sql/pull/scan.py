@@ -1,0 +1,169 @@
+"""Read only the records of a topic that a pull query's conditions on time, offset and partition can match.
+
+    rowpartition    other partitions are not assigned
+    rowoffset       the consumer seeks to each range and stops at the end of the last
+    rowtime >=      the log's time index gives the first record with such a timestamp
+    rowtime <       timestamps can be out of order, so the scan continues to the end, but it does not decode the
+                    records outside the range
+
+A table's row is the latest record of its key, and a later record may replace it. A table is therefore read from
+the first possible offset through the end of the partition.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.columns import Columns
+from streamlog.record import TopicPartition
+from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.pull.ranges import END, EVERYTHING, Ranges, intersection, union
+
+if TYPE_CHECKING:
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.sql.pull.rare_fields import NewFields
+
+BLOCK_RECORDS: Final = 20_000
+_SEEK_GAP: Final = 2_000
+"""Ranges of offsets that are closer than this are read as one, because a seek discards the fetched records."""
+
+
+class Scan:
+    """A topic as the input of a pull query."""
+
+    named = None
+
+    def __init__(self, topic: TopicSource, new_fields: NewFields | None = None) -> None:
+        """Create a scan of the whole topic.
+
+        Args:
+            topic: The topic and its columns.
+            new_fields: Inspects the records whenever a query reads all the columns that `*` expands to.
+        """
+        self._topic, self._new_fields = topic, new_fields
+        self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
+
+    @property
+    def columns(self) -> Mapping[str, SqlType]:
+        return self._topic.columns
+
+    @property
+    def shown(self) -> Sequence[str]:
+        return self._topic.shown
+
+    def restrict(self, ranges: Mapping[str, Ranges]) -> None:
+        for name, some in ranges.items():
+            position = self._topic.position_of(name)
+            if position is not None:
+                self._ranges[position] = intersection(self._ranges[position], some)
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        new_fields = self._new_fields if set(self.shown) <= set(names) else None
+
+        def read(fields: set[str]) -> Iterator[Columns]:
+            for part in self._parts(fields if new_fields is None else fields | {"headers"}):
+                if new_fields is not None:
+                    new_fields.inspect(part)
+                yield part
+
+        return self._topic.blocks(names, read=read)
+
+    def _parts(self, fields: set[str]) -> Iterator[Columns]:
+        topic, times = self._topic, self._ranges["timestamp"]
+        partitions = [
+            TopicPartition(topic.name, number)
+            for start, end in intersection(self._ranges["partition"], [(0, topic.partitions)])
+            for number in range(start, end)
+        ]
+        if not all(self._ranges.values()) or not partitions:
+            return
+        checks_times = times != EVERYTHING and not topic.is_table
+        with topic.consumer() as consumer:
+            consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
+            wanted = self._offsets(consumer, partitions)
+            for part in read_ranges(consumer, wanted, fields | {"timestamp"} if checks_times else fields):
+                if checks_times:
+                    part = _between_times(part, times[0][0], times[-1][1])
+                if len(part):
+                    yield part
+
+    def _offsets(self, consumer: Consumer, partitions: list[TopicPartition]) -> dict[TopicPartition, Ranges]:
+        """Return the ranges of offsets to read in each partition."""
+        offsets, since_ms = self._ranges["offset"], self._ranges["timestamp"][0][0]
+        offsets = [(offsets[0][0], END)] if self._topic.is_table else union(offsets, _SEEK_GAP)
+        if since_ms <= 0:
+            return dict.fromkeys(partitions, offsets)
+        firsts = consumer.offsets_for_times(dict.fromkeys(partitions, since_ms))
+        return {
+            partition: [] if first is None else intersection(offsets, [(first.offset, END)])
+            for partition, first in firsts.items()
+        }
+
+
+def read_ranges(
+    consumer: Consumer, wanted: Mapping[TopicPartition, Ranges], fields: set[str]
+) -> Iterator[Columns]:
+    """Yield the records in the given ranges of offsets.
+
+    Args:
+        consumer: A consumer with `stop_at_end`, to which the partitions are assigned.
+        wanted: The ranges of each partition. They may extend beyond either end of the log.
+        fields: The record fields to read.
+    """
+    consumer.seek_to_beginning(list(wanted))
+    remaining: dict[int, deque[tuple[int, int]]] = {}
+    for partition, ranges in wanted.items():
+        remaining[partition.partition] = deque(ranges)
+        if not ranges:
+            consumer.pause(partition)
+        elif ranges[0][0] > 0:
+            _advance(consumer, partition, remaining[partition.partition], consumer.position(partition))
+    while not consumer.at_end:
+        check_cancelled()
+        for part in consumer.poll_columns(max_records=BLOCK_RECORDS, fields=fields):
+            queue, offsets = remaining[part.partition], part.offsets
+            for start, end in queue:
+                if start > offsets[-1]:
+                    break
+                low, high = bisect_left(offsets, start), bisect_right(offsets, end - 1)
+                if low < high:
+                    yield part if high - low == len(part) else part.between(low, high)
+            _advance(consumer, TopicPartition(part.topic, part.partition), queue, offsets[-1] + 1)
+
+
+def _advance(
+    consumer: Consumer, partition: TopicPartition, queue: deque[tuple[int, int]], position: int
+) -> None:
+    """Drop the ranges before `position` and seek to the next one. Pause the partition if none is left."""
+    while queue and queue[0][1] <= position:
+        queue.popleft()
+    if queue and queue[0][0] <= position:
+        return
+    if queue and queue[0][0] < consumer.end_offsets([partition])[partition]:
+        consumer.seek(partition, queue[0][0])
+    else:
+        consumer.pause(partition)
+
+
+def _between_times(part: Columns, start_ms: int, end_ms: int) -> Columns:
+    """Return the records whose timestamps are at least `start_ms` and less than `end_ms`."""
+    times = part.timestamps or ()
+    lowest, highest = min(times), max(times)
+    if start_ms <= lowest and highest < end_ms:
+        return part
+    if highest < start_ms or lowest >= end_ms:
+        return Columns(part.topic, part.partition, ())
+    return selected(part, [start_ms <= time < end_ms for time in times])
+
+
+def selected(part: Columns, mask: Sequence[bool]) -> Columns:
+    """Return the records for which `mask` is true."""
+    columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
+    kept: list[Any] = [None if column is None else list(compress(column, mask)) for column in columns]
+    return Columns(part.topic, part.partition, *kept)

@@ -1,0 +1,107 @@
+"""Subqueries in FROM and JOIN, including UNION, EXCEPT and INTERSECT.
+
+A subquery streams its rows and computes only the columns that the enclosing query reads. So does UNION ALL. The other
+set operations compare whole rows, and hold the distinct ones. The first operand names the columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import reduce
+from itertools import chain
+from typing import Any, Final
+
+from streamlog.sql.columns.ordering import keys_of
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.functions.types import SqlType, wider
+from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
+from streamlog.sql.pull.ranges import Ranges
+
+_BUFFERED_ROWS: Final = 50_000
+
+
+class SingleRow:
+    """The input of a query without FROM."""
+
+    named = None
+    columns: Mapping[str, SqlType] = {}
+    shown: Sequence[str] = ()
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        yield 1, {}
+
+
+class Subquery:
+    """The result of a query, or of set operations on several, as a table."""
+
+    named = None
+
+    def __init__(self, first: PullQuery, others: Sequence[tuple[str, PullQuery]]) -> None:
+        """Combine `first` with each of `others`, given as the operation and a query with as many columns."""
+        self._first, self._others = first, others
+        types = zip(first.types, *(other.types for _, other in others), strict=True)
+        self.shown: Sequence[str] = first.names
+        self.columns: Mapping[str, SqlType] = {
+            name: reduce(_common_type, some) for name, some in zip(first.names, types, strict=True)
+        }
+
+    def restrict(self, ranges: Mapping[str, Ranges]) -> None:
+        if self._streams:
+            by_position = {self.shown.index(name): some for name, some in ranges.items()}
+            for query in (self._first, *(other for _, other in self._others)):
+                query.restrict(by_position)
+
+    @property
+    def _streams(self) -> bool:
+        return all(kind == "UNION ALL" for kind, _ in self._others)
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        read = names if self._streams else self.shown
+        positions = [self.shown.index(name) for name in read]
+        chunks: Iterable[Chunk] = self._first.chunks(positions)
+        for kind, other in self._others:
+            if kind in ("EXCEPT", "INTERSECT"):
+                left, right = _distinct(chunks, len(read)), _distinct(other.chunks(positions), len(read))
+                chunks = [_compared(left, right, keeps_common=kind == "INTERSECT")]
+            else:
+                chunks = chain(chunks, other.chunks(positions))
+                chunks = [_distinct(chunks, len(read))] if kind == "UNION" else chunks
+        for count, columns in chunks:
+            block = dict(zip(read, columns, strict=True))
+            yield count, {name: block[name] for name in names}
+
+
+def _common_type(left: SqlType, right: SqlType) -> SqlType:
+    return left if left == right else wider(left, right)
+
+
+def _distinct(chunks: Iterable[Chunk], width: int) -> Chunk:
+    """Return the first occurrence of each row, removing duplicates whenever the rows have doubled."""
+    held: list[Chunk] = []
+    distinct = total = 0
+    for chunk in chunks:
+        held.append(chunk)
+        total += chunk[0]
+        if total > 2 * distinct + _BUFFERED_ROWS:
+            held = [_first_occurrences(concatenated(held, width))]
+            distinct = total = held[0][0]
+    return _first_occurrences(concatenated(held, width))
+
+
+def _first_occurrences(chunk: Chunk) -> Chunk:
+    count, columns = chunk
+    firsts = dict(zip(reversed(keys_of(columns, count)), reversed(range(count)), strict=True))
+    return _taken(columns, sorted(firsts.values()))
+
+
+def _compared(left: Chunk, right: Chunk, keeps_common: bool) -> Chunk:
+    """Return the left rows that are also on the right, or those that are not."""
+    count, columns = concatenated([left, right], len(left[1]))
+    keys = keys_of(columns, count)
+    on_right = set(keys[left[0] :])
+    rows = [row for row in range(left[0]) if (keys[row] in on_right) is keeps_common]
+    return _taken(columns, rows)
+
+
+def _taken(columns: Sequence[Sequence[Any]], rows: Sequence[int]) -> Chunk:
+    return len(rows), [list(map(column.__getitem__, rows)) for column in columns]

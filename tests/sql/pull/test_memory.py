@@ -1,0 +1,108 @@
+"""Top-N queries, subqueries and joins hold a bounded number of rows, and give the same results as without that."""
+
+from __future__ import annotations
+
+import math
+import random
+import tracemalloc
+
+import pytest
+
+import streamlog
+from streamlog.sql import syntax
+from streamlog.sql.columns.ordering import ordered
+from streamlog.sql.pull import hash_join, scan
+from streamlog.sql.pull.top_rows import TopRows
+
+RECORDS = 20_000
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with streamlog.open(":memory:", sync="off") as cluster:
+        cluster.sql(
+            "CREATE STREAM pings (n INT, host STRING, ms INT); CREATE STREAM hosts (host STRING, rack INT)"
+        )
+        with cluster.producer() as producer:
+            rows = [(n, n % 10, n * 7919 % RECORDS) for n in range(RECORDS)]
+            producer.send_columns("pings", [b'{"n":%d,"host":"h%d","ms":%d}' % row for row in rows])
+            producer.send_columns("hosts", [b'{"host":"h%d","rack":%d}' % (n, n % 2) for n in range(10)])
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def small_blocks(monkeypatch):
+    monkeypatch.setattr(scan, "BLOCK_RECORDS", 500)
+    monkeypatch.setattr(hash_join, "SMALL_ROWS", 500)
+
+
+def peak_bytes(cluster, query):
+    tracemalloc.start()
+    try:
+        cluster.sql(query)
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.fixture(scope="module")
+def all_rows_bytes(cluster):
+    return peak_bytes(cluster, "SELECT n, host, ms FROM pings ORDER BY ms")
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT ms, host FROM pings ORDER BY ms DESC, n LIMIT 2 OFFSET 1", [(19_998, "h2"), (19_997, "h3")]),
+        ("SELECT n, host FROM pings ORDER BY n DESC, ms LIMIT 1", [(19_999, "h9")]),
+        (
+            "SELECT MAX(a), MAX(host), MIN(ms) FROM (SELECT n + 1 AS a, host, ms FROM pings)",
+            [(20_000, "h9", 0)],
+        ),
+        ("SELECT COUNT(host) FROM (SELECT * FROM pings UNION ALL SELECT * FROM pings)", [(40_000,)]),
+        ("SELECT MAX(n), MIN(ms) FROM hosts h JOIN pings p ON h.host = p.host WHERE rack = 0", [(19_998, 0)]),
+    ],
+)
+def test_query_holds_far_less_than_all_rows(cluster, all_rows_bytes, query, expected):
+    assert list(cluster.sql(query)) == expected
+    assert peak_bytes(cluster, query) < all_rows_bytes / 2
+
+
+def test_order_dependent_aggregate_sees_rows_in_the_order_of_the_first_source(cluster):
+    query = "SELECT EARLIEST_BY_OFFSET(n, 3) FROM hosts h JOIN pings p ON h.host = p.host"
+    assert cluster.sql(query)[0] == ([0, 10, 20],)
+
+
+def test_growing_aggregates_keep_their_order_across_blocks(cluster):
+    (row,) = cluster.sql("SELECT COLLECT_LIST(n), COUNT(DISTINCT ms), MEDIAN(ms), MODE(host) FROM pings")
+    assert row == (list(range(RECORDS)), RECORDS, 9_999.5, "h0")
+
+
+def test_in_subquery_with_many_values(cluster):
+    query = "SELECT COUNT(*) FROM pings WHERE n IN (SELECT ms * 2 FROM pings)"
+    assert cluster.sql(query)[0] == (RECORDS // 2,)
+
+
+def test_limit_stops_reading_a_subquery(cluster):
+    calls = []
+    cluster.sql.function(lambda n: calls.append(n) or n, name="counted_call")
+    assert len(cluster.sql("SELECT * FROM (SELECT counted_call(n) AS n FROM pings) WHERE n > 5 LIMIT 3")) == 3
+    assert len(calls) <= scan.BLOCK_RECORDS
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_top_rows_equal_a_stable_sort(seed):
+    rng = random.Random(seed)
+    values = [
+        *range(rng.choice([2, 30])),
+        *rng.sample([None, math.nan, 2.5, "a", "b", True], rng.randrange(4)),
+    ]
+    order = [syntax.Order(syntax.Literal(None), rng.random() < 0.5, rng.random() < 0.5) for _ in range(2)]
+    order, limit = order[: rng.choice([1, 2])], rng.choice([1, 3, 25])
+    columns = [list(range(200)), *([rng.choice(values) for _ in range(200)] for _ in order)]
+    top = TopRows(len(columns), order, limit)
+    for start in range(0, 200, 20):
+        block = [column[start : start + 20] for column in columns]
+        rows = top.candidates(block[1])
+        top.add([[column[row] for row in rows] for column in block])
+    assert top.columns()[0] == ordered(columns[1:], order)[:limit]
