@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import filterfalse, islice
 from shlex import quote
@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from streamlog.files.cell_shapes import shapes_of
 from streamlog.files.column_types import (
     BOOLEANS,
     DATE_ORDERS,
@@ -38,9 +39,6 @@ from streamlog.files.number_cells import is_identifier, parse_number
 
 _SAMPLE_CELLS: Final = 30
 _DECIMAL_DIGITS_MAX: Final = 38
-_SHORT_INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,14})")
-_SHORT_DOUBLE: Final = re.compile(r"-?(?=.{3,16}\Z)(?:0|[1-9][0-9]*)\.[0-9]+")
-"""Numbers of up to 15 digits, which a double always preserves."""
 _PYTHON_NUMBER: Final = re.compile(r"\s*[+-]?[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\s*")
 _QUANTITY: Final = re.compile(r"-?[0-9][0-9.,]*\s?([^\W\d_]{1,4}|°[CF]?)")
 _SHORT_DASHED: Final = re.compile(r"\s*\d\d-\d\d-\d\d(?!\d)")
@@ -48,7 +46,6 @@ _DATE_NAME: Final = re.compile(r"dat(?:e|um)|(?<![a-z])(?:day|at|on|timestamp)$"
 _SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
 """The days from 1954 to 2064, counted from 1900."""
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
-_MISSING_LENGTH_MAX: Final = 8
 _FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
 
 
@@ -145,26 +142,23 @@ class Inference:
 
     def _update(self, batch: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
         """Infer or widen the types from the cells of each column, and return the cells that do not fit."""
-        values: dict[str, list[str]] = {}
         families: dict[str, str] = {}
+        shapes: dict[str, Sequence[Hashable]] = {}
+        values: dict[str, list[str]] = {}
         missing: dict[str, str] = {}
         for name, cells in batch.items():
             column = self._declared.get(name, self.columns[name])
-            if column == _STRING:
-                self.columns[name] = column
+            family = _FAMILIES.get(column.kind, column.kind) or self._family(name, cells)
+            if family in ("", "string"):
+                self.columns[name] = Column(family)
                 continue
-            distinct = dict.fromkeys(cells)
-            distinct.pop("", None)
-            for cell in [
-                c for c in distinct if len(c) <= _MISSING_LENGTH_MAX and c.strip().lower() in MISSING
-            ]:
-                del distinct[cell]
-                missing[name] = cell
-            values[name] = list(distinct)
-            if column.kind:
-                families[name] = _FAMILIES.get(column.kind, column.kind)
-            elif distinct:
-                families[name] = self._family(name, [cell for cell in cells if cell in distinct])
+            shapes[name] = cells if name in self._declared else shapes_of(cells, family)
+            examples = dict(zip(shapes[name], cells, strict=True)).values()
+            families[name], values[name] = family, list(filterfalse(_is_missing, examples))
+            missing[name] = next(filter(str.strip, filter(_is_missing, examples)), "")
+            if not column.kind and _are_codes(family, values[name]):
+                self.columns[name] = _STRING
+                del families[name]
         spellings = {
             name: self._own_spelling(name, family, values[name]) for name, family in families.items()
         }
@@ -174,16 +168,22 @@ class Inference:
             if spelling is None:
                 others = [*spellings.values(), *(column.spelling for column in self.columns.values())]
                 spelling = self._settle(name, family, values[name], others)
-            if cells := self._fit(name, family, spelling, values[name]):
-                misfits[name] = set(cells)
+            if unfit := set(self._fit(name, family, spelling, values[name])):
+                pairs = list(zip(shapes[name], batch[name], strict=True))
+                unfit_shapes = {shape for shape, cell in pairs if cell in unfit}
+                misfits[name] = {cell for shape, cell in pairs if shape in unfit_shapes}
         for name, cell in missing.items():
-            if cell.strip() and self.columns[name].kind not in ("", "string"):
+            if cell and self.columns[name] != _STRING:
                 self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")
         return misfits
 
-    def _family(self, name: str, cells: list[str]) -> str:
-        """Return the family that at least half of a sample of the cells belong to."""
-        sample = cells[:: -(-len(cells) // _SAMPLE_CELLS)]
+    def _family(self, name: str, cells: Sequence[str]) -> str:
+        """Return the family of at least half of a sample of the cells, or "" if there are no values."""
+        sample = list(filterfalse(_is_missing, _spread(cells)))
+        if len(sample) * 2 < _SAMPLE_CELLS:
+            sample = list(_spread(list(filterfalse(_is_missing, cells))))
+        if not sample:
+            return ""
         counts = Counter(filter(None, map(family_of, sample)))
         family, count = counts.most_common(1)[0] if counts else ("string", 0)
         if count * 2 < len(sample):
@@ -191,15 +191,13 @@ class Inference:
             if len(units) == 1 and None not in units and len(sample) > 1:
                 self._warn_of(name, f"with units, such as {sample[0]!r:.40}, which is read as strings")
             return "string"
-        if family == "number" and any(map(is_identifier, cells)):
-            return "string"
         if _DATE_NAME.search(name) and all(map(_SERIAL_DATE.fullmatch, sample)):
             self._warn_of(
                 name,
                 f"with numbers such as {sample[0]!r:.40}, which may be a spreadsheet's serial dates; if so, "
                 "format the column as dates and export it again",
             )
-        return "string" if set(cells) == {"NO"} else family  # more likely Norway's country code
+        return family
 
     # -- spellings -------------------------------------------------------------------------------------------
 
@@ -257,7 +255,7 @@ class Inference:
             spelling = "." if family == "number" and spelling == "" and _has_units(cells) else spelling
             self.columns[name] = column = Column(declared.kind, spelling or "")
             misfits = _unconvertible(column, cells, is_ambiguous=spelling is None)
-        elif family == "string" or (spelling is None and not before.kind):
+        elif spelling is None and not before.kind:
             self.columns[name] = _STRING
             return []
         else:
@@ -285,6 +283,20 @@ class Inference:
 
     def _warn_of(self, name: str, problem: str) -> None:
         self._warn(f"column {name}", f"has a column {name!r} {problem}")
+
+
+def _is_missing(cell: str) -> bool:
+    return cell.strip().lower() in MISSING
+
+
+def _spread(cells: Sequence[str]) -> Sequence[str]:
+    """Return an evenly spaced sample."""
+    return cells[:: len(cells) // _SAMPLE_CELLS + 1]
+
+
+def _are_codes(family: str, cells: list[str]) -> bool:
+    """Return whether cells that look like numbers or booleans are identifiers, or Norway's country code."""
+    return any(map(is_identifier, cells)) if family == "number" else cells == ["NO"]
 
 
 def _marks(cell: str) -> tuple[str, ...]:
@@ -349,13 +361,8 @@ def _read(family: str, before: Column, spelling: str | None, cells: list[str]) -
 
 def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[Column, list[str]]:
     kinds = {before.kind}
-    rest = list(filterfalse(_SHORT_INTEGER.fullmatch, cells))
-    if mark == ".":
-        count, rest = len(rest), list(filterfalse(_SHORT_DOUBLE.fullmatch, rest))
-        kinds.add("double" if len(rest) < count else "")
     is_plain, unit, misfits = not before.spelling, before.unit, []
-    without_unit = len(cells) - len(rest)
-    for cell in rest:
+    for cell in cells:
         number = (
             None
             if is_identifier(cell) or (mark is None and _marks(cell))
@@ -367,12 +374,13 @@ def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[C
         else:
             kinds.add(kind)
             unit = unit or number.unit
-            without_unit += not number.unit
-            is_plain = is_plain and mark != "," and _PYTHON_NUMBER.fullmatch(cell) is not None
+            is_plain = (
+                is_plain and (mark != "," or "." not in cell) and _PYTHON_NUMBER.fullmatch(cell) is not None
+            )
     if unit == "%":
         kinds.add("double")
-        if without_unit:  # 5 among percentages could mean 5% or 500%
-            misfits += [cell for cell in cells if "%" not in cell and cell != "0"]
+        # 5 among percentages could mean 5% or 500%.
+        misfits += [cell for cell in cells if "%" not in cell and cell != "0"]
     if {"long", "double"} <= kinds:
         kinds.add("decimal")
     kind = next((kind for kind in ("decimal", "double") if kind in kinds), "integer")

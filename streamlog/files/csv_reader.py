@@ -144,7 +144,7 @@ class CsvReader:
 
     def _decode(self, rows: list[bytes]) -> list[str]:
         try:
-            return [row.decode() for row in rows]
+            return list(map(bytes.decode, rows))
         except UnicodeDecodeError:
             if self._options.encoding is not None:
                 return [row.decode(self._options.encoding, "backslashreplace") for row in rows]
@@ -158,7 +158,7 @@ class CsvReader:
         first = self._state.get("lines", 0) + 1
         if "lines" in self._state:
             self._state["lines"] += newlines
-        if not any(b"\n" in row for row in rows):
+        if b"\n" not in b"".join(rows):
             return range(first, first + len(rows))
         return list(accumulate((row.count(b"\n") + 1 for row in rows[:-1]), initial=first))
 
