@@ -28,7 +28,7 @@ from streamlog.sql.functions.types import (
 if TYPE_CHECKING:
     from streamlog.sql.columns.compiler import Compiler
 
-_TAKE_STRINGS: Final = frozenset(
+STRING_FUNCTIONS: Final = frozenset(
     {
         "LEN", "UCASE", "LCASE", "TRIM", "LTRIM", "RTRIM", "INITCAP", "SUBSTRING", "INSTR", "REPLACE", "LPAD", "RPAD",
         "LEFT", "RIGHT", "REVERSE", "SPLIT", "SPLIT_PART", "CONTAINS", "STARTS_WITH", "ENDS_WITH", "REPEAT", "MASK",
@@ -92,7 +92,7 @@ class Coercion:
         if operand.type != STRING or not (type.name in MOMENTS or type.is_from_text or type == BOOLEAN):
             return operand
         text = self._compiler.constant(node)
-        value = _parse(text, type) if isinstance(text, str) else None
+        value = parse_constant(text, type) if isinstance(text, str) else None
         if value is not None:
             return Compiled(self._compiler.value(value), type_of_value(value), False)
         if isinstance(text, str) and type.name in MOMENTS and (text or not type.is_from_text):
@@ -117,7 +117,7 @@ class Coercion:
             self.is_exact = before
         if function.startswith("REGEXP_EXTRACT"):
             return [self.as_string(one) for one in arguments[:2]] + arguments[2:]
-        if function in _TAKE_STRINGS and arguments and not is_parsed(function, arguments[0].type):
+        if function in STRING_FUNCTIONS and arguments and not is_parsed(function, arguments[0].type):
             arguments[0] = self.as_string(arguments[0])
         return arguments
 
@@ -131,7 +131,7 @@ def _string(value: Any) -> str | None:
     return None if value is None else text_of(value)
 
 
-def _parse(text: str, type: SqlType) -> Any:
+def parse_constant(text: str, type: SqlType) -> Any:
     """Parse a string for comparison with the given type, or return None if it is invalid."""
     if type.name in MOMENTS:
         try:

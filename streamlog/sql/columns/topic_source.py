@@ -35,7 +35,7 @@ from streamlog.sql.columns.event_time import ColumnTimeRule, EventTime, millisec
 from streamlog.sql.columns.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference, exact_type
 from streamlog.sql.columns.value_formats import JsonValues, LineValues, Report, Values, column_name
 from streamlog.sql.conversions import report_nulls
-from streamlog.sql.functions.types import BIGINT, INTEGER, UNKNOWN, SqlType
+from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
@@ -133,6 +133,8 @@ class TopicSource:
         """Whether the column types were declared rather than inferred."""
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
+        self._text_columns: dict[str, str] = {}
+        """The field of each hidden column that holds unparsed CSV cells."""
         self._inference = Inference(remembered, semantics)
         if layout is None:
             self._sample()
@@ -155,7 +157,7 @@ class TopicSource:
             lower = {name.lower() for name in regular}
             taken |= lower if self.is_declared else lower.intersection(OVERRIDABLE)
         self._pseudo = {name: type for name, type in OF_RECORDS.items() if name not in taken}
-        known = regular | self._pseudo
+        known = regular | self._pseudo | dict.fromkeys(self._text_columns, STRING)
         self.columns: dict[str, SqlType] = {name: known[name] for name in (*layout.shown, *known)}
         """All columns that a query can refer to, with their types."""
 
@@ -166,6 +168,13 @@ class TopicSource:
         if self.semantics == FIRST_SEMANTICS:
             return field not in ("rowkey", "rowvalue")
         return field not in OVERRIDABLE
+
+    def text_column(self, field: str) -> str:
+        """Add a hidden column with the unparsed CSV cells of a field, and return its name."""
+        name = f"{field} (as text)"
+        self._text_columns[name] = field
+        self._use(self._layout)
+        return name
 
     @property
     def named(self) -> None:
@@ -205,7 +214,7 @@ class TopicSource:
         """Return the part of the record that stores a column."""
         if name in self._pseudo:
             return _RECORD_FIELDS[name]
-        if name in self._in_values:
+        if name in self._in_values or name in self._text_columns:
             return "value"
         return "headers" if name in self._layout.headers else "key" if name in self._in_keys else None
 
@@ -402,7 +411,10 @@ class TopicSource:
         for name in names:
             if name in block:
                 continue
-            if name in layout.headers:
+            if name in self._text_columns:
+                cells = JsonValues({self._text_columns[name]: STRING}, is_declared=True)
+                (block[name],) = cells.read(part, list(cells.columns), report)
+            elif name in layout.headers:
                 block[name] = _header(part, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)

@@ -10,6 +10,7 @@ from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
+from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -200,6 +201,7 @@ class Planner:
 def _checked(
     text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
 ) -> PersistentQuery:
+    query = with_cell_text(query, [side.source for side in sides], parameters)
     source = Joined(text, query.joins, sides, parameters) if query.joins else Single(sides[0])
     return PersistentQuery(text, query, source, parameters, sides[0].source.semantics)
 

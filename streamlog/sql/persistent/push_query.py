@@ -21,6 +21,7 @@ from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
+from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import follow
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.parsing.rewriting import parts_of
@@ -108,7 +109,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
         follows: Callable[[Following], Generator[Row, None, None]] = partial(_computed, context, persistent)
     else:
         source = context.planner.source(text, query.source)
-        columns, plain = follow(text, query, source, parameters)
+        columns, plain = follow(text, with_cell_text(query, [source], parameters), source, parameters)
 
         def follows(following: Following) -> Generator[Row, None, None]:
             source.read_with(following.consumer)

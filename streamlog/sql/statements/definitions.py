@@ -223,6 +223,13 @@ def _over_topic(text: str, made: syntax.Create, topic: str) -> str:
     return f"{re.sub(r'WITH *[(] *[)]$', '', text, flags=re.IGNORECASE)} WITH ({option})"
 
 
+def _has_event_time(context: Context, topics: Sequence[str]) -> bool:
+    """Return whether the topics, or any that feed them, are declared with a timestamp column."""
+    upstream = context.planner.made_of(topics)
+    declarations = (entry.declared for entry in context.catalogue.entries().values() if entry.create)
+    return any(one.event_time is not None and one.topic in upstream for one in declarations)
+
+
 def _make_topic(
     context: Context,
     text: str,
@@ -253,7 +260,9 @@ def _make_topic(
                 )
                 raise error_at(text, node.at, node.width, message)
     elif inputs:
-        options = {**EVENT_TIME, **known.topic_config}
+        # Retention counts from a record's timestamp, so it would delete the results for old events early.
+        retention = {"retention.ms": "-1"} if _has_event_time(context, inputs) else {}
+        options = {**EVENT_TIME, **retention, **known.topic_config}
         DerivedTopics(context.cluster, inputs).create(
             known.topic, known.partitions or partitions, options, known.replicas
         )

@@ -1,0 +1,126 @@
+"""Give string operations the original text of CSV cells instead of their parsed values.
+
+    Cell          price, day    REPLACE(price, ',', '.'), SUBSTRING(day, 1, 2)
+    9,50          9.5           9.50
+    01.02.2026    2026-02-01    01
+
+A column that is used directly as a string is replaced with a hidden column that holds the unparsed cells.
+Where that is impossible, such as outside a subquery, `coercion` formats the parsed value instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.functions.functions import SYNONYMS
+from streamlog.sql.functions.types import STRING, SqlType, type_of
+from streamlog.sql.parsing.rewriting import changed, name_of, parts_of
+
+_ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
+"""The functions in which any argument can be the string."""
+
+
+def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Sequence[Any]) -> syntax.Query:
+    """Rewrite a query to read the text of CSV cells where it expects strings.
+
+    Args:
+        query: The query. Its subqueries are not changed.
+        tables: The table of each source, in order. Topics among them gain the hidden columns.
+        parameters: The values of the `?` placeholders.
+    """
+    sources = [query.source, *(join.source for join in query.joins)]
+    topics = [
+        (source.alias or source.name, table)
+        for source, table in zip(sources, tables, strict=True)
+        if isinstance(table, TopicSource) and any(type.is_from_text for type in table.columns.values())
+    ]
+    if not topics:
+        return query
+    lambdas = {
+        name.upper() for part in parts_of(query) if isinstance(part, syntax.Lambda) for name in part.names
+    }
+    # The rows of one group can differ in their spelling of a grouping column.
+    items = (*query.group_by, *(one.expression for one in query.select)) if query.group_by else ()
+    grouped = {one.name.upper() for one in items if isinstance(one, syntax.Name)}
+    in_rows = _Rewriter(topics, lambdas, parameters).rewrite
+    in_results = _Rewriter(topics, lambdas | grouped, parameters).rewrite
+    select = tuple(
+        one
+        if (expression := in_results(one.expression)) == one.expression
+        else replace(one, expression=expression, alias=one.alias or name_of(one.expression, number))
+        for number, one in enumerate(query.select, 1)
+    )
+    return replace(
+        query,
+        select=select,
+        joins=tuple(replace(join, on=in_rows(join.on)) for join in query.joins),
+        **{name: in_rows(getattr(query, name)) for name in ("where", "partition_by")},
+        **{name: in_results(getattr(query, name)) for name in ("group_by", "having", "order_by")},
+    )
+
+
+class _Rewriter:
+    def __init__(
+        self, topics: Sequence[tuple[str, TopicSource]], excluded: set[str], parameters: Sequence[Any]
+    ) -> None:
+        self._topics, self._excluded, self._parameters = topics, excluded, parameters
+
+    def rewrite(self, tree: Any) -> Any:
+        return changed(tree, self._change)
+
+    def _change(self, node: syntax.Node) -> syntax.Node | None:
+        if isinstance(node, syntax.Subquery):
+            return node
+        if isinstance(node, syntax.Like) or (isinstance(node, syntax.Cast) and type_of(node.to) == STRING):
+            return replace(node, operand=self._string(node.operand))
+        if isinstance(node, syntax.Call):
+            name = SYNONYMS.get(node.name, node.name)
+            count = len(node.arguments) if name in _ONLY_STRINGS else int(name in STRING_FUNCTIONS)
+            strings = map(self._string, node.arguments[:count])
+            return replace(node, arguments=(*strings, *self.rewrite(node.arguments[count:])))
+        if isinstance(node, syntax.Binary) and node.operator == "||":
+            return replace(node, left=self._string(node.left), right=self._string(node.right))
+        if isinstance(node, syntax.Binary) and node.operator in ("=", "<>"):
+            if self._is_spelled(node.left, [node.right]) or self._is_spelled(node.right, [node.left]):
+                return replace(node, left=self._string(node.left), right=self._string(node.right))
+        elif isinstance(node, syntax.In) and self._is_spelled(node.operand, node.values):
+            return replace(node, operand=self._string(node.operand))
+        return None
+
+    def _find(self, node: syntax.Expression) -> tuple[TopicSource, str, SqlType] | None:
+        """Return the topic, name and type of the CSV column that a node refers to, if it is one."""
+        if not isinstance(node, syntax.Name) or node.name.upper() in self._excluded:
+            return None
+        matches = [
+            (topic, name, type)
+            for alias, topic in self._topics
+            if node.source is None or node.source.upper() == alias.upper()
+            for name, type in topic.columns.items()
+            if name.upper() == node.name.upper()
+        ]
+        matches = [one for one in matches if one[1] == node.name] or matches
+        return matches[0] if len(matches) == 1 and matches[0][2].is_from_text else None
+
+    def _string(self, node: syntax.Expression) -> Any:
+        """Rewrite an operand that is used as a string."""
+        column = self._find(node)
+        return self.rewrite(node) if column is None else replace(node, name=column[0].text_column(column[1]))
+
+    def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
+        """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A'."""
+        column = self._find(node)
+        values = [self._constant(one) for one in others]
+        if column is None or not all(isinstance(value, str) for value in values):
+            return False
+        return any(parse_constant(value, column[2]) is None for value in values)
+
+    def _constant(self, node: syntax.Expression) -> Any:
+        if isinstance(node, syntax.Parameter) and node.number < len(self._parameters):
+            return self._parameters[node.number]
+        return node.value if isinstance(node, syntax.Literal) else None
