@@ -76,6 +76,8 @@ class Compiler:
         self.names: dict[str, Any] = {}
         self._locals: list[dict[str, str]] = []
         """The parameters of the lambdas that enclose the current expression."""
+        self._calls: list[syntax.Call] = []
+        """The calls that enclose the current expression."""
         self._temporary = 0
         self.coercion = Coercion(self)
         self._conversions: list[Conversion] = []
@@ -324,7 +326,10 @@ class Compiler:
     ) -> tuple[Conversion, str]:
         """Start counting the NULLs of a conversion. Also return the source that passes it its input columns."""
         parameters = frozenset(name for names in self._locals for name in names)
-        columns = [self.scope.find(name) for name in columns_in(operand, parameters)]
+        names = [*columns_in(operand, parameters)]
+        if self._locals:  # The value may be an element of an array that the enclosing call was given.
+            names += [name for call in self._calls for name in columns_in(call, parameters)]
+        columns = [self.scope.find(name) for name in names]
         self._conversions.append(Conversion(node, [known.name for known in columns]))
         return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
@@ -370,7 +375,9 @@ class Compiler:
         if node.name in PATTERN_FIRST and len(given) > 1 and not isinstance(given[0], _CONSTANTS):
             given[:2] = given[1], given[0]  # Other databases take the string first.
         name = SYNONYMS.get(node.name, node.name)
+        self._calls.append(node)
         arguments = self.coercion.arguments(name, given)
+        self._calls.pop()
         found = find_function(node.name, [argument.type for argument in arguments])
         if isinstance(found, str):
             raise self.scope.error(node, found)
