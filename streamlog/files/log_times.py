@@ -92,6 +92,11 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
     return None
 
 
+def needs_order(text: str) -> bool:
+    """Return whether a timestamp's date depends on the order of day, month and year, like 01/05/26."""
+    return _NUMERIC_DATE.match(text) is not None
+
+
 def date_order(timestamps: Iterable[str]) -> str | None:
     """Return the `order` with which to parse some timestamps, or None if day and month cannot be told apart."""
     dates = {found[0] for text in timestamps if (found := _NUMERIC_DATE.match(text))}

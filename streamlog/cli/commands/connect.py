@@ -90,6 +90,12 @@ def add_parser(commands: Commands) -> None:
         help="a regular expression matching the first line of each multi-line record, such as a stack trace",
     )
     parser.add_argument(
+        "--pattern",
+        metavar="PATTERN",
+        help="a regular expression whose named groups become the fields of each line, such as "
+        "'(?P<time>\\S+) (?P<message>.*)'",
+    )
+    parser.add_argument(
         "--format",
         choices=["json", "csv"],
         help="parse input files as JSON (documents may span lines or be in an array) or as CSV",
@@ -290,8 +296,7 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
         if endpoints.topic_of(source) is None and "://" not in source:
             _check_files(source)
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
-            if arguments.format is not None:
-                options["format"] = arguments.format
+            options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments))
         if arguments.dead_letters is not None:
             options["errors_deadletterqueue_topic_name"] = arguments.dead_letters

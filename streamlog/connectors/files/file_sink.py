@@ -1,11 +1,7 @@
 """Write topics to files as JSON Lines, CSV or plain text.
 
-    report.jsonl              the records
-    report.jsonl.position     {"size": 4711, "positions": {...}}     the committed file size and offsets
-
-Data after `size` comes from a write that a crash interrupted. It is truncated and written again, so each
-record appears exactly once. If the data file is missing, the position is ignored and all records are written
-again.
+The offsets are stored alongside the file, so each record appears exactly once; see `output_file.py`. If the file
+is missing, all records are written again. If it was edited, new records are appended to the edited content.
 
 A record's value is parsed as JSON, or else treated as a string. In CSV its fields are the columns, which come
 from the file's header or, for a new file, from the first records. Strings that a spreadsheet would interpret
@@ -24,14 +20,14 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
+from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.stores import S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError
-from streamlog.files import FilePath, open_text
+from streamlog.files import FilePath, open_binary, open_text
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.record import Record
 
-POSITION: Final = ".position"
 Encode = Callable[[list[Record], str, bool], tuple[bytes, list[Refusal]]]
 """A function `(records, path, is_empty)` that returns the bytes to append and the rejected records."""
 
@@ -87,52 +83,41 @@ class FileSink:
     """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
     def __init__(self, path: str, encode: Encode) -> None:
-        self._path = path
+        self._output = OutputFile(path)
         self._encode = encode
-        self._size: int | None = None
-        self._positions: dict[str, int] = {}
 
     def positions(self) -> Mapping[str, int]:
         """Return the next offset for each partition."""
-        self._size, self._positions = None, {}
-        if os.path.exists(self._path) and os.path.exists(self._path + POSITION):
-            with open(self._path + POSITION, "rb") as file:
-                kept = msgspec.json.decode(file.read())
-            self._size, self._positions = kept["size"], kept["positions"]
-        return self._positions
+        return self._output.positions()
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Append records, then store the offsets.
 
         Raises:
             Refused: Some records were rejected. No records have been written.
+            OutputChangedError: Appending would corrupt the file or duplicate records.
         """
-        size = self._cut()
-        content, refused = self._encode(records, self._path, size == 0)
-        if refused:
-            raise Refused(refused)
-        if self._size is None:  # store the size first, so that a torn first write can be truncated
-            self._keep(size, self._positions)
-        with open(self._path, "ab") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        self._keep(size + len(content), {**self._positions, **positions})
+        path = self._output.path
+        with self._output.locked() as file:
+            start = self._output.recover(file)
+            _check_is_plain(path)
+            content, refused = self._encode(records, path, start == 0)
+            if refused:
+                raise Refused(refused)
+            self._output.append(file, start, content, positions)
 
-    def _cut(self) -> int:
-        """Truncate any uncommitted data and return the file size."""
-        with open(self._path, "ab") as file:
-            size = file.seek(0, os.SEEK_END)
-            return size if self._size is None or size <= self._size else file.truncate(self._size)
 
-    def _keep(self, size: int, positions: dict[str, int]) -> None:
-        draft = f"{self._path}{POSITION}.new"
-        with open(draft, "wb") as file:
-            file.write(msgspec.json.encode({"size": size, "positions": positions}))
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(draft, self._path + POSITION)
-        self._size, self._positions = size, positions
+def _check_is_plain(path: str) -> None:
+    """Reject a file that is compressed or is not UTF-8 according to its byte order mark."""
+
+    def reject(_: str, conversions: str) -> None:
+        if conversions != "byte order mark dropped":
+            raise OutputChangedError(
+                f"cannot append to {path} because it is compressed, UTF-16 or UTF-32; save it as plain UTF-8"
+            )
+
+    with open_binary(path, reject) as file:
+        file.read(1)
 
 
 def value_of(record: Record) -> Any:
@@ -161,7 +146,7 @@ def _json_line(value: bytes | None) -> bytes:
     )  # single-line values are written unchanged, which preserves long numbers
 
 
-def _texts(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
+def _text_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
     return b"".join((record.value or b"") + b"\n" for record in records), []
 
 
@@ -170,7 +155,7 @@ def _csv_rows(records: list[Record], path: str, is_new: bool) -> tuple[bytes, li
     refused: list[Refusal] = []
     columns: list[str] = []
     if not is_new:
-        with open_text(path, newline="") as file:
+        with open_text(path, errors="replace", newline="") as file:
             columns = next(filter(None, csv.reader(file)), [])
     cells_of = [_cells(record) for record in records]
     if not columns and records:
@@ -181,8 +166,8 @@ def _csv_rows(records: list[Record], path: str, is_new: bool) -> tuple[bytes, li
     for record, cells in zip(records, cells_of, strict=True):
         unknown = [name for name in cells if name not in columns]
         if unknown:
-            told = f"{path} has no column {unknown[0]!r}; it has {', '.join(columns)}"
-            refused.append((record, ValueError(told)))
+            message = f"{path} has no column {unknown[0]!r}; it has {', '.join(columns)}"
+            refused.append((record, ValueError(message)))
         else:
             rows.append(csv_row(cells.get(name) for name in columns).encode())
     return b"".join(rows), refused
@@ -195,5 +180,5 @@ def _cells(record: Record) -> dict[str, Any]:
     return {csv_cell(name): field for name, field in fields.items()}
 
 
-FORMATS: Final[Mapping[str, Encode]] = {"jsonl": _json_lines, "csv": _csv_rows, "text": _texts}
+FORMATS: Final[Mapping[str, Encode]] = {"jsonl": _json_lines, "csv": _csv_rows, "text": _text_lines}
 ENDINGS: Final = {".csv": "csv", ".log": "text", ".txt": "text"}

@@ -33,6 +33,7 @@ from streamlog.connectors.files.file_records import (
     rows,
 )
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports
+from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.files import FilePath, line_ending_warning
@@ -51,6 +52,7 @@ def files(
     paths: FilePath | Iterable[FilePath],
     *,
     first_line: str | None = None,
+    pattern: str | None = None,
     format: str | None = None,
     complete: bool = False,
     encoding: str | None = None,
@@ -71,6 +73,9 @@ def files(
         paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
         first_line: A regular expression that matches the first line of each multiline record, such as
             `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record.
+        pattern: A regular expression with named groups, such as `r"(?P<time>\\S+) (?P<message>.*)"`. Each
+            line that matches becomes a JSON object with one field per group. Their types are inferred as for
+            CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.
         format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
             --format json` does. `"csv"` reads rows as JSON objects keyed by the header. By default each line
             is a record.
@@ -91,20 +96,22 @@ def files(
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
     """
-    if format not in (None, "json", "csv") or (format and first_line):
-        allowed = "'json', 'csv'; first_line requires that no format is set"
+    if format not in (None, "json", "csv") or (format and (first_line or pattern)):
+        allowed = "'json', 'csv'; first_line and pattern require that no format is set"
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
+    groups = None if pattern is None else compile_pattern(pattern)
+    layout: dict[str, Any] = {
+        "encoding": encoding,
+        "header": header,
+        "columns": columns,
+        "delimiter": delimiter,
+    }
+    if groups is not None:
+        csv_options(format, **layout)  # raises if any is set
     csv = csv_options(
-        format,
-        encoding=encoding,
-        header=header,
-        columns=columns,
-        delimiter=delimiter,
-        decimal=decimal,
-        date_order=date_order,
-        types=types,
+        "csv" if groups else format, **layout, decimal=decimal, date_order=date_order, types=types
     )
     listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
     names = [os.path.expanduser(os.fspath(path)) for path in listed]
@@ -120,7 +127,7 @@ def files(
             option="first_line",
             value=first_line,
         ) from error
-    return FileSource(names, FileOptions(format, complete, start, csv, envelopes))
+    return FileSource(names, FileOptions(format, complete, start, groups, csv, envelopes))
 
 
 class FileOptions(NamedTuple):
@@ -129,6 +136,7 @@ class FileOptions(NamedTuple):
     format: str | None
     complete: bool
     first_line: re.Pattern[bytes] | None
+    pattern: re.Pattern[str] | None
     csv: CsvOptions
     envelopes: bool
 
@@ -305,9 +313,14 @@ class FileSource:
                 with open_listed(file.path, file.inode) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
+        split: Split = rows if _CSV.search(file.path) else lines
         if options.first_line is not None:
-            return lines_from(options.first_line)
-        return rows if _CSV.search(file.path) else lines
+            split = lines_from(options.first_line)
+        if options.pattern is not None:
+            return PatternRecords(
+                split, options.pattern, log, options.csv, warn, file.modified_ns // 1_000_000
+            )
+        return split
 
     def _check_first_line(self, path: str, content: bytes, is_plain: bool) -> None:
         """Warn if the start of a file suggests that it is not read as its owner expects."""
@@ -317,7 +330,7 @@ class FileSource:
             self._reports.warn(
                 path, "has NUL bytes in its first line; it may be binary, or UTF-16 without a byte order mark"
             )
-        elif warning is not None and not (self._options.format == "json" and newline):
+        elif warning is not None and not (newline and (self._options.format or self._options.pattern)):
             self._reports.warn(path, warning, once_per_source=bool(newline))
         elif is_plain and line.strip() in (b"[", b"{"):
             self._reports.warn(

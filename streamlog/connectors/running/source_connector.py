@@ -85,7 +85,7 @@ class SourceConnector(Connector):
                 if count is None:
                     parts.remove(part)
                 else:
-                    self.succeed(count)
+                    self.succeed(count - part.skipped)
                     is_news = is_news or count > 0
             if parts and not is_news:
                 if is_last_look:

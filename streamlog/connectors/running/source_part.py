@@ -49,6 +49,8 @@ class SourcePart:
 
     def __init__(self, cluster: Cluster, name: str, topic: str, refusals: Refusals, source: Source) -> None:
         """Fence the previous producer. Call `start` before `write`."""
+        self.skipped = 0
+        """The number of records in the latest batch that were reported to the source as skipped."""
         self._cluster = cluster
         self._name = name
         self._topic = topic
@@ -109,6 +111,7 @@ class SourcePart:
 
     def write(self, records: list[Record], position: Position | None) -> None:
         """Write records and store the position in one transaction."""
+        self.skipped = 0
         refused: list[Refusal] = []
         if not self._refusals.leaves_all:
             pairs = list(self._refusals.changed(records, refused))
@@ -129,7 +132,8 @@ class SourcePart:
             rejected += self._find_rejected(records)
             self._commit(_without(records, rejected), refused, rejected, changes)
         self._positions.stored(position)
-        self._refusals.count += len(refused) + len(rejected)
+        self.skipped = 0 if self._refusals.has_policy else len(rejected)
+        self._refusals.count += len(refused) + len(rejected) - self.skipped
 
     def _oversized(self, records: list[Record]) -> list[Refusal]:
         """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""

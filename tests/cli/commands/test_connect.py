@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import signal
@@ -204,3 +205,26 @@ def test_http_endpoints(cli: Any) -> None:
         assert result.json[0]["records"] == 2 and "geheim" not in result.text + result.err
         server.answer = lambda request: (200, {}, b'["x"]')
         assert cli("connect", f"{server.url}/items", "items").text.startswith("copied 1 record from")
+
+
+def test_skipped_input_sets_the_exit_code_and_the_status(cli: Any, folder: Path) -> None:
+    (folder / "more").mkdir()
+    (folder / "more" / "a.log.gz").write_bytes(gzip.compress(b"old\n")[:-9])
+    (folder / "more" / "b.log").write_bytes(b"1\n" + b"x" * 2_000_000 + b"\n3\n")
+    result = cli("connect", "more/", "t")
+    assert (result.code, result.text) == (1, "copied 2 records from more/ to t\n")
+    status = cli("connect", "status").text
+    for item in ("skipped more/a.log.gz is truncated", "skipped more/b.log, line 2: 2000000 bytes"):
+        assert item in result.err and item in status
+    assert "2 files or lines were skipped" in result.err
+    result = cli("connect", "more/", "t", "--quiet")
+    assert result.code == 1 and "a.log.gz" in result.err and "b.log" not in result.err
+    (folder / "more" / "a.log.gz").unlink()
+    assert cli("connect", "more/", "t").code == 0
+    assert "skipped" not in cli("connect", "status").text
+
+
+def test_pattern_names_the_columns(cli: Any, folder: Path) -> None:
+    Path("app.log").write_text("ann took 9 ms\nbob took 120 ms\n")
+    assert cli("connect", "./app.log", "t", "--pattern", r"(?P<name>\w+) took (?P<ms>\d+)").code == 0
+    assert cli("sql", "SELECT MAX(ms) AS ms FROM t", "--json").json == [{"ms": 120}]

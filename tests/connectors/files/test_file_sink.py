@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import csv
+import gzip
 import json
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 import streamlog
-from streamlog import connectors
+from streamlog import Record, connectors
 from streamlog.connectors.files.file_sink import FileSink
+from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import run_and_kill
 
@@ -93,18 +96,125 @@ def test_what_was_not_finished_is_written_again(export, tmp_path: Path) -> None:
     assert export("a.jsonl", b"2", b"3") == "1\n2\n3\n"
 
 
-def test_not_even_the_first_records_are_there_twice(export, monkeypatch: pytest.MonkeyPatch) -> None:
-    keep, calls = FileSink._keep, []
+def write(path: Path, first: int, *values: bytes) -> None:
+    """Write records from offset `first` with a new sink, as a restarted connector does."""
+    sink = connectors.file(path)
+    assert sink.positions().get("t", 0) == first
+    sink.write([Record(value=value) for value in values], {"t": first + len(values)})
 
-    def interrupted(self, size: int, positions: dict[str, int]) -> None:
-        calls.append(size)
-        if len(calls) == 2:  # the records are written, and nobody has said so
-            raise ConnectionError("the plug was pulled")
-        keep(self, size, positions)
 
-    monkeypatch.setattr(FileSink, "_keep", interrupted)
-    assert export("a.jsonl", b"1", b"2", errors_retry_delay_max_ms=1) == "1\n2\n"
-    assert calls == [0, 4, 4]
+def crash(path: Path, first: int, *values: bytes) -> None:
+    """Append records, and fail before their position is committed."""
+    commit = OutputFile._commit
+
+    def fail(self, file, size, positions) -> None:
+        if positions.get("t", 0) > first:
+            raise ConnectionError("crashed")
+        commit(self, file, size, positions)
+
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(ConnectionError):
+        patch.setattr(OutputFile, "_commit", fail)
+        write(path, first, *values)
+
+
+def append(path: Path, content: bytes) -> None:
+    with path.open("ab") as file:
+        file.write(content)
+
+
+@pytest.mark.parametrize("first", [0, 1])
+@pytest.mark.parametrize("written", [b"", b"2", b"22\n3", b"22\n33\n", b"\0\0\n33\0"])
+def test_interrupted_write_is_undone(tmp_path: Path, first: int, written: bytes) -> None:
+    path = tmp_path / "a.jsonl"
+    if first:
+        write(path, 0, b"1")
+    crash(path, first, b"22", b"33")
+    path.write_bytes(b"1\n" * first + written)
+    write(path, first, b"33", b"22")  # partitions may be read in another order
+    assert path.read_bytes() == b"1\n" * first + b"33\n22\n"
+    assert sorted(one.name for one in tmp_path.iterdir()) == ["a.jsonl", "a.jsonl.position"]
+
+
+@pytest.mark.parametrize(
+    "edited",
+    [b"id\r\n1 (checked)\r\n2\r\n", b"id\r\n1\r\n2\r\n7\r\n", b"id\r\n1\r\n2\r\n7", b"id\r\n2", b"id\r\n\xe4\r\n2\r\n"],
+)  # fmt: skip
+def test_edited_file_is_appended_to(tmp_path: Path, edited: bytes, caplog) -> None:
+    path = tmp_path / "a.csv"
+    write(path, 0, b'{"id":1}', b'{"id":2}')
+    path.write_bytes(edited)
+    write(path, 2, b'{"id":3}')
+    write(path, 3, b'{"id":4}')
+    assert path.read_bytes() == edited.removesuffix(b"\n") + b"\n3\r\n4\r\n"
+    assert caplog.text.count("a.csv was changed by another program") == 1
+
+
+def test_existing_file_keeps_its_last_line(tmp_path: Path) -> None:
+    path = tmp_path / "a.txt"
+    path.write_bytes(b"notes")
+    write(path, 0, b"1")
+    assert path.read_bytes() == b"notes\n1\n"
+
+
+def test_edit_after_a_crash_is_left_alone(tmp_path: Path) -> None:
+    path = tmp_path / "a.txt"
+    write(path, 0, b"1")
+    crash(path, 1, b"2")
+    append(path, b"note\n")
+    with pytest.raises(OutputChangedError, match="changed after a write to it was interrupted"):
+        write(path, 1, b"2")
+    assert path.read_bytes() == b"1\n2\nnote\n"
+    path.write_bytes(b"1\nnote\n")
+    (tmp_path / "a.txt.position.pending").unlink()
+    write(path, 1, b"2")
+    assert path.read_bytes() == b"1\nnote\n2\n"
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        (b"1\n", b"1\n2\n3\n4\n"),
+        (b"1\n2", b"1\n2\n3\n4\n"),
+        (b"1\n3\n2", b"1\n2\n3\n4\n"),
+        (b"1\n2\n3\n4\n", b"1\n2\n3\n4\n"),
+        (b"1 edited\n", b"1 edited\n2\n3\n4\n"),
+        (b"1\nnote\n", None),
+    ],
+)
+def test_position_of_an_earlier_release(tmp_path: Path, content: bytes, expected: bytes | None) -> None:
+    path = tmp_path / "a.txt"
+    path.write_bytes(content)
+    (tmp_path / "a.txt.position").write_text('{"size":2,"positions":{"t":1}}')
+    with pytest.raises(OutputChangedError, match="truncate -s 2") if expected is None else nullcontext():
+        write(path, 1, b"2", b"3")
+        write(path, 3, b"4")
+    assert path.read_bytes() == (expected or content)
+
+
+@pytest.mark.parametrize(
+    "content", ["id\n".encode("utf-16"), gzip.compress(b"id\n", mtime=0)], ids=["utf-16", "gzip"]
+)
+def test_file_in_another_encoding_is_not_appended_to(tmp_path: Path, content: bytes) -> None:
+    path = tmp_path / "a.csv"
+    path.write_bytes(content)
+    with pytest.raises(OutputChangedError, match="save it as plain UTF-8"):
+        write(path, 0, b'{"id":1}')
+    assert path.read_bytes() == content
+
+
+def test_foreign_position_file_is_not_overwritten(tmp_path: Path) -> None:
+    (tmp_path / "a.txt.position").write_text("north")
+    with pytest.raises(OutputChangedError, match="is not a position file"):
+        write(tmp_path / "a.txt", 0, b"1")
+    assert (tmp_path / "a.txt.position").read_text() == "north"
+
+
+def test_two_sinks_share_a_file(tmp_path: Path) -> None:
+    sinks = {name: connectors.file(tmp_path / "a.txt") for name in "ab"}
+    for offset, name in enumerate("abab"):
+        sinks[name].write([Record(value=name.encode())], {name: offset})
+    assert (tmp_path / "a.txt").read_text() == "a\nb\na\nb\n"
+    assert sinks["a"].positions() == {"a": 2, "b": 3}
 
 
 def test_formats_there_are() -> None:

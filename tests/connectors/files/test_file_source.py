@@ -245,7 +245,7 @@ def test_what_readers_may_wonder_about_is_told_once(logs: Path, copy, caplog) ->
     )
     append(logs / "c.log", b'{"a": 1,}\n')
     assert copy(format="json") == [b'{"a": 1,}']
-    assert "c.log has a line that became a value as it is: invalid JSON" in caplog.messages[-1]
+    assert "c.log" in caplog.messages[-1] and "invalid JSON" in caplog.messages[-1]
 
 
 def test_json_over_several_lines_is_told(logs: Path, copy, caplog) -> None:

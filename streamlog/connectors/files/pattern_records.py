@@ -1,0 +1,119 @@
+"""Convert log lines to JSON objects with a regular expression that has named groups.
+
+    ^(?P<time>\\S+) (?P<user>\\w+) took (?P<ms>\\d+) ms
+    2026-01-05T12:00:01+02:00 ann took 12 ms      {"time":"2026-01-05 10:00:01","user":"ann","ms":"12"}
+
+As for CSV, the values are strings and their inferred types are in a record header. A group named `time` is
+rewritten in ISO format if it is a timestamp. A line that does not match is copied unchanged, with a warning.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import date, datetime, timezone
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.connectors.files.file_records import Split
+from streamlog.errors import ConfigError
+from streamlog.files.column_types import HEADER
+from streamlog.files.csv_inference import Column, Inference
+from streamlog.files.csv_options import CsvOptions
+from streamlog.files.log_times import needs_order, parse_timestamp
+from streamlog.record import Headers, Record
+
+_PCRE_GROUP: Final = re.compile(r"(?<!\\)\(\?<(?=\w+>)")
+_COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")
+
+
+def compile_pattern(pattern: str) -> re.Pattern[str]:
+    """Compile the `pattern` option. Groups may be written as `(?P<name>...)` or `(?<name>...)`.
+
+    Raises:
+        ConfigError: It is not a regular expression, or has no named group.
+    """
+    try:
+        compiled = re.compile(_PCRE_GROUP.sub("(?P<", pattern))
+    except (re.error, TypeError) as error:
+        problem = f"is not a valid regular expression: {error}"
+    else:
+        if compiled.groupindex:
+            return compiled
+        problem = r"has no named group, such as (?P<level>\w+)"
+    raise ConfigError(f"pattern={pattern!r} {problem}", option="pattern", value=pattern)
+
+
+class PatternRecords:
+    """A `file_records.Split` that parses the lines or multiline records of one file."""
+
+    def __init__(
+        self,
+        split: Split,
+        pattern: re.Pattern[str],
+        log: dict[str, Any],
+        options: CsvOptions,
+        warn: Callable[[str], object],
+        modified_ms: int,
+    ) -> None:
+        """Create a splitter.
+
+        Args:
+            split: The splitter that finds the records.
+            pattern: Searched in each record's first line, or in the whole record if it mentions a newline or
+                has the flag `(?s)`. In the first case, the other lines are appended to `message`.
+            log: The stored state of the file. This class owns its `group_types` entry.
+            options: The user's `types`, `decimal` and `date_order`.
+            warn: A callback for warnings about the file.
+            modified_ms: The file's modification time, which supplies the year if timestamps have none.
+        """
+        self._split, self._pattern, self._log, self._options = split, pattern, log, options
+        self._is_multiline = bool(pattern.flags & re.DOTALL) or "\\n" in pattern.pattern
+        self._warn = warn
+        self._warned: set[str] = set()
+        self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
+
+    def __call__(
+        self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
+    ) -> tuple[list[Record], int]:
+        records, size = self._split(content, headers, takes_line, takes_record)
+        rows = {index: row for index, one in enumerate(records) if (row := self._parse(one.value or b""))}
+        if rows:
+            for (index, row), types in zip(rows.items(), self._types(list(rows.values())), strict=True):
+                typed = (*headers, (HEADER, types)) if types else headers
+                records[index] = Record(value=msgspec.json.encode(row), headers=typed)
+        return records, size
+
+    def _parse(self, value: bytes) -> dict[str, str | None] | None:
+        text = _COLOURS.sub("", value.decode("utf-8", "backslashreplace")).replace("\r\n", "\n").rstrip("\r")
+        line, _, rest = (text, "", "") if self._is_multiline else text.partition("\n")
+        found = self._pattern.search(line)
+        if found is None:
+            if text:
+                message = (
+                    f"has lines that do not match the pattern and were copied unchanged, such as {line!r:.80}"
+                )
+                self._warn_once("unmatched", message)
+            return None
+        row = {name: group or None for name, group in found.groupdict().items()}
+        if rest:
+            row["message"] = "\n".join(filter(None, (row.get("message"), rest)))
+        time = row.get("time")
+        if time and not needs_order(time) and (timestamp := parse_timestamp(time, "", self._today)):
+            row["time"] = timestamp.isoformat(" ")
+        return row
+
+    def _types(self, rows: list[dict[str, str | None]]) -> list[bytes | None]:
+        """Update the stored types and return the header value for each row."""
+        stored = {"message": "string", **self._log.get("group_types", {})}
+        columns = {name: Column.parse(stored.get(name, "")) for name in self._pattern.groupindex}
+        table = [[row[name] or "" for name in columns] for row in rows]
+        types = Inference(columns, ",", self._options, self._warn_once).row_types(table)
+        self._log["group_types"] = {name: column.stored for name, column in columns.items()}
+        return types
+
+    def _warn_once(self, key: str, message: str) -> None:
+        if key not in self._warned:
+            self._warned.add(key)
+            self._warn(message)

@@ -1,0 +1,229 @@
+"""The file source with unreadable files, oversized lines, holes, patterns and many files."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+from datetime import datetime, timezone
+from pathlib import Path
+
+import pytest
+
+from streamlog import connectors
+from streamlog.connectors.files import file_identity, file_source
+from streamlog.connectors.running.positions import Positions
+from streamlog.errors import ConfigError, ConnectorError
+from tests.connectors.conftest import values
+
+FEBRUARY = datetime(2026, 2, 1, tzinfo=timezone.utc).timestamp()
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("logs").mkdir()
+
+
+def save(name: str, content: bytes, mode: str = "wb", modified: float = 1e9) -> None:
+    """Write a file that has long stopped growing."""
+    path = Path("logs", name)
+    path.parent.mkdir(exist_ok=True)
+    with path.open(mode) as file:
+        file.write(content)
+    os.utime(path, (modified, modified))
+
+
+@pytest.fixture
+def copy(cluster):
+    """Return a function that runs a source, and returns the new values and the skipped items."""
+
+    def copy(source=None, **options) -> tuple[list[bytes], list[str]]:
+        before = len(values(cluster, "t")) if "t" in cluster.topics else 0
+        with connectors.Worker(cluster) as worker:
+            worker.source("logs", source or connectors.files("logs"), to="t", **options)
+            worker.run(stop_at_end=True)
+            return values(cluster, "t")[before:], worker.status()[0].details.get("skipped", [])
+
+    return copy
+
+
+@pytest.mark.parametrize("modified", [1e9, 4e9], ids=["old", "still written"])
+def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: float) -> None:
+    compressed = gzip.compress(b"old\n")
+    save("a.gz", compressed[:-9], modified=modified)
+    save("b.log", b"new\n")
+    reason = "logs/a.gz is truncated: its gzip data ends unexpectedly"
+    assert copy() == ([b"new"], [reason])
+    assert caplog.messages == [f"skipped {reason}"]
+    assert copy() == ([], [reason])
+    save("a.gz", compressed)
+    assert copy() == ([b"old"], [])
+
+
+def test_unreadable_file_is_retried_while_following(monkeypatch: pytest.MonkeyPatch) -> None:
+    def deny(path: str, report: object) -> None:
+        raise PermissionError(13, "Permission denied", path)
+
+    save("a.log", b"one\n")
+    source = connectors.files("logs")
+    batches = source(None)
+    with monkeypatch.context() as patch:
+        patch.setattr(file_identity, "open_binary", deny)
+        assert next(batches)[0] == []
+    assert source.details() == {"skipped": ["logs/a.log: Permission denied"]}
+    assert [record.value for record in next(batches)[0]] == [b"one"]
+    assert source.details() == {}
+
+
+@pytest.mark.skipif(os.geteuid() == 0, reason="root can read every directory")
+@pytest.mark.parametrize("paths", ["logs", "logs/*/*.log", "logs/**/*.log", "logs/**"])
+def test_unreadable_directory_is_named(copy, paths: str) -> None:
+    save("open/a.log", b"one\n")
+    save("private/a.log", b"two\n")
+    os.chmod("logs/private", 0)
+    try:
+        assert copy(connectors.files(paths)) == ([b"one"], ["logs/private: Permission denied"])
+    finally:
+        os.chmod("logs/private", 0o700)
+
+
+def test_links_pipes_and_missing_files_are_named(copy, caplog) -> None:
+    os.mkfifo("logs/pipe")
+    os.symlink("nowhere", "logs/broken")
+    os.symlink("..", "logs/parent")
+    _, skipped = copy(connectors.files(["logs", "typo.log"]))
+    assert [item.partition(":")[0] for item in skipped] == ["logs/broken", "logs/pipe"]
+    assert "logs/parent is a link to a directory" in caplog.text
+    assert "typo.log does not match any file" in caplog.text
+
+
+@pytest.mark.parametrize("first_line", [None, "^[a-z]"])
+@pytest.mark.parametrize("size", [40, 1 << 20, (1 << 20) + 2])
+def test_holes_are_ignored(copy, size: int, first_line: str | None) -> None:
+    save("a.log", bytes(size) + b"one\n" + bytes(size + 512) + b"two\n" + bytes(4096))
+    source = connectors.files("logs", first_line=first_line)
+    assert copy(source) == ([b"one", b"two"], [])
+    assert not source.unfinished
+    with open("logs/a.log", "r+b") as file:  # the writer fills the space that it has allocated
+        file.seek(-4096, os.SEEK_END)
+        file.write(b"three\n")
+    assert copy(source) == ([b"three"], [])
+
+
+def test_line_that_is_too_large_for_the_topic_is_skipped(cluster, copy) -> None:
+    large = b"x" * 1_500_000
+    save("a.log", b"1\n2\n")
+    copy()
+    save("a.log", b"3\n%b\n5\n%b\n7\n" % (large, large), "ab")
+    save("b.log", b"other\n")
+    with pytest.raises(ConnectorError, match=r"logs/a\.log, line 4: 1500000 bytes are too large"):
+        copy(errors_tolerance="none")
+    _, skipped = copy()
+    assert values(cluster, "t") == [b"1", b"2", b"3", b"5", b"7", b"other"]
+    assert [item.partition(":")[0] for item in skipped] == ["logs/a.log, line 4", "logs/a.log, line 6"]
+    assert copy() == ([], [])
+    cluster.topic("t").alter_config({"max.message.bytes": 2_000_000})
+    save("c.log", large + b"\n")
+    assert copy() == ([large], [])
+
+
+def test_small_topic_limit_names_the_line(cluster, copy) -> None:
+    cluster.create_topic("t", config={"max.message.bytes": 1000})
+    save("a.log", b"1\n%b\n3\n" % (b"x" * 2000))
+    found, [skipped] = copy()
+    assert found == [b"1", b"3"] and skipped.startswith("logs/a.log, line 2: 2000 bytes")
+
+
+@pytest.mark.parametrize("first_line", [None, r"^\w"])
+def test_line_that_is_too_long_to_buffer_leaves_no_fragment(
+    copy, monkeypatch, first_line: str | None
+) -> None:
+    monkeypatch.setattr(file_source, "LINE_BYTES_MAX", 1 << 20)
+    save("a.log", b"1\n" + b"x" * 5_000_000)
+    source = connectors.files("logs", first_line=first_line)
+    assert copy(source) == ([b"1"], [])
+    assert source.unfinished == {"logs/a.log"}
+    save("a.log", b"\n3\n", "ab")
+    assert copy(source) == (
+        [b"3"],
+        ["logs/a.log, line 2: its 5000001 bytes exceed the limit of 1 MiB per line"],
+    )
+
+
+def test_equal_files_are_separate_logs_unless_named_like_a_copy(copy, caplog) -> None:
+    save("job.1.log", b"ok\n")
+    copy()
+    for name in ("job.10.log", "job.2.stdout", "job.1.log.bak"):
+        save(name, b"ok\n")
+    assert copy() == ([b"ok", b"ok"], [])
+    assert caplog.messages == [
+        "logs/job.1.log.bak is a copy of logs/job.1.log, so its lines are not read again"
+    ]
+
+
+@pytest.mark.parametrize("names", ["job.%d.log", "job.%d.out job.%d.stderr"])
+def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, names: str) -> None:
+    comparisons = []
+    continues = file_identity._continues
+    monkeypatch.setattr(file_identity, "_continues", lambda *all: comparisons.append(1) or continues(*all))
+    for number in range(200):
+        for name in names.split():
+            save(name % number, f"{name % number} has started\n".encode())
+    cluster.create_topic("t")
+    positions, batches = Positions(cluster, "logs", "t"), connectors.files("logs")(None)
+    records, position = next(batches)
+    assert len(records) == len(positions.changes(position)) == 200 * len(names.split())
+    assert not comparisons
+    positions.stored(position)
+    save(names.split()[0] % 7, b"more\n", "ab")
+    records, position = next(batches)
+    assert len(records) == len(position.changed) == len(positions.changes(position)) == 1
+
+
+def test_position_without_heads_survives_rotation() -> None:
+    save("app.log", b"one\ntwo\n")
+    _, position = next(connectors.files("logs")(None))
+    stored = {
+        number: {name: log[name] for name in ("path", "inode", "marks")} for number, log in position.items()
+    }
+    save("app.log.1.gz", gzip.compress(b"one\ntwo\nthree\n"))
+    save("app.log", b"four\n", modified=1.1e9)
+    records, _ = next(connectors.files("logs")(stored))
+    assert [record.value for record in records] == [b"three", b"four"]
+
+
+def test_pattern_gives_typed_columns(cluster, copy, caplog) -> None:
+    lines = b"starting\r\nJan  5 10:00:01 <007> 9ms ok\r\nJan  5 10:00:02 <8> 120ms failed\r\n  at pay\r\n"
+    save("a.log", lines, modified=FEBRUARY)
+    pattern = r"(?P<time>.{15}) <(?<user>\d+)> (?P<ms>\d+)ms (?P<message>.*)"
+    found, _ = copy(connectors.files("logs", pattern=pattern, first_line=r"^\w", complete=True))
+    assert found[0] == b"starting\r"
+    assert json.loads(found[1]) == {"time": "2026-01-05 10:00:01", "user": "007", "ms": "9", "message": "ok"}
+    [warning] = caplog.messages
+    assert "do not match the pattern" in warning and "'starting'" in warning
+    rows = cluster.sql("SELECT time, user, ms, message FROM t WHERE ms > 0 ORDER BY ms DESC")
+    assert [tuple(row) for row in rows] == [
+        (datetime(2026, 1, 5, 10, 0, 2), "8", 120, "failed\n  at pay"),
+        (datetime(2026, 1, 5, 10, 0, 1), "007", 9, "ok"),
+    ]
+
+
+def test_pattern_with_a_date_order(cluster, copy) -> None:
+    save("a.log", b"01/05/26 10:00:01 up\n")
+    copy(connectors.files("logs", pattern=r"(?P<time>\S+ \S+) (?P<message>.*)", date_order="mdy"))
+    assert cluster.sql("SELECT time FROM t")[0].time == datetime(2026, 1, 5, 10, 0, 1)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"pattern": "("}, "not a valid regular expression"),
+        ({"pattern": r"(\w+)"}, "no named group"),
+        ({"pattern": "(?P<a>.)", "format": "csv"}, "no format"),
+        ({"pattern": "(?P<a>.)", "delimiter": ";"}, "only with format='csv'"),
+    ],
+)
+def test_invalid_pattern_options(options: dict, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        connectors.files("logs", **options)
