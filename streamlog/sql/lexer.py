@@ -18,16 +18,17 @@ _WORDS: Final = re.compile(
     | (?P<number>(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?(?!\w))
     | (?P<text>'(?:[^']|'')*')
     | (?P<quoted>"(?:[^"]|"")*" | `(?:[^`]|``)*`)
-    | (?P<word>[^\W\d][\w@]*)
-    | (?P<sign>->> | -> | => | := | :: | == | <> | != | <= | >= | \|\| | [-+*/%=<>(),.;\[\]?])
+    | (?P<word>\d*[^\W\d][\w@]*)
+    | (?P<variable>\$\{\w+\})
+    | (?P<sign>->> | -> | => | := | :: | == | <> | != | <= | >= | \|\| | /(?!\*) | [-+*%=<>(),.;\[\]?])
     """,
     re.VERBOSE | re.DOTALL,
 )
-_UNCLOSED: Final = {"'": "a text", '"': "a name", "`": "a name", "/": "a comment"}
+_UNCLOSED: Final = {"'": "string", '"': "quoted name", "`": "quoted name", "/": "comment"}
 
 
 class Word(NamedTuple):
-    """A token. Its `kind` is "number", "text", "quoted", "word", "sign" or "end"."""
+    """A token. Its `kind` is "number", "text", "quoted", "word", "variable", "sign" or "end"."""
 
     kind: str
     text: str
@@ -46,21 +47,19 @@ def words_of(text: str) -> list[Word]:
     """
     if len(text) > TEXT_CHARS_MAX:
         raise SqlError(
-            f"a statement of {len(text):,} characters; allowed: {TEXT_CHARS_MAX:,}", line=1, column=1
+            f"the SQL text has {len(text):,} characters; the limit is {TEXT_CHARS_MAX:,}", line=1, column=1
         )
     words, at = [], 0
     while at < len(text):
         found = _WORDS.match(text, at)
         if found is None:
             begun = _UNCLOSED.get(text[at])
-            what = (
-                f"{begun} that begins here is never closed" if begun else f"{text[at]!r} means nothing in SQL"
-            )
+            what = f"this {begun} is never closed" if begun else f"unexpected character {text[at]!r}"
             raise error_at(text, at, 1, what)
         kind, word = str(found.lastgroup), found.group()
         if kind == "number" and len(word) > NUMBER_CHARS_MAX:
-            told = f"a number of {len(word):,} characters; allowed: {NUMBER_CHARS_MAX:,}"
-            raise error_at(text, at, len(word), told)
+            message = f"this number has {len(word):,} characters; the limit is {NUMBER_CHARS_MAX:,}"
+            raise error_at(text, at, len(word), message)
         if kind in ("text", "quoted"):
             quote = word[0]
             words.append(Word(kind, word[1:-1].replace(quote * 2, quote), "", at, len(word)))

@@ -16,7 +16,6 @@ See `coercion` for operands of different types.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
@@ -26,6 +25,7 @@ from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
+from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
@@ -39,8 +39,6 @@ from streamlog.sql.functions.operators import (
     like,
     opposite,
 )
-from streamlog.sql.functions.time_functions import TAKE_UNITS
-from streamlog.sql.functions.timestamps import unit_of
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
@@ -394,20 +392,8 @@ class Compiler:
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
         """Validate constant time units and regular expressions before any row is read."""
-        if name not in TAKE_UNITS and not name.startswith("REGEXP_"):
-            return
-        constants = [self.constant(argument) for argument in arguments]
-        place = 0 if name in PATTERN_FIRST else 1
-        try:
-            if name in TAKE_UNITS and isinstance(constants[0], str):
-                unit_of(constants[0], TAKE_UNITS[name])
-                place = 0
-            elif isinstance(constants[place], str):
-                re.compile(str(constants[place]))
-        except re.error as error:
-            raise self.scope.error(arguments[place], f"invalid regular expression: {error}") from None
-        except ValueError as error:
-            raise self.scope.error(arguments[0], str(error)) from None
+        if error := check_constants(name, lambda index: self.constant(arguments[index]), len(arguments)):
+            raise self.scope.error(arguments[error[0]], error[1])
 
     def over(self, node: syntax.Over) -> Compiled:
         """Type-check a window function call. The query executor computes its column separately."""

@@ -18,7 +18,9 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import keys_of, ordered
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
-from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType
+from streamlog.sql.functions.folds import WithNulls
+from streamlog.sql.functions.functions import wrong_argument_count
+from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
 from streamlog.streams.rows.expressions import col
 
 
@@ -37,17 +39,17 @@ class Part(msgspec.Struct):
 def _shifted(sign: int) -> Callable[[Part], list[Any]]:
     def shift(part: Part) -> list[Any]:
         values, count = part.arguments[0], len(part)
-        by = sign * _whole(part.arguments[1][0]) if len(part.arguments) > 1 else sign
+        by = sign * _integer(part.arguments[1][0]) if len(part.arguments) > 1 else sign
         others = part.arguments[2] if len(part.arguments) > 2 else [None] * count
         return [values[row + by] if 0 <= row + by < count else others[row] for row in range(count)]
 
     return shift
 
 
-def _whole(value: Any) -> int:
+def _integer(value: Any) -> int:
     """Return the value if it is an integer, or raise `ValueError`."""
     if type(value) is not int:
-        raise ValueError(f"{value!r:.80} is not possible; allowed: a whole number, such as 1")
+        raise ValueError(f"expected an integer, not {value!r:.80}")
     return value
 
 
@@ -57,9 +59,9 @@ def _dense_rank(part: Part) -> list[int]:
 
 
 def _ntile(part: Part) -> list[int]:
-    groups = _whole(part.arguments[0][0])
+    groups = _integer(part.arguments[0][0])
     if groups < 1:
-        raise ValueError(f"{groups} groups are not possible; allowed: 1 and more")
+        raise ValueError(f"the number of groups must be at least 1, not {groups}")
     size, rest = divmod(len(part), groups)
     border = rest * (size + 1)
     return [
@@ -89,18 +91,14 @@ NAMES: Final = (*FUNCTIONS, *_ENDS)
 def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
     """Return the result type of a window function, or an error message if the call is invalid."""
     if name in _ENDS:
-        return types[0] if len(types) == 1 else f"{name} takes 1 argument, not {len(types)}"
+        return wrong_argument_count(name, 1, 1, len(types)) or types[0]
     if name in FUNCTIONS:
         _, type, least, most = FUNCTIONS[name]
-        if not least <= len(types) <= most:
-            return (
-                f"{name} takes {least if least == most else f'{least} to {most}'} arguments, not {len(types)}"
-            )
-        return type or types[0]
+        return wrong_argument_count(name, least, most, len(types)) or type or types[0]
     about = AGGREGATES.get(name)
     if about is None:
         near = closest(name, [*NAMES, *AGGREGATES])
-        return f"there is no function {name} OVER rows" + (f"; did you mean {near}?" if near else "")
+        return f"there is no window function {name}" + (f"; did you mean {near}?" if near else "")
     if not types and name == "COUNT":
         return BIGINT
     if mistake := about.mistake(name, len(types)):
@@ -155,19 +153,29 @@ def _frames(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
     return [(0, ends[first]) for first in part.peers]
 
 
+def _type_of_column(column: Sequence[Any]) -> SqlType:
+    """Return the type that the values of a column have in common, or ANY if they have none."""
+    examples = {type(value): value for value in column if value is not None}
+    types = [type_of_value(value) for value in examples.values()]
+    return common(types) if len(types) == 1 or all(one.is_number for one in types) else UNKNOWN
+
+
 def _of_frames(node: syntax.Over, part: Part) -> list[Any]:
     frames = _frames(node, part)
     if node.name in _ENDS:
-        first = part.arguments[0]
-        return [first[low:high][_ENDS[node.name]] if low < high else None for low, high in frames]
+        first, end = part.arguments[0], _ENDS[node.name]
+        return [first[range(low, high)[end]] if low < high else None for low, high in frames]
     about = AGGREGATES[node.name] if part.arguments else COUNT_ROWS
     columns, constants = part.arguments[: about.columns], part.arguments[about.columns :]
     for one in constants:
         if not about.constant(one[0]):
-            raise ValueError(f"{one[0]!r:.80} is not possible; allowed: {about.example}")
-    aggregate = about.make(col if columns else None, *(one[0] for one in constants))
+            raise ValueError(f"expected {about.example}, not {one[0]!r:.80}")
     if about.takes_numbers:
         columns = [numbers_only(column) for column in columns]
+    given = [one[0] for one in constants]
+    about = about.for_call([_type_of_column(column) for column in columns], given)
+    aggregate = about.make(col if columns else None, *given)
+    keeps_nulls = isinstance(aggregate, WithNulls)
     values: list[Any] = columns[0] if columns else [1] * len(part)
     if len(columns) > 1:
         values = [None if None in row else row for row in zip(*columns, strict=True)]
@@ -176,7 +184,8 @@ def _of_frames(node: syntax.Over, part: Part) -> list[Any]:
     for frame in frames:
         if frame != before:
             grows = frame[0] == before[0] and frame[1] > before[1]
-            added = [one for one in values[before[1] if grows else frame[0] : frame[1]] if one is not None]
+            added = values[before[1] if grows else frame[0] : frame[1]]
+            added = added if keeps_nulls else [one for one in added if one is not None]
             state = state if grows else None
             state = aggregate.join(state, aggregate.gather(added)) if added else state
             before = frame

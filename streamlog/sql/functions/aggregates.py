@@ -1,31 +1,32 @@
 """SQL aggregate functions, built on those of `streams` and shared by pull and persistent queries.
 
-All aggregates except COUNT(*) ignore NULL. For empty input, counts are 0, collections are empty, and all
-other aggregates are NULL.
+Aggregates ignore NULL, except for COUNT(*) and those called with FALSE for `ignoreNulls`. For empty input,
+counts are 0, collections are empty, and all other aggregates are NULL.
 """
 
 from __future__ import annotations
 
-import math
-from collections import Counter
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from streamlog.sql.functions.functions import TypeRule
-from streamlog.sql.functions.identity import kinds_of, unique, written_out
-from streamlog.sql.functions.types import BIGINT, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType, text_of
-from streamlog.streams.rows.expressions import Selector, col
+from streamlog.errors import SqlError
+from streamlog.sql.conversions import report_nulls
+from streamlog.sql.functions import folds
+from streamlog.sql.functions.functions import wrong_argument_count
+from streamlog.sql.functions.identity import unique
+from streamlog.sql.functions.signatures import TypeRule, first_type
+from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType
+from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import (
     Aggregate,
     average,
     collect,
     count,
     first,
-    halves,
     last,
     max_,
     min_,
@@ -52,260 +53,22 @@ class SqlAggregate(msgspec.Struct, frozen=True):
     """Whether the aggregate orders its values, which requires them to have comparable types."""
     constant: Callable[[Any], bool] = lambda value: type(value) is int and value > 0
     """A predicate that validates a constant argument."""
-    example: str = "a number, such as 3"
+    example: str = "a positive integer, such as 3"
+    name: str = ""
+    for_tables: Callable[..., Aggregate] | None = None
+    """A factory like `make` whose aggregate can retract rows, if the one from `make` cannot."""
     variant: Callable[[Sequence[SqlType], Sequence[Any]], SqlAggregate | None] = lambda types, constants: None
     """A function that returns another definition for certain argument types and constants, or else None."""
 
     def for_call(self, types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregate:
         """Return the definition to use for columns of these types and for these constant arguments."""
-        return self.variant(types, constants) or self
+        found = self.variant(types, constants)
+        return self if found is None else replace(found, name=self.name)
 
     def mistake(self, name: str, count: int) -> str | None:
         """Return an error message if `count` is not a valid number of arguments, or else None."""
         least = self.columns + self.needs_constant
-        if least <= count <= self.columns + self.constants:
-            return None
-        more = "" if self.needs_constant else "up to "
-        most = f" and {more}{self.constants} more" if self.constants else ""
-        return f"{name} takes {self.columns} arguments{most}"
-
-
-class _Values(Aggregate):
-    """The number of non-NULL values."""
-
-    name = "count"
-
-    def gather(self, values: list[Any]) -> int:
-        return len(values)
-
-    def join(self, state: int | None, partial: int) -> int:
-        return partial if state is None else state + partial
-
-    def remove(self, state: int | None, partial: int) -> int:
-        return (state or 0) - partial
-
-
-class _Distinct(Aggregate):
-    name = "distinct"
-    holds = 2
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return unique(values)
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return partial if state is None else unique([*state, *partial])
-
-    def combined(self, partial: Any, later: Any) -> Any:
-        return self.join(partial, later)
-
-
-class _CountDistinct(_Distinct):
-    name = "count_distinct"
-
-    def result(self, state: list[Any]) -> int:
-        return len(state)
-
-
-class _OfDistinct(_Distinct):
-    """Another aggregate, applied to the distinct values."""
-
-    def __init__(self, argument: Selector, of: Aggregate) -> None:
-        super().__init__(argument)
-        self.name = f"{of.name} of distinct"
-        self._of = of
-
-    def result(self, state: list[Any]) -> Any:
-        return self._of.result(self._of.join(None, self._of.gather(state)))
-
-
-class _Histogram(Aggregate):
-    """The number of occurrences of each value, keyed by its string form."""
-
-    name = "histogram"
-
-    def gather(self, values: list[Any]) -> dict[str, int]:
-        return dict(Counter(map(text_of, values)))
-
-    def join(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
-        return dict(Counter(state or {}) + Counter(partial))
-
-    def split(self, partial: dict[str, int]) -> tuple[Any, Any]:
-        return halves(partial)
-
-    def remove(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
-        return dict(Counter(state or {}) - Counter(partial))
-
-
-class _Top(Aggregate):
-    """The `limit` largest values, in descending order."""
-
-    name = "topk"
-    holds = 2
-
-    def __init__(self, argument: Selector, limit: int, is_distinct: bool) -> None:
-        super().__init__(argument)
-        self._limit, self._is_distinct = limit, is_distinct
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return sorted(unique(values) if self._is_distinct else values, reverse=True)[: self._limit]
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return self.gather([*(state or []), *partial])
-
-    def combined(self, partial: Any, later: Any) -> Any:
-        return self.join(partial, later)
-
-
-class _Latest(Aggregate):
-    """The last `limit` values, in their original order."""
-
-    name = "latest"
-    holds = 2
-
-    def __init__(self, argument: Selector, limit: int) -> None:
-        super().__init__(argument)
-        self._limit = limit
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return values[-self._limit :]
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return [*(state or []), *partial][-self._limit :]
-
-
-class _Moments(Aggregate):
-    """Mergeable count, means and centered sums of products: [n, mean x, mean y, xx, yy, xy]."""
-
-    name = "moments"
-
-    def gather(self, values: list[Any]) -> list[float]:
-        both = [value if isinstance(value, (list, tuple)) else (value, value) for value in values]
-        pairs = [(float(x), float(y)) for x, y in both]
-        n = len(pairs)
-        x, y = math.fsum(pair[0] for pair in pairs) / n, math.fsum(pair[1] for pair in pairs) / n
-        xs, ys = [pair[0] - x for pair in pairs], [pair[1] - y for pair in pairs]
-        products = [
-            math.fsum(a * b for a, b in zip(*both, strict=True)) for both in ((xs, xs), (ys, ys), (xs, ys))
-        ]
-        return [n, x, y, *products]
-
-    def join(self, state: list[float] | None, partial: list[float]) -> list[float]:
-        if state is None:
-            return partial
-        (n, x, y, xx, yy, xy), (m, u, v, uu, vv, uv) = state, partial
-        both, dx, dy = n + m, u - x, v - y
-        weight = n * m / both
-        sums = (xx + uu + dx * dx * weight, yy + vv + dy * dy * weight, xy + uv + dx * dy * weight)
-        return [both, x + dx * m / both, y + dy * m / both, *sums]
-
-
-class _Deviation(_Moments):
-    name = "stddev_samp"
-
-    def result(self, state: list[float]) -> float | None:
-        return math.sqrt(state[3] / (state[0] - 1)) if state[0] > 1 else None
-
-
-class _Variance(_Moments):
-    name = "var_samp"
-
-    def result(self, state: list[float]) -> float | None:
-        return state[3] / (state[0] - 1) if state[0] > 1 else None
-
-
-class _Percentile(Aggregate):
-    """A percentile, interpolated linearly between adjacent values unless `is_one_of_them` is true."""
-
-    name = "percentile"
-    holds = 2
-
-    def __init__(self, argument: Selector, part: float, is_one_of_them: bool = False) -> None:
-        super().__init__(argument)
-        self._part, self._is_one_of_them = part, is_one_of_them
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return values
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return partial if state is None else state + partial
-
-    def result(self, state: list[Any]) -> Any:
-        values = sorted(state)
-        if self._is_one_of_them:
-            return values[max(0, math.ceil(self._part * len(values)) - 1)]
-        place = self._part * (len(values) - 1)
-        low, high = (float(one) for one in (values[int(place)], values[math.ceil(place)]))
-        return low + (high - low) * (place % 1)
-
-
-class _Mode(Aggregate):
-    """The most frequent value. In a tie, the value that was seen first wins."""
-
-    name = "mode"
-
-    def gather(self, values: list[Any]) -> list[list[Any]]:
-        if kinds_of(values).isdisjoint((list, dict)):
-            return [list(one) for one in Counter(values).items()]
-        return self.join(None, [[value, 1] for value in values])
-
-    def join(self, state: list[list[Any]] | None, partial: list[list[Any]]) -> list[list[Any]]:
-        counts: dict[Any, list[Any]] = {}
-        for value, times in [*(state or []), *partial]:
-            key = written_out([value])[0] if isinstance(value, (list, dict)) else value
-            counts.setdefault(key, [value, 0])[1] += times
-        return list(counts.values())
-
-    def split(self, partial: list[list[Any]]) -> tuple[Any, Any]:
-        return halves(partial)
-
-    def result(self, state: list[list[Any]]) -> Any:
-        return max(state, key=lambda one: int(one[1]))[0]
-
-
-class _At(Aggregate):
-    """The value from the first row in which a second argument is largest or smallest (ARG_MAX, ARG_MIN)."""
-
-    name = "at"
-
-    def __init__(self, argument: Selector, choose: Callable[..., Any]) -> None:
-        super().__init__(argument)
-        self._choose = choose
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return list(self._choose(values, key=itemgetter(1)))
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return partial if state is None else self.gather([state, partial])
-
-    def result(self, state: list[Any]) -> Any:
-        return state[0]
-
-
-class _Texts(Aggregate):
-    """The values as strings, joined with a separator."""
-
-    name = "string_agg"
-    holds = 2
-
-    def __init__(self, argument: Selector, by: str = ",") -> None:
-        super().__init__(argument)
-        self._by = by
-
-    def gather(self, values: list[Any]) -> list[Any]:
-        return list(map(text_of, values))
-
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return partial if state is None else state + partial
-
-    def result(self, state: list[Any]) -> str:
-        return self._by.join(state)
-
-
-class _Correlation(_Moments):
-    name = "correlation"
-
-    def result(self, state: list[float]) -> float | None:
-        return state[5] / math.sqrt(state[3] * state[4]) if state[3] and state[4] else None
+        return wrong_argument_count(name, least, self.columns + self.constants, count)
 
 
 _NUMBERS: Final[set[type]] = {int, float, Decimal, type(None)}
@@ -321,76 +84,172 @@ def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any
         column = [float(value) if isinstance(value, Decimal) else value for value in column]
     if kinds <= _NUMBERS:
         return column if isinstance(column, list) else list(column)
-    return [+value if isinstance(value, (int, float, Decimal)) else None for value in column]
+    if others := [one for one in column if one is not None and not isinstance(one, (int, float, Decimal))]:
+        report_nulls("the argument of a numeric aggregate", len(others), others[0])
+    return [
+        int(one) if isinstance(one, int) else one if isinstance(one, (float, Decimal)) else None
+        for one in column
+    ]
 
 
 def _sum_type(types: Sequence[SqlType]) -> SqlType:
     """Return a result type that is wide enough for the sum of many values."""
     type = types[0]
     if type.name == "DECIMAL" and type.precision is not None:
-        return SqlType("DECIMAL", precision=DIGITS_MAX, scale=type.scale)
+        return SqlType("DECIMAL", precision=max(DIGITS_MAX, type.precision), scale=type.scale)
     return BIGINT if type.name == "BOOLEAN" else type
 
 
-def _same(types: Sequence[SqlType]) -> SqlType:
-    return types[0] if types else UNKNOWN
-
-
 def _list(types: Sequence[SqlType]) -> SqlType:
-    return SqlType("ARRAY", _same(types))
-
-
-def _end(one: Callable[..., Aggregate], many: Callable[..., Aggregate]) -> Callable[..., Aggregate]:
-    """Return a factory that uses `many` if it is given a limit, and `one` otherwise."""
-    return lambda of, limit=None: one(of) if limit is None else many(of, limit)
+    return SqlType("ARRAY", first_type(types))
 
 
 def _one_or_list(types: Sequence[SqlType]) -> SqlType:
-    return _same(types) if len(types) == 1 else _list(types)
+    return first_type(types) if set(types[1:]) <= {BOOLEAN} else _list(types)
+
+
+def _numeric(
+    make: Callable[..., Aggregate], for_decimals: Callable[..., Aggregate], returns: Any
+) -> SqlAggregate:
+    """Define an aggregate of numbers that has an exact implementation for DECIMAL."""
+    exact = SqlAggregate(for_decimals, returns, takes_numbers=True)
+    return replace(exact, make=make, variant=lambda types, _: exact if types[0].name == "DECIMAL" else None)
+
+
+def _of_distinct(make: Callable[..., Aggregate]) -> Callable[..., Aggregate]:
+    return lambda of: folds.OfDistinct(of, make(of))
+
+
+def _extreme(make: Callable[..., Aggregate], for_doubles: Callable[..., Aggregate]) -> SqlAggregate:
+    doubles = SqlAggregate(for_doubles, first_type, compares=True)
+    return replace(
+        doubles, make=make, variant=lambda types, _: doubles if types[0].name == "DOUBLE" else None
+    )
+
+
+def _statistic(make: Callable[..., Aggregate], columns: int = 1) -> SqlAggregate:
+    def for_tables(of: Any) -> Aggregate:
+        return folds.RetractableMoments(of, make(of))
+
+    return SqlAggregate(make, DOUBLE, columns=columns, takes_numbers=True, for_tables=for_tables)
+
+
+def _sequence(
+    name: str,
+    single: Callable[..., Aggregate] | None,
+    several: Callable[..., Aggregate],
+    keep: Callable[[list[Any], Any], list[Any]],
+    for_tables: Callable[..., Aggregate] | None = None,
+) -> SqlAggregate:
+    """Define an aggregate with the optional arguments `limit` and `ignoreNulls`.
+
+    Args:
+        name: The name in stored state, if NULL is kept.
+        single: The aggregate without a limit, if its result is a single value instead of an array.
+        several: A factory that takes a selector and the limit, which may be None.
+        keep: A function that selects the values to keep from a list, given the limit.
+        for_tables: The aggregate for a table, if there is no limit and NULL is ignored.
+    """
+    empty: list[Any] | None = None if single else []
+
+    def variant(types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregate:
+        if len(constants) == 2 and list(map(type, constants)) != [int, bool]:
+            raise SqlError(
+                "the optional arguments are a limit and then ignoreNulls, as in (column, 3, FALSE)"
+            )
+        limit = next((one for one in constants if type(one) is int), None)
+        is_list = single is None or limit is not None
+
+        def make(of: Any, *_: Any) -> Aggregate:
+            if False in constants:
+                return folds.WithNulls(
+                    of, name, lambda values: keep(values, limit if is_list else 1), is_list
+                )
+            return several(of, limit) if single is None or is_list else single(of)
+
+        retracts = limit is None and False not in constants
+        return SqlAggregate(
+            make, _list if is_list else first_type, empty, for_tables=for_tables if retracts else None
+        )
+
+    return SqlAggregate(
+        lambda of, *constants: variant((), constants).make(of),
+        _list if single is None else _one_or_list,
+        empty,
+        constants=2,
+        constant=lambda value: isinstance(value, bool) or (type(value) is int and value > 0),
+        example="a positive integer, or TRUE or FALSE for ignoreNulls",
+        variant=variant,
+        for_tables=for_tables,
+    )
+
+
+def _top_rows(types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregate | None:
+    """Return the form of TOPK with several columns, which the parser has combined into a struct."""
+    fields = types[0].fields
+    if not fields or fields[0][0] != "sort_col" or fields[0][1].name in ("STRUCT", "MAP"):
+        return None
+    return SqlAggregate(lambda of, limit=1: folds.TopRows(of, limit, fields[0][1]), _list, [], constants=1)
 
 
 _PART: Final[Any] = {
     "constants": 1,
     "needs_constant": True,
     "constant": lambda part: isinstance(part, (int, float)) and 0 <= part <= 1,
-    "example": "a part from 0 to 1, such as 0.95",
+    "example": "a fraction from 0 to 1, such as 0.95",
 }
-_BY: Final[Any] = {"constants": 1, "constant": lambda by: isinstance(by, str), "example": "a text"}
+_BY: Final[Any] = {"constants": 1, "constant": lambda by: isinstance(by, str), "example": "a string"}
 COUNT_ROWS: Final = SqlAggregate(lambda of: count(), BIGINT, 0, columns=0)
 AGGREGATES: Final[dict[str, SqlAggregate]] = {
-    "COUNT": SqlAggregate(_Values, BIGINT, 0),
+    "COUNT": SqlAggregate(folds.CountValues, BIGINT, 0),
     "COUNT_IF": SqlAggregate(sum_, BIGINT, 0, takes_numbers=True),
-    "SUM": SqlAggregate(sum_, _sum_type, takes_numbers=True),
-    "AVG": SqlAggregate(average, DOUBLE, takes_numbers=True),
-    "MIN": SqlAggregate(min_, _same, compares=True),
-    "MAX": SqlAggregate(max_, _same, compares=True),
-    "COUNT_DISTINCT": SqlAggregate(_CountDistinct, BIGINT, 0),
-    "SUM_DISTINCT": SqlAggregate(lambda of: _OfDistinct(of, sum_(of)), _sum_type, takes_numbers=True),
-    "AVG_DISTINCT": SqlAggregate(lambda of: _OfDistinct(of, average(of)), DOUBLE, takes_numbers=True),
-    "COLLECT_LIST": SqlAggregate(collect, _list, [], constants=1),
-    "COLLECT_SET": SqlAggregate(_Distinct, _list, []),
-    "EARLIEST_BY_OFFSET": SqlAggregate(_end(first, collect), _one_or_list, constants=1),
-    "LATEST_BY_OFFSET": SqlAggregate(_end(last, _Latest), _one_or_list, constants=1),
-    "TOPK": SqlAggregate(lambda of, limit=1: _Top(of, limit, False), _list, [], constants=1, compares=True),
+    "SUM": _numeric(sum_, folds.DecimalSum, _sum_type),
+    "AVG": _numeric(average, folds.DecimalAverage, DOUBLE),
+    "MIN": _extreme(min_, folds.DoubleMin),
+    "MAX": _extreme(max_, folds.DoubleMax),
+    "COUNT_DISTINCT": SqlAggregate(folds.CountDistinct, BIGINT, 0),
+    "SUM_DISTINCT": _numeric(_of_distinct(sum_), _of_distinct(folds.DecimalSum), _sum_type),
+    "AVG_DISTINCT": _numeric(_of_distinct(average), _of_distinct(folds.DecimalAverage), DOUBLE),
+    "COLLECT_LIST": _sequence(
+        "collect",
+        None,
+        collect,
+        lambda values, limit: values[:limit],
+        lambda of, *_: folds.RetractableList(of),
+    ),
+    "COLLECT_SET": _sequence("distinct", None, folds.Distinct, lambda values, limit: unique(values)[:limit]),
+    "EARLIEST_BY_OFFSET": _sequence("first", first, collect, lambda values, limit: values[:limit]),
+    "LATEST_BY_OFFSET": _sequence("last", last, folds.Latest, lambda values, limit: values[-limit:]),
+    "TOPK": SqlAggregate(
+        lambda of, limit=1: folds.Top(of, limit, False),
+        _list,
+        [],
+        constants=1,
+        compares=True,
+        variant=_top_rows,
+    ),
     "TOPKDISTINCT": SqlAggregate(
-        lambda of, limit=1: _Top(of, limit, True), _list, [], constants=1, compares=True
+        lambda of, limit=1: folds.Top(of, limit, True), _list, [], constants=1, compares=True
     ),
-    "HISTOGRAM": SqlAggregate(_Histogram, SqlType("MAP", BIGINT), {}),
-    "STDDEV_SAMP": SqlAggregate(_Deviation, DOUBLE, takes_numbers=True),
-    "CORRELATION": SqlAggregate(_Correlation, DOUBLE, columns=2, takes_numbers=True),
+    "HISTOGRAM": SqlAggregate(folds.Histogram, SqlType("MAP", BIGINT), {}),
+    "STDDEV_SAMP": _statistic(folds.Deviation),
+    "CORRELATION": _statistic(folds.Correlation, columns=2),
     # Aggregates from other SQL dialects.
-    "VARIANCE": SqlAggregate(_Variance, DOUBLE, takes_numbers=True),
-    "MEDIAN": SqlAggregate(lambda of: _Percentile(of, 0.5), DOUBLE, takes_numbers=True),
-    "PERCENTILE": SqlAggregate(_Percentile, DOUBLE, takes_numbers=True, **_PART),
+    "VARIANCE": _statistic(folds.Variance),
+    "MEDIAN": SqlAggregate(lambda of: folds.Percentile(of, 0.5), DOUBLE, takes_numbers=True),
+    "PERCENTILE": SqlAggregate(folds.Percentile, DOUBLE, takes_numbers=True, **_PART),
     "PERCENTILE_DISC": SqlAggregate(
-        lambda of, part: _Percentile(of, part, True), _same, compares=True, **_PART
+        lambda of, part: folds.Percentile(of, part, True), first_type, compares=True, **_PART
     ),
-    "MODE": SqlAggregate(_Mode, _same),
-    "ARG_MAX": SqlAggregate(lambda of: _At(of, max), _same, columns=2),
-    "ARG_MIN": SqlAggregate(lambda of: _At(of, min), _same, columns=2),
-    "STRING_AGG": SqlAggregate(_Texts, STRING, **_BY),
-    "STRING_AGG_DISTINCT": SqlAggregate(lambda of, by=",": _OfDistinct(of, _Texts(of, by)), STRING, **_BY),
+    "MODE": SqlAggregate(folds.Mode, first_type),
+    "ARG_MAX": SqlAggregate(lambda of: folds.ValueAt(of, max), first_type, columns=2),
+    "ARG_MIN": SqlAggregate(lambda of: folds.ValueAt(of, min), first_type, columns=2),
+    "STRING_AGG": SqlAggregate(folds.JoinedStrings, STRING, **_BY),
+    "STRING_AGG_DISTINCT": SqlAggregate(
+        lambda of, by=",": folds.OfDistinct(of, folds.JoinedStrings(of, by)), STRING, **_BY
+    ),
 }
+AGGREGATES.update({name: replace(about, name=name) for name, about in AGGREGATES.items()})
 AGGREGATES.update(
     (other, AGGREGATES[name])
     for other, name in (
@@ -400,7 +259,7 @@ AGGREGATES.update(
         ("MAX_BY", "ARG_MAX"), ("MIN_BY", "ARG_MIN"), ("ARRAY_AGG", "COLLECT_LIST"),
         ("APPROX_COUNT_DISTINCT", "COUNT_DISTINCT"), ("FIRST", "EARLIEST_BY_OFFSET"), ("LAST", "LATEST_BY_OFFSET"),
         ("ANY_VALUE", "EARLIEST_BY_OFFSET"), ("GROUP_CONCAT", "STRING_AGG"),
-        ("LISTAGG", "STRING_AGG"),
+        ("LISTAGG", "STRING_AGG"), ("STDDEV_SAMPLE", "STDDEV_SAMP"),
     )
 )  # fmt: skip
 

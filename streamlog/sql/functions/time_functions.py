@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import re
+from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
 from typing import Any, Final
 
 from streamlog.runtime.clock import SystemClock
-from streamlog.sql.functions.date_patterns import java_format, java_parse
+from streamlog.sql.functions.date_patterns import DAY_NAMES, MONTH_NAMES, java_format, java_parse, parse_local
+from streamlog.sql.functions.signatures import Definitions
 from streamlog.sql.functions.timestamps import (
     EPOCH,
     MONTHS,
@@ -16,7 +18,7 @@ from streamlog.sql.functions.timestamps import (
     UNITS,
     Months,
     between,
-    in_zone,
+    in_utc,
     moved,
     part_of,
     to_ms,
@@ -35,31 +37,21 @@ from streamlog.sql.functions.types import (
     UNKNOWN,
     SqlType,
 )
+from streamlog.sql.functions.zones import to_local, to_utc
 
 TAKE_UNITS: Final = {
-    **dict.fromkeys(
-        (
-            "TIMESTAMPADD",
-            "TIMESTAMPSUB",
-            "DATEADD",
-            "DATESUB",
-            "TIMEADD",
-            "TIMESUB",
-            "DATE_TRUNC",
-            "DATE_DIFF",
-        ),
-        UNITS,
-    ),
+    **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB", "TIMEADD", "TIMESUB"), UNITS),
+    **dict.fromkeys(("DATE_TRUNC", "DATETRUNC", "DATE_DIFF", "DATEDIFF", "TIMESTAMPDIFF"), UNITS),
     **dict.fromkeys(("EXTRACT", "DATE_PART"), tuple(PARTS)),
 }
 """The functions whose first argument is a unit such as DAYS or 'days', with the units that each accepts."""
+TAKE_PATTERNS: Final = (
+    *("FORMAT_TIMESTAMP", "FORMAT_DATE", "FORMAT_TIME", "PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME"),
+    *("TIMESTAMPTOSTRING", "STRINGTOTIMESTAMP", "DATETOSTRING", "STRINGTODATE"),
+)
+"""The functions whose second argument is a date pattern, and whose optional third is a time zone."""
 
 _MONDAY: Final = datetime(2000, 1, 3)
-_DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
-_MONTHS: Final = (
-    *("January", "February", "March", "April", "May", "June", "July"),
-    *("August", "September", "October", "November", "December"),
-)
 _wall_ms: Final = SystemClock().wall_ms
 
 
@@ -69,7 +61,7 @@ def _span(unit: str, count: int) -> timedelta | Months:
 
 
 def _added(sign: int) -> Callable[[str, int, Any], Any]:
-    return lambda unit, count, moment: moved(to_timestamp(moment), _span(unit, count), sign)
+    return lambda unit, count, value: moved(to_timestamp(value), _span(unit, count), sign)
 
 
 def _day_added(sign: int) -> Callable[[str, int, Any], date]:
@@ -80,25 +72,37 @@ def _time_added(sign: int) -> Callable[[str, int, time], time]:
     return lambda unit, count, at: (datetime.combine(EPOCH, at) + sign * count * SPANS[unit_of(unit)]).time()
 
 
-def _day(moment: Any) -> date:
-    return to_timestamp(moment).date()
+def _day(value: Any) -> date:
+    return to_timestamp(value).date()
 
 
-def _format_timestamp(moment: Any, pattern: str, zone: str = "UTC") -> str:
-    return java_format(in_zone(to_timestamp(moment), zone, 1), pattern)
+def _format_timestamp(value: Any, pattern: str, zone: str = "UTC") -> str:
+    return java_format(to_local(to_timestamp(value), zone), pattern)
 
 
-def _parse_timestamp(text: str, pattern: str, zone: str = "UTC") -> datetime:
-    return in_zone(java_parse(text, pattern), zone, -1)
+def _parse_date(text: str, pattern: str) -> date:
+    return parse_local(text, pattern)[0].date()
+
+
+def _from_days(days: int) -> date:
+    return EPOCH.date() + timedelta(days=days)
+
+
+def _to_days(day: Any = None) -> int:
+    return (_day(_wall_ms() if day is None else day) - EPOCH.date()).days
+
+
+def _convert_zone(value: Any, source: str, target: str) -> datetime:
+    return to_local(to_utc(to_timestamp(value), source), target).replace(tzinfo=None, fold=0)
 
 
 def _part(name: str) -> Callable[[Any], int | float]:
-    return lambda moment: part_of(name, moment)
+    return lambda value: part_of(name, value)
 
 
-def _bucket(width: timedelta | Months, moment: Any) -> datetime:
+def _bucket(width: timedelta | Months, value: Any) -> datetime:
     """Return the start of the bucket of size `width` that contains a timestamp, with its origin in 2000."""
-    at = to_timestamp(moment)
+    at = to_timestamp(value)
     if isinstance(width, Months):
         months = (at.year - 2000) * 12 + at.month - 1
         return datetime(
@@ -107,8 +111,8 @@ def _bucket(width: timedelta | Months, moment: Any) -> datetime:
     return at - (at - _MONDAY) % width
 
 
-def _last_day(moment: Any) -> date:
-    first = to_timestamp(truncated("month", moment))
+def _last_day(value: Any) -> date:
+    first = to_timestamp(truncated("month", value))
     return _day(moved(first, Months(1)) - timedelta(days=1))
 
 
@@ -117,26 +121,35 @@ def _trunc_type(types: Sequence[SqlType]) -> SqlType:
     return types[1] if types[1].name == "DATE" else TIMESTAMP if types[1].name != "STRING" else UNKNOWN
 
 
-def _strftime(moment: Any, pattern: Any) -> str:
+def _strftime(value: Any, pattern: Any) -> str:
     """Format a timestamp. The pattern can be the second argument or, as in SQLite, the first."""
-    if isinstance(moment, str) and "%" in moment:
-        moment, pattern = pattern, moment
-    return to_timestamp(moment).strftime(pattern)
+    if isinstance(value, str) and "%" in value:
+        value, pattern = pattern, value
+    return to_timestamp(value).strftime(pattern)
 
 
-TIMES: Final[Mapping[str, tuple[Callable[..., Any], SqlType | Callable[[Sequence[SqlType]], SqlType]]]] = {
-    "UNIX_DATE": (lambda day: (_day(day) - _day(EPOCH)).days, INTEGER),
-    "FROM_DAYS": (lambda n: _day(EPOCH) + timedelta(days=n), DATE),
+def _strptime(text: str, pattern: str) -> Any:
+    try:
+        return in_utc(datetime.strptime(text, pattern))
+    except re.error as error:  # The pattern repeats a directive.
+        raise ValueError(str(error)) from None
+
+
+FUNCTIONS: Final[Definitions] = {
+    "UNIX_DATE": (_to_days, INTEGER),
+    "FROM_DAYS": (_from_days, DATE),
+    "DATETOSTRING": (lambda days, pattern: _format_timestamp(_from_days(days), pattern), STRING),
+    "STRINGTODATE": (lambda text, pattern: _to_days(_parse_date(text, pattern)), INTEGER),
     "FROM_UNIXTIME": (to_timestamp, TIMESTAMP),
     "UNIX_TIMESTAMP": (lambda t=None: _wall_ms() if t is None else to_ms(t), BIGINT),
-    "FORMAT_TIMESTAMP": (_format_timestamp, STRING), "PARSE_TIMESTAMP": (_parse_timestamp, TIMESTAMP),
+    "FORMAT_TIMESTAMP": (_format_timestamp, STRING), "PARSE_TIMESTAMP": (java_parse, TIMESTAMP),
     "TIMESTAMPTOSTRING": (_format_timestamp, STRING),
-    "STRINGTOTIMESTAMP": (lambda t, p, z="UTC": to_ms(_parse_timestamp(t, p, z)), BIGINT),
+    "STRINGTOTIMESTAMP": (lambda t, p, z="UTC": to_ms(java_parse(t, p, z)), BIGINT),
     "FORMAT_DATE": (lambda day, pattern: java_format(to_timestamp(day), pattern), STRING),
-    "PARSE_DATE": (lambda t, pattern: java_parse(t, pattern).date(), DATE),
+    "PARSE_DATE": (_parse_date, DATE),
     "FORMAT_TIME": (lambda t, pattern: java_format(datetime.combine(EPOCH, t), pattern), STRING),
-    "PARSE_TIME": (lambda t, pattern: java_parse(t, pattern).time(), TIME),
-    "CONVERT_TZ": (lambda t, a, b: in_zone(in_zone(to_timestamp(t), a, -1), b, 1), TIMESTAMP),
+    "PARSE_TIME": (lambda t, pattern: parse_local(t, pattern)[0].time(), TIME),
+    "CONVERT_TZ": (_convert_zone, TIMESTAMP),
     "TIMESTAMPADD": (_added(1), TIMESTAMP), "TIMESTAMPSUB": (_added(-1), TIMESTAMP),
     "DATEADD": (_day_added(1), DATE), "DATESUB": (_day_added(-1), DATE),
     "TIMEADD": (_time_added(1), TIME), "TIMESUB": (_time_added(-1), TIME),
@@ -149,8 +162,8 @@ TIMES: Final[Mapping[str, tuple[Callable[..., Any], SqlType | Callable[[Sequence
         name.upper(): (_part(name), BIGINT)
         for name in ("year", "quarter", "month", "week", "day", "hour", "minute", "second", "dayofweek", "dayofyear")
     },
-    "DAYNAME": (lambda t: _DAYS[to_timestamp(t).weekday()], STRING),
-    "MONTHNAME": (lambda t: _MONTHS[to_timestamp(t).month - 1], STRING),
+    "DAYNAME": (lambda t: DAY_NAMES[to_timestamp(t).weekday()], STRING),
+    "MONTHNAME": (lambda t: MONTH_NAMES[to_timestamp(t).month - 1], STRING),
     "STRFTIME": (_strftime, STRING),
-    "STRPTIME": (lambda text, pattern: datetime.strptime(text, pattern), TIMESTAMP),
+    "STRPTIME": (_strptime, TIMESTAMP),
 }  # fmt: skip

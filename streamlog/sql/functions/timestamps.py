@@ -24,6 +24,7 @@ _MS: Final = timedelta(milliseconds=1)
 _ISO: Final = re.compile(
     r"(\d{4})[-/](\d\d?)[-/](\d\d?)(?:[T ]+(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?"
 )
+_INTERVAL_CHARS_MAX: Final = 200
 _ISO_LENGTHS: Final = (10, 16, 19, 23, 26)
 
 
@@ -62,7 +63,7 @@ def to_timestamp(value: Any) -> datetime:
         return datetime(value.year, value.month, value.day)
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return EPOCH + timedelta(milliseconds=int(value))
-    raise TypeError(f"{value!r:.80} is no moment")
+    raise TypeError(f"{value!r:.80} is not a date or timestamp")
 
 
 def _read(text: str) -> datetime:
@@ -76,7 +77,7 @@ def _read(text: str) -> datetime:
             pass
     iso = _ISO.fullmatch(text.strip())
     if iso is None:
-        raise ValueError(f"{text!r:.80} is no moment")
+        raise ValueError(f"{text!r:.80} is not a date or timestamp")
     fraction = (iso[7] or "").ljust(6, "0")[:6]
     year, month, day, hour, minute, second = (int(iso[number] or 0) for number in range(1, 7))
     moment = datetime(year, month, day, hour, minute, second, int(fraction))
@@ -97,16 +98,6 @@ def in_utc(value: Any) -> Any:
 def to_ms(value: Any) -> int:
     """Convert a date or timestamp to milliseconds since the epoch."""
     return value if isinstance(value, int) else (to_timestamp(value) - EPOCH) // _MS
-
-
-def in_zone(moment: datetime, zone: str, sign: int) -> datetime:
-    """Convert a timestamp from UTC to local time in `zone` if `sign` is 1, or back to UTC if it is -1."""
-    if zone.upper() == "UTC":
-        return moment
-    from zoneinfo import ZoneInfo
-
-    aware = moment.replace(tzinfo=ZoneInfo("UTC" if sign > 0 else zone))
-    return moment + sign * (aware.astimezone(ZoneInfo(zone)).utcoffset() or timedelta())
 
 
 # -- units -----------------------------------------------------------------------------------------------
@@ -161,8 +152,8 @@ def unit_of(name: str, units: tuple[str, ...] = UNITS) -> str:
             return one
     near = closest(plain, units)
     raise ValueError(
-        f"{name!r} is no unit of time"
-        + (f"; did you mean {near}?" if near else f"; allowed: {', '.join(units)}")
+        f"unknown time unit {name!r}"
+        + (f"; did you mean {near}?" if near else f"; expected one of {', '.join(units)}")
     )
 
 
@@ -172,6 +163,8 @@ def interval_of(text: str) -> timedelta | Months:
     Raises:
         ValueError: The string is malformed, has fractional months, or mixes months with shorter units.
     """
+    if len(text) > _INTERVAL_CHARS_MAX:
+        raise ValueError(f"an interval can have at most {_INTERVAL_CHARS_MAX} characters")
     span, months, rest = timedelta(), 0, text.strip()
     clock = re.search(r"([+-]?)(\d+):(\d\d)(?::(\d\d(?:\.\d+)?))?$", rest)
     if clock is not None:
@@ -179,7 +172,7 @@ def interval_of(text: str) -> timedelta | Months:
         span, rest = -size if clock[1] == "-" else size, rest[: clock.start()]
     found = list(re.finditer(r"\s*([+-]?\d+(?:\.\d+)?)\s*([A-Za-z]+)", rest))
     if "".join(one.group() for one in found) != rest.rstrip() or not (found or clock):
-        raise ValueError(f"{text!r} is no span of time, such as '2 hours'")
+        raise ValueError(f"invalid interval {text!r}; expected a form such as '2 hours'")
     for one in found:
         unit = unit_of(one[2])
         if unit in SPANS:
@@ -187,9 +180,11 @@ def interval_of(text: str) -> timedelta | Months:
         elif (count := float(one[1]) * MONTHS[unit]).is_integer():
             months += int(count)
         else:
-            raise ValueError(f"{text!r}: months are whole; half of one is 15 days")
+            raise ValueError(f"invalid interval {text!r}: the number of months must be an integer")
     if months and span:
-        raise ValueError(f"{text!r}: months and days are two spans: + INTERVAL 1 MONTH + INTERVAL 2 DAYS")
+        raise ValueError(
+            f"{text!r} mixes months and shorter units; write + INTERVAL 1 MONTH + INTERVAL 2 DAYS"
+        )
     return Months(months) if months else span
 
 

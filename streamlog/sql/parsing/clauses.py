@@ -1,44 +1,72 @@
-"""Reject clauses that would have no effect where they appear.
+"""Reject clauses that would have no effect or exceed a limit, and invalid literal arguments.
 
 Only newly submitted statements are checked, so a stored persistent query with such a clause still runs.
 """
 
 from __future__ import annotations
 
+from streamlog.sql.functions.constants import IN_NEW_STATEMENTS, check_constants
+from streamlog.sql.functions.limits import WINDOWS_PER_RECORD_MAX
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import parts_of
-from streamlog.sql.syntax import CreateAs, Explain, InsertQuery, Query, Statement, Window
+from streamlog.sql.syntax import Call, CreateAs, Explain, InsertQuery, Literal, Query, Statement, Window
 
 
 def check_clauses(text: str, statement: Statement) -> None:
-    """Raise `SqlError` if the statement contains a clause that would have no effect."""
+    """Raise `SqlError` if the statement contains such a clause or argument."""
     whole: Query | None = None
     if isinstance(statement, Query):
         whole = statement
     elif isinstance(statement, (CreateAs, InsertQuery, Explain)):
         whole = statement.query
     if whole is not None and (whole is not statement or whole.emit is not None):
-        is_watched = whole.emit is not None and not isinstance(statement, (CreateAs, InsertQuery))
-        _check_endless(text, whole, is_watched)
+        is_push = whole.emit is not None and not isinstance(statement, (CreateAs, InsertQuery))
+        _check_continuous(text, whole, is_push)
     for part in parts_of(statement):
-        if isinstance(part, Window) and part.advance_ms is not None and part.kind != "HOPPING":
-            told = f"ADVANCE BY is for HOPPING windows, which overlap; those of {part.kind} do not"
-            raise error_at(text, part.at, part.width, told)
-        if isinstance(part, Query) and part is not whole and part.emit is not None:
-            told = f"EMIT {part.emit} stands at the end of a statement: a query in brackets has what is there now"
-            raise error_at(text, part.at, part.width, told)
+        if isinstance(part, Window):
+            _check_window(text, part)
+        elif isinstance(part, Call):
+            _check_literals(text, part)
+        elif isinstance(part, Query) and part is not whole and part.emit is not None:
+            message = f"EMIT {part.emit} is allowed only at the end of a statement, not in a subquery"
+            raise error_at(text, part.at, part.width, message)
 
 
-def _check_endless(text: str, query: Query, is_watched: bool) -> None:
+def _check_window(text: str, window: Window) -> None:
+    size_ms, advance_ms = window.size_ms, window.advance_ms
+    if advance_ms is not None and window.kind != "HOPPING":
+        message = f"ADVANCE BY applies only to HOPPING windows, not to {window.kind} windows"
+    elif not size_ms and window.kind != "SESSION":
+        message = "the SIZE of a window must be positive"
+    elif advance_ms is not None and not 0 < advance_ms <= size_ms:
+        message = "ADVANCE BY must be positive and at most SIZE"
+    elif advance_ms and size_ms > advance_ms * WINDOWS_PER_RECORD_MAX:
+        message = (
+            f"each record would belong to {-(-size_ms // advance_ms):,} windows; the limit is "
+            f"{WINDOWS_PER_RECORD_MAX:,}. Increase ADVANCE BY or reduce SIZE"
+        )
+    else:
+        return
+    raise error_at(text, window.at, window.width, message)
+
+
+def _check_literals(text: str, call: Call) -> None:
+    values = [one.value if isinstance(one, Literal) else None for one in call.arguments]
+    if error := check_constants(call.name, values.__getitem__, len(values), IN_NEW_STATEMENTS):
+        argument = call.arguments[error[0]]
+        raise error_at(text, argument.at, argument.width, error[1])
+
+
+def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     """Check the ORDER BY, LIMIT and OFFSET clauses of a persistent or push query.
 
-    `is_watched` is true for a push query. It allows LIMIT and OFFSET because the caller reads the rows one at
+    `is_push` is true for a push query. It allows LIMIT and OFFSET because the caller reads the rows one at
     a time, so they can be counted.
     """
     for order in query.order_by:
-        raise error_at(text, order.at, order.width, "ORDER BY is not possible in a query that goes on")
+        raise error_at(text, order.at, order.width, "ORDER BY is not supported in a persistent or push query")
     names = [name.upper() for name, _ in query.counts]
     names += ["LIMIT"] * (query.limit is not None) + ["OFFSET"] * (query.offset > 0)
-    if names and not is_watched:
-        told = f"{names[0]} is not possible in a query that goes on"
-        raise error_at(text, query.at, query.width, f"{told}; SELECT ... EMIT CHANGES takes it")
+    if names and not is_push:
+        message = f"{names[0]} is not supported in a persistent query"
+        raise error_at(text, query.at, query.width, f"{message}; use it with SELECT ... EMIT CHANGES")

@@ -107,13 +107,15 @@ class ExpressionParser:
     def _fail(self, wanted: Sequence[str], words: Sequence[str] = ()) -> NoReturn:
         """Raise `SqlError` because the current token is not one of `wanted`."""
         word = self._word
-        what = word.text if word.kind == "end" else repr(word.text)
+        if word.kind == "variable":
+            raise error_at(self._text, word.at, word.width, f"the variable {word.text} is not defined")
+        what = "end of text" if word.kind == "end" else repr(word.text)
         expected = " or ".join([", ".join(wanted[:-1]), wanted[-1]] if len(wanted) > 1 else wanted)
         raise error_at(
             self._text,
             word.at,
             word.width,
-            f"{what} is not possible here; expected {expected}",
+            f"unexpected {what}; expected {expected}",
             _nearest(word, words or wanted),
         )
 
@@ -129,11 +131,11 @@ class ExpressionParser:
         begin = self._word
         name = self._name(what)
         while begin.kind == "word" and self._word.upper in ("-", "."):
-            before, sign, behind = self._words[self._place - 1 : self._place + 2]
-            is_one = before.at + before.width == sign.at and sign.at + 1 == behind.at
-            if not is_one or behind.kind not in ("word", "number"):
+            before, sign, after = self._words[self._place - 1 : self._place + 2]
+            is_one = before.at + before.width == sign.at and sign.at + 1 == after.at
+            if not is_one or after.kind not in ("word", "number"):
                 break
-            name += sign.text + behind.text
+            name += sign.text + after.text
             self._place += 2
         return name
 
@@ -147,7 +149,7 @@ class ExpressionParser:
             if not self._take(","):
                 break
             if end is not None and self._is(end):
-                self._fail(["another one behind the comma"])
+                self._fail(["another item after the comma"])
         if end is not None and not self._take(end):
             self._fail([",", end])
         return tuple(found)
@@ -155,7 +157,7 @@ class ExpressionParser:
     def _count(self) -> int:
         word = self._word
         if word.kind != "number" or not word.text.isdecimal():
-            self._fail(["a whole number"])
+            self._fail(["an integer"])
         self._place += 1
         return int(word.text)
 
@@ -166,15 +168,15 @@ class ExpressionParser:
 
     # -- expressions -------------------------------------------------------------------------------------
 
-    def _go_deeper(self) -> None:
+    def _enter(self) -> None:
         """Enter a nesting level and check the limit. The caller must decrement `_depth` afterwards."""
         self._depth += 1
         if self._depth > DEPTH_MAX:
-            told = f"nested too deep; allowed: {DEPTH_MAX} expressions in each other"
-            raise error_at(self._text, self._word.at, self._word.width, told)
+            message = f"expressions are nested too deeply; the limit is {DEPTH_MAX} levels"
+            raise error_at(self._text, self._word.at, self._word.width, message)
 
     def _expression(self, power: int = 0) -> Expression:
-        self._go_deeper()
+        self._enter()
         left, links = self._begin(), 0
         while True:
             word = self._word
@@ -183,11 +185,13 @@ class ExpressionParser:
                 return left
             links += 1
             if links > LINKS_MAX:
-                told = f"too long a chain; allowed: {LINKS_MAX} operators in a row. IN takes many values"
-                raise error_at(self._text, word.at, word.width, told)
-            left = self._go_on(left, word)
+                message = (
+                    f"too many chained operators; the limit is {LINKS_MAX}. Use IN for a long list of values"
+                )
+                raise error_at(self._text, word.at, word.width, message)
+            left = self._infix(left, word)
 
-    def _go_on(self, left: Expression, word: Word) -> Expression:
+    def _infix(self, left: Expression, word: Word) -> Expression:
         """Parse the infix or postfix operator `word` that follows `left`, with its remaining operands."""
         self._place += 1
         at, width, sign = word.at, word.width, word.upper
@@ -243,7 +247,9 @@ class ExpressionParser:
             return Literal(word.text, at=at, width=width) if word.kind == "text" else _number(word)
         if word.kind == "sign":
             return self._begin_with_sign(word)
-        if word.kind == "end" or (word.kind == "word" and word.upper in RESERVED and not self._is_call()):
+        if word.kind in ("end", "variable") or (
+            word.kind == "word" and word.upper in RESERVED and not self._is_call()
+        ):
             self._fail(["an expression"])
         if word.kind == "word":
             special = self._SPECIAL.get(word.upper)
@@ -256,16 +262,22 @@ class ExpressionParser:
             name = word.text.upper()
             if self._is("DISTINCT"):
                 name = phrases.distinct(self, name)
-            return phrases.behind(self, Call(name, phrases.arguments_of(self, name), at=at, width=width))
+            return phrases.call_suffixes(
+                self, Call(name, phrases.arguments_of(self, name), at=at, width=width)
+            )
+        if word.text.upper() == "KSQL" and self._is(".") and self._is_call(1):
+            self._place += 3
+            name = f"KSQL.{self._words[self._place - 2].upper}"
+            return Call(name, phrases.arguments_of(self, name), at=at, width=width)
         if self._take("."):
             if self._take("*"):
                 return Star(word.text, at=at, width=width)
             return Name(self._name("a column"), word.text, at=at, width=width)
         return Name(word.text, at=at, width=width)
 
-    def _is_call(self) -> bool:
-        """Return whether `(` follows the current token. Keywords such as LEFT are also function names."""
-        return self._words[self._place + 1].upper == "("
+    def _is_call(self, ahead: int = 0) -> bool:
+        """Return whether `(` follows the current token, or a later one. Keywords such as LEFT are also functions."""
+        return self._words[min(self._place + ahead + 1, len(self._words) - 1)].upper == "("
 
     def _begin_with_sign(self, word: Word) -> Expression:
         at, width = word.at, word.width
@@ -291,7 +303,7 @@ class ExpressionParser:
                 ]
                 return Lambda(tuple(names), self._expression(), at=at, width=width)
             if len(inner) != 1:
-                self._fail(["one expression in brackets"])
+                self._fail(["a single expression in parentheses"])
             return inner[0]
         self._fail(["an expression"])
 
@@ -303,7 +315,7 @@ class ExpressionParser:
 
     def _subquery(self, word: Word) -> Subquery:
         """Parse a subquery whose opening parenthesis has already been consumed."""
-        self._go_deeper()
+        self._enter()
         query = self._query()
         self._depth -= 1
         self._need(")")
@@ -366,7 +378,7 @@ class ExpressionParser:
     _SPECIAL: Final[dict[str, Callable[[ExpressionParser, int, int], Expression | None]]] = {
         "NOT": _not, "TRUE": _constant, "FALSE": _constant, "NULL": _constant, "CASE": _case, "CAST": _cast,
         "TRY_CAST": _cast, "ARRAY": _array, "MAP": _pairs, "STRUCT": _pairs, "INTERVAL": phrases.interval,
-        "DATE": phrases.moment, "TIMESTAMP": phrases.moment, "TIME": phrases.moment,
+        "DATE": phrases.time_literal, "TIMESTAMP": phrases.time_literal, "TIME": phrases.time_literal,
         "EXISTS": phrases.exists, "CURRENT_DATE": phrases.now, "CURRENT_TIMESTAMP": phrases.now,
     }  # fmt: skip
 
@@ -376,8 +388,13 @@ class ExpressionParser:
         arguments: tuple[Type, ...] = ()
         fields: tuple[tuple[str, Type], ...] = ()
         numbers: tuple[int, ...] = ()
-        self._go_deeper()
-        if self._take("<"):
+        self._enter()
+        if name == "STRUCT" and self._take("<>"):
+            pass
+        elif name == "VARCHAR" and self._is("(") and self._words[self._place + 1].upper == "STRING":
+            self._place += 2
+            self._need(")")
+        elif self._take("<"):
             if name == "STRUCT":
                 fields = self._list(lambda: (self._name("a field"), self._type()))
             else:

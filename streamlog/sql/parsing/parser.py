@@ -194,13 +194,25 @@ class _Parser(ExpressionParser):
         for clause, field in (("GROUP", "group_by"), ("PARTITION", "partition_by")):
             if self._take(clause):
                 self._need("BY")
-                query[field] = self._list(self._expression)
+                query[field] = self._key_list()
         if self._take("HAVING"):
             query["having"] = self._expression()
         if query["is_distinct"] and "group_by" in query:
-            told = "SELECT DISTINCT has no GROUP BY: its rows are groups already"
-            raise error_at(self._text, begin.at, begin.width, told)
+            message = "SELECT DISTINCT cannot be combined with GROUP BY"
+            raise error_at(self._text, begin.at, begin.width, message)
         return Query(select, source, tuple(joins), window, at=begin.at, width=begin.width, **query)
+
+    def _key_list(self) -> tuple[Expression, ...]:
+        """Parse the expressions of GROUP BY or PARTITION BY, which may be in parentheses: `(a, b)`."""
+        depth = 0
+        for word in self._words[self._place :] if self._is("(") else ():
+            depth += (word.upper in ("(", "[")) - (word.upper in (")", "]"))
+            if not depth or word.upper == "SELECT":
+                break
+            if depth == 1 and word.upper == ",":
+                self._place += 1
+                return self._list(self._expression, ")")
+        return self._list(self._expression)
 
     def _ends_query(self) -> bool:
         return self._word.kind == "end" or self._is(";", ")")
@@ -220,7 +232,7 @@ class _Parser(ExpressionParser):
 
     def _alias(self) -> str | None:
         if self._take("AS"):
-            return self._name("another name")
+            return self._name("an alias")
         word = self._word
         is_name = word.kind == "quoted" or (word.kind == "word" and word.upper not in NO_ALIAS)
         return self._name() if is_name else None
@@ -262,11 +274,13 @@ class _Parser(ExpressionParser):
             on = self._expression()
         else:
             self._need("(")
-            using = self._list(lambda: self._name("a column of both"), ")")
+            using = self._list(lambda: self._name("a column of both sides"), ")")
         return Join(kind, source, on, before_ms, after_ms, grace_ms, using, at=word.at, width=word.width)
 
     def _window(self) -> Window:
         word = self._word
+        if not self._is("TUMBLING", "HOPPING", "SESSION") and self._is_call(1):
+            self._name("a window name")  # ksqlDB accepts a name and never uses it.
         kind = self._need("TUMBLING", "HOPPING", "SESSION")
         self._need("(")
         found: dict[str, int] = {}
@@ -299,7 +313,7 @@ class _Parser(ExpressionParser):
     def only_type(self) -> Type:
         type = self._type()
         if self._word.kind != "end":
-            self._fail(["nothing behind the type"])
+            self._fail(["the end of the type"])
         return type
 
     def parts(self) -> list[Part]:
@@ -381,7 +395,7 @@ class _Parser(ExpressionParser):
     def _string(self) -> str:
         word = self._word
         if word.kind != "text":
-            self._fail(["a text in single quotes"])
+            self._fail(["a string in single quotes"])
         self._place += 1
         return word.text
 

@@ -3,6 +3,7 @@
 Written as                                      Parsed as
 EXTRACT(YEAR FROM t)                            EXTRACT('YEAR', t)
 SUBSTRING(s FROM 2 FOR 3)                       SUBSTRING(s, 2, 3)
+TOPK(ms, page, 3)                               TOPK(STRUCT(sort_col := ms, col0 := page), 3)
 SUM(ms) FILTER (WHERE ok)                       SUM(CASE WHEN ok THEN ms END)
 PERCENTILE_CONT(0.9) WITHIN GROUP (ORDER BY x)  PERCENTILE_CONT(x, 0.9)
 DATE '2026-01-05'                               CAST('2026-01-05' AS DATE)
@@ -26,6 +27,7 @@ from streamlog.sql.syntax import (
     Cast,
     Expression,
     Literal,
+    MakeStruct,
     Name,
     Node,
     Order,
@@ -48,7 +50,7 @@ _OF_DISTINCT: Final = {
 def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
     """Parse the arguments of a function call, and consume the closing parenthesis."""
     if name == "EXTRACT" and parser._words[parser._place + 1].upper == "FROM":
-        unit = parser._name("a part such as YEAR")
+        unit = parser._name("a field such as YEAR")
         parser._need("FROM")
         given: tuple[Expression, ...] = (Literal(unit), parser._expression())
         parser._need(")")
@@ -64,18 +66,24 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
     given = (parser._expression(),)
     while word := parser._take(",", *(("FROM", "FOR") if name in ("SUBSTRING", "SUBSTR") else ())):
         if word == "," and parser._is(")"):
-            parser._fail(["another one behind the comma"])
+            parser._fail(["another argument after the comma"])
+        if word == "FOR" and len(given) == 1:
+            given = (*given, Literal(1))
         given = (*given, parser._expression())
     parser._need(",", ")") if not parser._is(")") else parser._need(")")
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:
         return Literal(given[0].name, at=given[0].at, width=given[0].width), *given[1:]
+    if name == "TOPK" and len(given) > 2:
+        fields = [("sort_col", given[0]), *((f"col{n}", one) for n, one in enumerate(given[1:-1]))]
+        return MakeStruct(tuple(fields), at=given[0].at, width=given[0].width), given[-1]
     return given
 
 
 def distinct(parser: ExpressionParser, name: str) -> str:
     """Consume DISTINCT and return the name of the aggregate's distinct variant, such as SUM_DISTINCT."""
     if name not in _OF_DISTINCT:
-        parser._fail([f"no DISTINCT: it is for {', '.join(_OF_DISTINCT)}"])
+        message = f"{name} does not support DISTINCT; these do: {', '.join(_OF_DISTINCT)}"
+        raise error_at(parser._text, parser._word.at, parser._word.width, message)
     parser._place += 1
     return _OF_DISTINCT[name]
 
@@ -83,11 +91,11 @@ def distinct(parser: ExpressionParser, name: str) -> str:
 def exists(parser: ExpressionParser, at: int, width: int) -> None:
     """Raise `SqlError` for `EXISTS (...)`, because correlated subqueries are not supported."""
     if parser._is_call():
-        told = "there is no EXISTS: write column IN (SELECT column FROM ...)"
-        raise error_at(parser._text, at, width, told)
+        message = "EXISTS is not supported; use column IN (SELECT column FROM ...)"
+        raise error_at(parser._text, at, width, message)
 
 
-def behind(parser: ExpressionParser, call: Call) -> Call | Over:
+def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
     """Parse the optional WITHIN GROUP, FILTER and OVER clauses that follow a function call."""
     name, arguments = call.name, call.arguments
     if parser._is("WITHIN") and parser._words[parser._place + 1].upper == "GROUP":
@@ -100,6 +108,10 @@ def behind(parser: ExpressionParser, call: Call) -> Call | Over:
             parser._need(word)
         condition = parser._expression()
         parser._need(")")
+        if any(isinstance(one, Literal) and one.value is False for one in arguments[1:]):
+            raise error_at(
+                parser._text, call.at, call.width, "FILTER cannot be combined with ignoreNulls = FALSE"
+            )
         if not arguments or isinstance(arguments[0], Star):
             arguments = (Literal(1), *arguments[1:])
         arguments = tuple(
@@ -127,20 +139,20 @@ def _over(parser: ExpressionParser, made: Over) -> Over:
         rows = (None, None)
     if kind := parser._take("ROWS", "RANGE"):
         is_both = parser._take("BETWEEN") is not None
-        low = _border(parser, -1)
+        low = _frame_bound(parser, -1)
         rows = (low, 0)
         if is_both:
             parser._need("AND")
-            rows = (low, _border(parser, 1))
+            rows = (low, _frame_bound(parser, 1))
         if kind == "RANGE":  # A RANGE frame includes all peers of a row.
             if rows not in ((None, 0), (None, None)):
-                parser._fail(["ROWS, which counts them"])
+                raise error_at(parser._text, made.at, made.width, "RANGE does not support offsets; use ROWS")
             rows = None if rows[1] == 0 else rows
     parser._need(")")
     return replace(made, partition_by=partition_by, order_by=order_by, rows=rows)
 
 
-def _border(parser: ExpressionParser, side: int) -> int | None:
+def _frame_bound(parser: ExpressionParser, side: int) -> int | None:
     """Parse a frame bound, such as UNBOUNDED PRECEDING, 6 PRECEDING or CURRENT ROW."""
     if parser._take("CURRENT"):
         parser._need("ROW")
@@ -152,7 +164,7 @@ def _border(parser: ExpressionParser, side: int) -> int | None:
     return -count if parser._need("PRECEDING", "FOLLOWING") == "PRECEDING" else count
 
 
-def moment(parser: ExpressionParser, at: int, width: int) -> Expression | None:
+def time_literal(parser: ExpressionParser, at: int, width: int) -> Expression | None:
     """Parse a DATE, TIMESTAMP or TIME literal, such as `DATE '2026-01-05'`.
 
     Returns:
@@ -167,7 +179,7 @@ def moment(parser: ExpressionParser, at: int, width: int) -> Expression | None:
 
 
 def interval(parser: ExpressionParser, at: int, width: int) -> Expression | None:
-    """Parse `INTERVAL 2 HOURS`, `INTERVAL '2' HOURS` or `INTERVAL '2 hours'`."""
+    """Parse `INTERVAL 2 HOURS`, `INTERVAL '2' HOURS` or `INTERVAL '2 hleft'`."""
     count = parser._words[parser._place + 1]
     if count.kind not in ("text", "number"):
         return None
@@ -177,7 +189,7 @@ def interval(parser: ExpressionParser, at: int, width: int) -> Expression | None
         text = f"{text} {parser._name('a unit such as HOURS')}"
     try:
         return Literal(interval_of(text), at=at, width=width)
-    except ValueError as error:
+    except (ValueError, OverflowError) as error:
         raise error_at(parser._text, count.at, count.width, str(error)) from None
 
 
@@ -202,19 +214,19 @@ def without_using(query: Query) -> Query:
     for number, join in enumerate(query.joins, 1):
         on = join.on
         for name in join.using:
-            theirs = Name(name, names[number], at=join.at, width=join.width)
-            ours = merged.get(name.upper()) or Name(
+            right = Name(name, names[number], at=join.at, width=join.width)
+            left = merged.get(name.upper()) or Name(
                 name, names[0] if number == 1 else None, at=join.at, width=join.width
             )
             on = Binary(
                 "AND",
                 on,
-                Binary("=", ours, theirs, at=join.at, width=join.width),
+                Binary("=", left, right, at=join.at, width=join.width),
                 at=join.at,
                 width=join.width,
             )
-            both: dict[str, Expression] = {"RIGHT": theirs, "FULL": Call("COALESCE", (ours, theirs))}
-            merged[name.upper()] = both.get(join.kind, ours)
+            both: dict[str, Expression] = {"RIGHT": right, "FULL": Call("COALESCE", (left, right))}
+            merged[name.upper()] = both.get(join.kind, left)
         joins.append(replace(join, on=on))
 
     def change(node: Node) -> Expression | None:

@@ -84,12 +84,12 @@ def with_counts(text: str, statement: Any, parameters: Sequence[Any]) -> Any:
 
 def _count(text: str, name: str, node: Parameter, parameters: Sequence[Any]) -> int:
     if node.number >= len(parameters):
-        told = f"there is no value for this ?; {len(parameters)} were passed"
-        raise error_at(text, node.at, node.width, told)
+        message = f"there is no value for this ?; {len(parameters)} were passed"
+        raise error_at(text, node.at, node.width, message)
     value = parameters[node.number]
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        told = f"{name.upper()} takes a whole number from 0, not {value!r:.80}"
-        raise error_at(text, node.at, node.width, told)
+        message = f"{name.upper()} takes a non-negative integer, not {value!r:.80}"
+        raise error_at(text, node.at, node.width, message)
     return value
 
 

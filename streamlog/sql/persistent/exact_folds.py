@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.sql.columns.topic_source import from_texts
-from streamlog.sql.functions.aggregates import AGGREGATES, SqlAggregate
+from streamlog.sql.columns.decoding import from_json
+from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.steps.aggregates import Aggregate
 
-_TEXTS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
+_STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
 """Types whose values are stored as strings in a state store."""
 _IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
 """Types whose strings sort in the same order as their values."""
@@ -29,18 +29,20 @@ _IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
 def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
     """Return whether an aggregate needs typed values for these arguments instead of the stored strings."""
     names = [type.name for type in types]
-    if about is AGGREGATES["HISTOGRAM"]:  # Its keys are formatted differently from JSON.
+    if about.name == "HISTOGRAM":  # Its keys are formatted differently from JSON.
         return names[0] in (*_IN_ORDER, "BOOLEAN")
-    if about is AGGREGATES["STRING_AGG_DISTINCT"]:
-        return names[0] in _TEXTS
+    if about.name == "STRING_AGG_DISTINCT":
+        return names[0] in _STORED_AS_STRINGS
     if len(names) == 1 and names[0] in _IN_ORDER:
         return False
-    return (about.takes_numbers or about.compares or len(names) > 1) and not set(names).isdisjoint(_TEXTS)
+    return (about.takes_numbers or about.compares or len(names) > 1) and not set(names).isdisjoint(
+        _STORED_AS_STRINGS
+    )
 
 
 def read_back(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
     """Convert a column of stored states to values of the given type."""
-    return from_texts(column, type) if any(name in str(type) for name in _TEXTS) else column
+    return from_json(column, type) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
 
 
 class ExactFold(Aggregate):
@@ -92,5 +94,5 @@ class ExactFold(Aggregate):
 
 def _value(one: Any, type: SqlType) -> Any:
     if type.name == "BYTES":
-        return from_texts([one], type)[0]
+        return from_json([one], type)[0]
     return cast(one, type) if isinstance(one, str) and type.name != "STRING" else one

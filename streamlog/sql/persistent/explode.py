@@ -3,6 +3,7 @@
     SELECT id, EXPLODE(tags) AS tag    ann, ["a","b"]    -->    ann, a    ann, b
     CUBE_EXPLODE(ARRAY[a, b])          each element or NULL, in every combination: 2**n rows for n elements
 
+A call can be part of an expression, as in `EXPLODE(items)->price * 2`, which is then evaluated for each element.
 Several calls in one query are zipped together, and shorter arrays are padded with NULL. If all arrays are
 empty, no row is produced.
 """
@@ -10,17 +11,19 @@ empty, no row is produced.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice, product
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, TypeGuard
 
 import msgspec
 
 from streamlog.sql import syntax
+from streamlog.sql.functions.arrays import CUBE, FOR_EACH, cube
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import name_of, own_parts_of
+from streamlog.sql.parsing.rewriting import changed, name_of, own_parts_of, parts_of, shape
 
 NAMES: Final = ("EXPLODE", "CUBE_EXPLODE")
+_HINT: Final = "select it in a stream or subquery of its own, and query that"
 
 
 class Exploded(msgspec.Struct):
@@ -48,8 +51,8 @@ class Exploded(msgspec.Struct):
     def refuse_groups(self, text: str) -> None:
         """Raise SqlError if the query uses EXPLODE. Called for queries that cannot support it."""
         if self.cubes:
-            told = "EXPLODE is for streams without groups: make a stream of its rows, and go on from that"
-            raise error_at(text, self.query.at, self.query.width, told)
+            message = f"EXPLODE is not supported with GROUP BY or on a table; {_HINT}"
+            raise error_at(text, self.query.at, self.query.width, message)
 
     def rows(
         self, expressions: Sequence[syntax.Expression], columns: Sequence[Sequence[Any]], count: int
@@ -81,25 +84,56 @@ def exploded(text: str, query: syntax.Query) -> Exploded:
     """Replace the EXPLODE calls of a query with their array arguments.
 
     Raises:
-        SqlError: A call does not have exactly one argument, or is not a top-level item of the SELECT list.
+        SqlError: A call does not have exactly one argument, is nested in another, or is not in the SELECT list.
     """
+    calls = [part for one in query.select for part in parts_of(one) if _is_call(part)]
+    for call in calls:
+        if len(call.arguments) != 1:
+            raise error_at(text, call.at, call.width, f"{call.name} takes one argument, an array")
     cubes: dict[int, bool] = {}
     select = []
     for number, one in enumerate(query.select, 1):
-        call = one.expression
-        if isinstance(call, syntax.Call) and call.name in NAMES:
-            if len(call.arguments) != 1:
-                raise error_at(text, call.at, call.width, f"{call.name} takes an array")
-            (array,) = call.arguments
-            cubes[id(array)] = call.name == "CUBE_EXPLODE"
-            one = syntax.Selected(array, one.alias or name_of(call, number), at=one.at, width=one.width)
+        if any(map(_is_call, parts_of(one))):
+            item = one.expression
+            array = item.arguments[0] if _is_call(item) else _for_each(item, calls)
+            cubes[id(array)] = _is_call(item) and item.name == "CUBE_EXPLODE"
+            one = syntax.Selected(array, one.alias or name_of(item, number), at=one.at, width=one.width)
         select.append(one)
     made = msgspec.structs.replace(query, select=tuple(select))
     for part in own_parts_of(made):
-        if isinstance(part, syntax.Call) and part.name in NAMES:
-            told = f"{part.name} stands alone behind SELECT: make a stream of its rows, and go on from that"
-            raise error_at(text, part.at, part.width, told)
+        if _is_call(part):
+            message = f"{part.name} is allowed only in the SELECT list, and cannot be nested; {_HINT}"
+            raise error_at(text, part.at, part.width, message)
     return Exploded(made, cubes)
+
+
+def _is_call(node: syntax.Node) -> TypeGuard[syntax.Call]:
+    return isinstance(node, syntax.Call) and node.name in NAMES
+
+
+def _for_each(expression: syntax.Expression, calls: Sequence[syntax.Call]) -> syntax.Call:
+    """Rewrite an expression that contains table functions to an array with its value for each output row."""
+    at, width = expression.at, expression.width
+    arrays = {
+        shape(call): call.arguments[0] if call.name == "EXPLODE" else syntax.Call(CUBE, call.arguments, at=at)
+        for call in calls
+    }
+    names = {key: f"element {number}" for number, key in enumerate(arrays)}
+
+    def element(node: syntax.Node) -> syntax.Node | None:
+        if not _is_call(node):
+            return None
+        array = arrays[shape(node)]
+        if any(isinstance(part, syntax.Call) for part in parts_of(array)):  # Compute it only once per row.
+            return syntax.Name(names[shape(node)], at=node.at, width=node.width)
+        return syntax.Item(
+            array, syntax.Name("element index"), at=node.at, width=node.width
+        )  # Keeps the type.
+
+    function = syntax.Lambda(
+        ("element index", *names.values()), changed(expression, element), at=at, width=width
+    )
+    return syntax.Call(FOR_EACH, (function, *arrays.values()), at=at, width=width)
 
 
 def regrouped(values: Sequence[Any], sizes: Sequence[int]) -> list[list[Any]]:
@@ -111,7 +145,4 @@ def regrouped(values: Sequence[Any], sizes: Sequence[int]) -> list[list[Any]]:
 def _elements(value: Any, is_cube: bool) -> Sequence[Any]:
     if not isinstance(value, list):
         return []
-    if not is_cube:
-        return value
-    choices = [[None] if one is None else [None, one] for one in value]
-    return [list(row) for row in product(*choices)]
+    return cube(value) if is_cube else value

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.decoding import conformed
 from streamlog.sql.columns.plan import Folded, Plan
-from streamlog.sql.columns.topic_source import conformed
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.types import text_of
@@ -30,13 +30,14 @@ from streamlog.streams.rows.rows import has_none
 from streamlog.streams.rows.windows import hopping, tumbling
 from streamlog.streams.steps.aggregates import Aggregate, count
 from streamlog.streams.steps.sessions import session
+from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.steps.processing import Batch
 
 
-class _Kept(Aggregate):
+class _GroupValue(Aggregate):
     """An aggregate that stores the grouping value when its type cannot be recovered from the key."""
 
     name = "group"
@@ -59,18 +60,16 @@ class Groups:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
         types = [plan.rows.check(one).type for one in plan.groups]
-        self._is_kept = len(types) == 1 and types[0].name not in IN_KEYS
+        self._stores_group = len(types) == 1 and types[0].name not in IN_KEYS
         window = plan.query.window
         window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms
         self._keys = Keys(
             tuple((f"group {number}", type) for number, type in enumerate(types)), window_ms=window_ms
         )
         self._encode = target.encoder()
-        self._values = [
-            column.expression
-            for name, column in zip(plan.names, plan.selected, strict=True)
-            if name not in target.keys.names
-        ]
+        by_name = dict(zip(plan.names, plan.selected, strict=True))
+        self._values = [by_name[name].expression for name in target.value_names]
+        self._drops_null_keys = target.drops_null_keys
         having = [] if plan.having is None else [plan.having]
         self._used = plan.results.used([*self._values, *having])
         """The grouping values and aggregates that the result columns and HAVING refer to."""
@@ -80,12 +79,16 @@ class Groups:
     def table(self, of: Any) -> Any:
         """Group and aggregate a stream or table, and return the table of states."""
         plan, query = self._plan, self._plan.query
-        grouped = of.group_by_key() if self._is_by_key else of.group_by(self._rows.key(plan.groups))
+        is_table = isinstance(of, Table)
+        if self._is_by_key:
+            grouped = of.group_by_key()
+        else:  # Like the key of a join, the key is NULL if any part is, and `streams` then drops the row.
+            grouped = of.group_by(self._rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1))
         if query.window is not None:
             grouped = grouped.window(windows_of(plan.text, query.window))
-        parts = {f"a{number}": self._aggregate(fold) for number, fold in enumerate(plan.folds)}
-        if self._is_kept:
-            parts["group"] = _Kept(self._rows.key(plan.groups))
+        parts = {f"a{number}": self._aggregate(fold, is_table) for number, fold in enumerate(plan.folds)}
+        if self._stores_group:
+            parts["group"] = _GroupValue(self._rows.key(plan.groups))
         if not any(fold.about is COUNT_ROWS for fold in plan.folds):
             parts["n"] = count()  # The group must exist even if all its values are NULL.
         if len(parts) > 1:
@@ -95,12 +98,13 @@ class Groups:
         self._only = None if len(parts) > 1 else next(iter(parts))
         return table.emit("final") if query.emit == "FINAL" else table
 
-    def _aggregate(self, fold: Folded) -> Aggregate:
+    def _aggregate(self, fold: Folded, is_table: bool) -> Aggregate:
         if not fold.arguments:
             return fold.about.make(None, *fold.constants)
         given = [self._rows.of(one) for one in fold.arguments]
         types = [self._plan.rows.check(one).type for one in fold.arguments]
         about = fold.about
+        for_tables = about.for_tables if is_table else None
         is_exact = needs_values(about, types)
         takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
 
@@ -110,7 +114,7 @@ class Groups:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
             elif about.compares:  # Undeclared columns may hold values of other types.
                 columns[0] = list(conformed(columns[0], types[0]))
-            if about is AGGREGATES["STRING_AGG"]:
+            if about.name == "STRING_AGG":
                 columns = [[None if one is None else text_of(one) for one in columns[0]]]
             elif not is_exact:
                 columns = [storable(column) for column in columns]
@@ -125,13 +129,15 @@ class Groups:
             and fold.type.name in ("BIGINT", "INTEGER", "DOUBLE")
         )
         selector = given[0] if is_plain else Computed(", ".join(map(repr, given)), compute)
+        if for_tables is not None:  # These aggregates have states that JSON can represent.
+            return for_tables(selector, *fold.constants)
         made = about.make(selector, *fold.constants)
         return ExactFold(made, selector, types) if is_exact else made
 
     def state_of_before(self, state: list[Any]) -> Any:
         """Convert a legacy state, which starts with the grouping value. See `migration`."""
         group, *parts = state
-        if self._is_kept:
+        if self._stores_group:
             parts.append(group)
         if not any(fold.about is COUNT_ROWS for fold in self._plan.folds):
             parts.append(1)  # This only marks the group as present; streams never decrement it.
@@ -144,7 +150,7 @@ class Groups:
         plan, states = self._plan, batch.records
         size = len(states)
         found = self._keys.read(batch.stored_keys, self._used)
-        if self._is_kept and "group 0" in self._used:
+        if self._stores_group and "group 0" in self._used:
             found["group 0"] = self._column(states, "group")
         for number, fold in enumerate(plan.folds):
             column = read_back(self._column(states, f"a{number}"), fold.type)
@@ -179,11 +185,11 @@ def windows_of(text: str, window: syntax.Window) -> Windows:
     """
     grace_ms, retention_ms = window.grace_ms, window.retention_ms
     if retention_ms is not None:
-        room_ms = retention_ms - window.size_ms
-        if room_ms < (grace_ms or 0):
-            told = "RETENTION is at least SIZE and GRACE PERIOD together: a window is kept as long as it takes records"
-            raise error_at(text, window.at, window.width, told)
-        grace_ms = min(GRACE_MS, room_ms) if grace_ms is None else grace_ms
+        spare_ms = retention_ms - window.size_ms
+        if spare_ms < (grace_ms or 0):
+            message = "RETENTION must be at least SIZE plus GRACE PERIOD"
+            raise error_at(text, window.at, window.width, message)
+        grace_ms = min(GRACE_MS, spare_ms) if grace_ms is None else grace_ms
     if grace_ms is None:
         grace_ms = GRACE_MS
     if window.kind == "SESSION":
@@ -191,9 +197,7 @@ def windows_of(text: str, window: syntax.Window) -> Windows:
     keep = {} if retention_ms is None else {"keep": f"{retention_ms}ms"}
     if window.kind == "HOPPING":
         if window.advance_ms is None or not 0 < window.advance_ms <= window.size_ms:
-            raise error_at(
-                text, window.at, window.width, "ADVANCE BY is at most SIZE, or records fall between"
-            )
+            raise error_at(text, window.at, window.width, "ADVANCE BY must be positive and at most SIZE")
         return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=grace_ms, **keep)
     return tumbling(size_ms=window.size_ms, grace_ms=grace_ms, **keep)
 
@@ -201,19 +205,22 @@ def windows_of(text: str, window: syntax.Window) -> Windows:
 def check_tables(plan: Plan) -> None:
     """Raise SqlError if an aggregate cannot retract the updated rows of a table."""
     for fold in plan.folds:
-        if not _takes_back(fold.aggregate):
-            name = next(name for name, about in AGGREGATES.items() if about is fold.about)
-            others = [
+        if fold.about.for_tables is None and not _can_retract(fold.aggregate):
+            supported = [
                 name
                 for name, about in AGGREGATES.items()
-                if not about.needs_constant and _takes_back(about.make(col))
+                if name == about.name
+                and not about.needs_constant
+                and (about.for_tables or _can_retract(about.make(col)))
             ]
-            told = (
-                f"{name} cannot take back a row of a table that changes; allowed here: {', '.join(others)}. Of all that "
-                "ever was: CREATE a STREAM over the table's topic, and GROUP BY there"
+            call = fold.about.name + (" with these arguments" if fold.about.name in supported else "")
+            message = (
+                f"{call} is not supported on a table because it cannot retract updated rows. Supported "
+                f"aggregates: {', '.join(supported)}. To aggregate over the full history, create a stream on "
+                "the table's topic and group that instead"
             )
-            raise error_at(plan.text, fold.arguments[0].at, fold.arguments[0].width, told)
+            raise error_at(plan.text, fold.arguments[0].at, fold.arguments[0].width, message)
 
 
-def _takes_back(aggregate: Aggregate) -> bool:
+def _can_retract(aggregate: Aggregate) -> bool:
     return type(aggregate).remove is not Aggregate.remove

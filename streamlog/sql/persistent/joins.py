@@ -29,6 +29,7 @@ from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.sql.parsing.writing import written
 from streamlog.sql.persistent.inputs import Flow, Side, flow_of
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions, Shape
+from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joining_foreign import join_foreign
@@ -37,13 +38,14 @@ GRACE_MS: Final = 86_400_000
 """The default grace period of windows and joins: one day, as in ksqlDB."""
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 _MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
+_Pair = tuple[syntax.Expression, syntax.Expression]
 
 
 class On(NamedTuple):
-    """The left (`ours`) and right (`theirs`) expressions of an equi-join condition."""
+    """The expressions of the left (`first`) and right (`second`) side of an equi-join condition."""
 
-    ours: tuple[syntax.Expression, ...]
-    theirs: tuple[syntax.Expression, ...]
+    first: tuple[syntax.Expression, ...]
+    second: tuple[syntax.Expression, ...]
 
 
 class Half(NamedTuple):
@@ -79,17 +81,15 @@ class How(NamedTuple):
         return How(_MIRRORED[self.kind], self.after_ms, self.before_ms)
 
 
-def _stands_on_the_right(ours: Half, theirs: Half, kind: str) -> bool:
+def _must_swap(first: Half, second: Half, kind: str) -> bool:
     """Return whether to swap the sides, because `streams` needs a stream on the left, a key on the right."""
-    if ours.flow.is_table and theirs.flow.is_table:
-        return not theirs.is_key or (kind == "RIGHT" and ours.is_key)
-    return ours.flow.is_table or (kind == "RIGHT" and not theirs.flow.is_table)
+    if first.flow.is_table and second.flow.is_table:
+        return not second.is_key or (kind == "RIGHT" and first.is_key)
+    return first.flow.is_table or (kind == "RIGHT" and not second.flow.is_table)
 
 
 class Joined:
     """The input of a query that joins several sources."""
-
-    in_keys = ()
 
     def __init__(
         self, text: str, joins: Sequence[syntax.Join], sides: Sequence[Side], parameters: Sequence[Any]
@@ -103,8 +103,8 @@ class Joined:
         names = [side.name.upper() for side in sides]
         for join, name in zip(joins, names[1:], strict=True):
             if names.count(name) > 1:
-                told = f"two sources are called {join.source.alias or join.source.name}: write {join.source.name} AS b"
-                raise error_at(text, join.source.at, join.source.width, told)
+                message = f"two sources are named {join.source.alias or join.source.name}; give one an alias with AS"
+                raise error_at(text, join.source.at, join.source.width, message)
         self.table = self
         self.named: Mapping[str, Named] = {
             f"{number}.{name}": (side.name, name)
@@ -118,6 +118,7 @@ class Joined:
         """For each join, the columns from which it computes new keys."""
         self.topics = list(dict.fromkeys(side.source.name for side in sides))
         self.is_table = all(side.is_table for side in sides)
+        self.in_keys: Sequence[str] = ()
 
     def _error(self, node: syntax.Node, message: str) -> SqlError:
         return error_at(self._text, node.at, node.width, message)
@@ -126,11 +127,11 @@ class Joined:
         """Parse the condition that joins the left side to the source with the given number."""
         pairs = []
         name = self._sides[number].name
-        told = f"ON takes a column of each side: {self._sides[0].name}.a = {name}.b"
+        message = f"ON must compare a column of each side, as in {self._sides[0].name}.a = {name}.b"
         for one in conditions_of(join.on):
             self._expressions.check(one)
             if not isinstance(one, syntax.Binary) or one.operator != "=":
-                raise self._error(one, f"{told}; other conditions stand behind WHERE")
+                raise self._error(one, f"{message}; put other conditions in WHERE")
             sides = [
                 {int(column.partition(".")[0]) for column in self._expressions.used([side])}
                 for side in (one.left, one.right)
@@ -141,18 +142,39 @@ class Joined:
                     pairs.append(pair)
                     break
             else:
-                raise self._error(one, told)
-        ours, theirs = zip(*pairs, strict=True)
-        return On(ours, theirs)
+                raise self._error(one, message)
+        first, second = zip(*self._in_key_order(pairs, number), strict=True)
+        return On(first, second)
+
+    def _in_key_order(self, pairs: list[_Pair], number: int) -> list[_Pair]:
+        """Sort the terms of an ON condition like a table's key columns, if they name each of those once."""
+        for index, source in ((1, number), (0, 0))[: 2 if number == 1 else 1]:
+            by_column = {min(self._names([pair[index]])): pair for pair in pairs}
+            key = self._composite_key(source)
+            if len(pairs) == len(key) and by_column.keys() == set(key):
+                return [by_column[name] for name in key]
+        return pairs
+
+    def _composite_key(self, number: int) -> list[str]:
+        """Return the key columns of a source if it is a table with several, and no window, in its key."""
+        side = self._sides[number]
+        is_composite = side.is_table and side.keys.window_ms is None and len(side.in_keys) > 1
+        return [f"{number}.{name}" for name in side.in_keys] if is_composite else []
+
+    def _is_composite_key(self, by: Sequence[syntax.Expression], number: int) -> bool:
+        """Return whether the expressions are exactly the key columns of a source, in order."""
+        return [min(self._names([one])) for one in by] == self._composite_key(number)
 
     def _check_kinds(self, node: syntax.Node, *pair: syntax.Expression) -> None:
         """Raise SqlError unless equal values of the two types serialize to equal keys."""
         left, right = (self._expressions.check(one).type for one in pair)
-        same = {"INTEGER": "BIGINT"}
-        if ANY not in (left.name, right.name) and same.get(left.name, left.name) != same.get(
-            right.name, right.name
-        ):
-            raise self._error(node, f"{left} and {right} are not joined; CAST one of them")
+        names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
+        if len(names) == 1:  # The keys 7.5 and 7.50 differ.
+            is_valid = left.scale == right.scale or self._sides[0].source.semantics == FIRST_SEMANTICS
+        else:
+            is_valid = ANY in names or ("STRING" in names and (left.is_from_text or right.is_from_text))
+        if not is_valid:
+            raise self._error(node, f"cannot join {left} with {right}; CAST one of them")
 
     # -- the Table interface ---------------------------------------------------------------------------------
 
@@ -173,14 +195,16 @@ class Joined:
         return False
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        raise self._error(self._joins[0], "JOIN is for queries that go on: CREATE STREAM ... AS SELECT")
+        raise self._error(
+            self._joins[0], "this JOIN requires a persistent query: CREATE STREAM ... AS SELECT"
+        )
 
     # -- the Input interface ---------------------------------------------------------------------------------
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> Flow:
         """Return the joined rows with the given columns."""
         if self._computed is None:  # A dry run finds the columns to rekey by, so no others are read.
-            every = [set(self._expressions.used([*on.ours, *on.theirs])) for on in self._ons]
+            every = [set(self._expressions.used([*on.first, *on.second])) for on in self._ons]
             self._computed = [set() for _ in self._ons]
             self._flow(Streams(app.cluster, app.name), names, every)
         return self._flow(app, names, self._computed)
@@ -207,18 +231,20 @@ class Joined:
     ) -> Flow:
         """Join the flow so far with the next source, keeping the `needed` columns."""
         join, on, side = self._joins[number - 1], self._ons[number - 1], self._sides[number]
-        ours = Half(flow, on.ours, self._names(on.ours) <= flow.keys)
-        is_key = side.is_keyed and self._names(on.theirs) == {f"{number}.{side.key}"}
-        meeting = ours.partitions if is_key else None
+        is_key = self._names(on.first) <= flow.keys or (number == 1 and self._is_composite_key(on.first, 0))
+        first = Half(flow, on.first, is_key)
+        is_key = side.is_keyed and self._names(on.second) == {f"{number}.{side.key}"}
+        is_key = is_key or self._is_composite_key(on.second, number)
+        meeting = first.partitions if is_key else None
         # Repartition the stream instead of the table, so that lookups come after the table's updates.
         if side.is_table and not flow.is_table and meeting is not None:
-            ours, meeting = ours.spread(side.source.partitions), None
-        theirs = Half(self._source(app, number, wanted, meeting), on.theirs, is_key)
+            first, meeting = first.spread(side.source.partitions), None
+        second = Half(self._source(app, number, wanted, meeting), on.second, is_key)
         how = How(join.kind, join.before_ms, join.after_ms)
-        if _stands_on_the_right(ours, theirs, how.kind):
-            ours, theirs, how = theirs, ours, how.mirrored()
-        self._check(join, how.kind, ours, theirs)
-        left, right = ours.flow, theirs.flow
+        if _must_swap(first, second, how.kind):
+            first, second, how = second, first, how.mirrored()
+        self._check(join, how.kind, first, second)
+        left, right = first.flow, second.flow
         columns = {**left.shape.columns, **right.shape.columns}
         kept = {name: columns[name] for name in columns if name in needed}
         called = {name: ".".join(map(str, self.named[name])) for name in kept}
@@ -232,11 +258,11 @@ class Joined:
                 "grace": timedelta(milliseconds=grace_ms),
                 "store": plain_name(f"pairs-with-{side.name.lower()}"),
             }
-        moving = [self._expression(half, number) for half in (ours, theirs) if not half.is_key]
-        of = left.of if left.is_table or ours.is_key else left.of.rekey(moving[0])
-        other = right.of if theirs.is_key else right.of.rekey(moving[-1])
+        moving = [self._expression(half, number) for half in (first, second) if not half.is_key]
+        of = left.of if left.is_table or first.is_key else left.of.rekey(moving[0])
+        other = right.of if second.is_key else right.of.rekey(moving[-1])
         joiner = _joiner(left.shape, right.shape, shape, written(join.on, self._parameters))
-        word, is_foreign = _WORDS[how.kind], left.is_table and not ours.is_key
+        word, is_foreign = _WORDS[how.kind], left.is_table and not first.is_key
         if is_foreign:
             name = plain_name(f"{word}-with-{side.name.lower()}")
             of = join_foreign(of, word, other, joiner, moving[0], shape.type, name)
@@ -245,39 +271,47 @@ class Joined:
         partitions = (
             None
             if is_foreign
-            else ours.partitions
-            or theirs.partitions
+            else first.partitions
+            or second.partitions
             or max(one.source.partitions for one in self._sides[: number + 1])
         )
         return Flow(
             of,
             shape,
             left.is_table and right.is_table,
-            left.keys if is_foreign else self._keys(how.kind, ours, theirs),
+            left.keys if is_foreign else self._keys(how.kind, first, second),
             partitions,
         )
 
-    def _check(self, join: syntax.Join, kind: str, ours: Half, theirs: Half) -> None:
+    def _check(self, join: syntax.Join, kind: str, first: Half, second: Half) -> None:
         """Raise SqlError if this kind of join is not supported for these two sides."""
-        if not theirs.flow.is_table:
+        if not second.flow.is_table:
             if join.before_ms is None:
-                raise self._error(join, "a join of streams says how close records are: WITHIN 1 HOUR")
+                raise self._error(join, "a join of two streams requires a time range, such as WITHIN 1 HOUR")
             return
         if join.before_ms is not None:
-            raise self._error(join, "a join with a table has no WITHIN: it takes the row that is there")
-        if not theirs.is_key:
-            keys = [f"{side.name}.{side.key}" for side in self._sides if side.is_table and side.key]
-            hint = f"here {' or '.join(keys)}" if keys else "which no column of it is"
-            raise self._error(join.on, f"a table is joined by its key, {hint}")
-        if ours.flow.is_table and not ours.is_key and kind in ("RIGHT", "FULL"):
-            told = "by a column that is no key, only the rows that have it can be kept: JOIN or LEFT JOIN"
-            raise self._error(join, told)
-        if not ours.flow.is_table and kind in ("RIGHT", "FULL"):
-            told = (
-                "a row of a table that no record has met may still meet one. Keep the records of the stream: "
-                "FROM stream LEFT JOIN table; or make a table of the stream, and join that"
+            raise self._error(
+                join, "WITHIN is not allowed in a join with a table, which uses the table's current row"
             )
-            raise self._error(join, told)
+        if not second.is_key:
+            keys = [
+                " and ".join(f"{side.name}.{name}" for name in ([side.key] if side.key else side.in_keys))
+                for side in self._sides
+                if side.is_table and (side.key or side.keys.window_ms is None)
+            ]
+            hint = f": {', or '.join(keys)}" if any(keys) else ", which is not one of its columns"
+            raise self._error(join.on, f"a table must be joined on exactly its primary key{hint}")
+        if first.flow.is_table and not first.is_key and kind in ("RIGHT", "FULL"):
+            message = (
+                "a foreign-key join can keep only the rows that hold the foreign key; use JOIN or LEFT JOIN"
+            )
+            raise self._error(join, message)
+        if not first.flow.is_table and kind in ("RIGHT", "FULL"):
+            message = (
+                "a stream-table join cannot keep unmatched table rows, because a later record may match them; "
+                "use FROM stream LEFT JOIN table, or create a table from the stream and join that"
+            )
+            raise self._error(join, message)
 
     def _names(self, by: Sequence[syntax.Expression]) -> set[str]:
         """Return the join column as a set, or `{""}` if the join expression is not a single column."""
@@ -292,10 +326,10 @@ class Joined:
             half.by, is_of_join=True
         )
 
-    def _keys(self, kind: str, ours: Half, theirs: Half) -> frozenset[str]:
+    def _keys(self, kind: str, first: Half, second: Half) -> frozenset[str]:
         """Return the columns that equal the result's key, excluding those of a side that may be missing."""
         found: set[str] = set()
-        for half in {"INNER": (ours, theirs), "LEFT": (ours,), "FULL": ()}[kind]:
+        for half in {"INNER": (first, second), "LEFT": (first,), "FULL": ()}[kind]:
             found |= (self._names(half.by) - {""}) | (half.flow.keys if half.is_key else set())
         return frozenset(found)
 

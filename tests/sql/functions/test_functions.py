@@ -1,4 +1,4 @@
-"""Each function with a call and its result: `functions.txt`, where `t` holds five rows."""
+"""Check the calls and results listed in `functions.txt`. The stream `t` holds five rows."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ def cluster():
 
 
 @pytest.mark.parametrize(("call", "result"), CASES, ids=lambda text: text[:60])
-def test_a_function_gives_what_it_should(cluster, call, result):
+def test_function_result(cluster, call, result):
     [[found]] = cluster.sql(f"SELECT {call}")
     found = msgspec.to_builtins(found)
-    wanted = msgspec.json.decode(result)
-    assert found == (pytest.approx(wanted, abs=1e-6) if isinstance(wanted, float) else wanted)
+    expected = msgspec.json.decode(result)
+    assert found == (pytest.approx(expected, abs=1e-6) if isinstance(expected, float) else expected)
 
 
 def test_each_function_has_a_case(tmp_path):
-    """Asked of a process of its own: other tests add functions to theirs."""
-    ask = [
+    """List the functions in a new process, because other tests register their own."""
+    command = [
         sys.executable,
         "-m",
         "streamlog",
@@ -49,8 +49,8 @@ def test_each_function_has_a_case(tmp_path):
     ]
     with streamlog.open(tmp_path / "data"):
         pass
-    told = subprocess.run(ask, capture_output=True, check=True, cwd=Path(__file__).parents[3]).stdout
+    output = subprocess.run(command, capture_output=True, check=True, cwd=Path(__file__).parents[3]).stdout
     calls = "\n".join(call for call, _ in CASES)
-    names = [row["function"] for row in msgspec.json.decode(told)]
+    names = [row["function"] for row in msgspec.json.decode(output)]
     assert len(names) > 200
     assert [name for name in names if not re.search(rf"\b{name}\(", calls)] == []

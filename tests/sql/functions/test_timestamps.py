@@ -82,9 +82,9 @@ def test_spans_are_written_so(text, span):
     ("text", "told"),
     [
         ("2 hors", "did you mean hour"),
-        ("1.5 months", "months are whole"),
+        ("1.5 months", "months must be an integer"),
         ("soon", "such as '2 hours'"),
-        ("1 month 1 day", "two spans"),
+        ("1 month 1 day", "mixes months"),
     ],
 )
 def test_what_is_no_span_is_told(text, told):

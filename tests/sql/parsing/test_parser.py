@@ -68,12 +68,18 @@ def test_statements_that_make_and_fill():
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("SELECT 1 FROM t WINDOW TUMBLING (SIZE 1 MINUTE, ADVANCE BY 1 SECOND) GROUP BY a", "is for HOPPING"),
-        ("SELECT 1 FROM t WINDOW SESSION (1 MINUTE, ADVANCE BY 1 SECOND) GROUP BY a", "is for HOPPING"),
+        (
+            "SELECT 1 FROM t WINDOW TUMBLING (SIZE 1 MINUTE, ADVANCE BY 1 SECOND) GROUP BY a",
+            "applies only to HOPPING",
+        ),
+        (
+            "SELECT 1 FROM t WINDOW SESSION (1 MINUTE, ADVANCE BY 1 SECOND) GROUP BY a",
+            "applies only to HOPPING",
+        ),
         ("SELECT 1 FROM (SELECT a FROM t EMIT CHANGES)", "at the end of a statement"),
-        ("SELECT 1 FROM t LIMIT 1 OFFSET 1 LIMIT 2", "'LIMIT' is not possible here"),
-        ("SELECT 1 FROM t FETCH FIRST 1 ROW ONLY LIMIT 2", "'LIMIT' is not possible here"),
-        ("SELECT 1 FROM t ORDER BY a EMIT CHANGES", "ORDER BY is not possible"),
+        ("SELECT 1 FROM t LIMIT 1 OFFSET 1 LIMIT 2", "unexpected 'LIMIT'"),
+        ("SELECT 1 FROM t FETCH FIRST 1 ROW ONLY LIMIT 2", "unexpected 'LIMIT'"),
+        ("SELECT 1 FROM t ORDER BY a EMIT CHANGES", "ORDER BY is not supported"),
     ],
 )
 def test_clauses_that_would_say_nothing_are_refused(text, told):
@@ -111,15 +117,15 @@ def test_names_keep_their_spelling_and_may_be_quoted():
     ("text", "line", "column", "told"),
     [
         ("SELECT a FROM t WINDOW TUMBLNG (SIZE 1 MINUTE)", 1, 24, "did you mean TUMBLING?"),
-        ("CREATE STREAM p (a INT,\n  b INT,\n)", 3, 1, "another one behind the comma"),
+        ("CREATE STREAM p (a INT,\n  b INT,\n)", 3, 1, "another item after the comma"),
         ("SELECT a FROM t JOIN u WITHIN 5 SECNDS ON a = b", 1, 33, "did you mean SECONDS?"),
         ("SELCT a FROM t", 1, 1, "did you mean SELECT?"),
         ("SELECT 'a FROM t", 1, 8, "never closed"),
         ("SELECT a FROM t WHERE", 1, 22, "expected an expression"),
-        ("SELECT a ~ b FROM t", 1, 10, "'~' means nothing"),
+        ("SELECT a ~ b FROM t", 1, 10, "unexpected character '~'"),
         ("UPDATE t SET a = 1", 1, 1, "INSERT INTO it"),
-        ("SELECT " + "(" * 1000 + "1" + ")" * 1000, 1, None, "nested too deep; allowed: 100"),
-        ("SELECT 1" + " " * 1_000_000, 1, 1, "allowed: 500,000"),
+        ("SELECT " + "(" * 1000 + "1" + ")" * 1000, 1, None, "nested too deeply; the limit is 100"),
+        ("SELECT 1" + " " * 1_000_000, 1, 1, "the limit is 500,000"),
     ],
 )
 def test_errors_point_at_the_word(text, line, column, told):
@@ -143,7 +149,7 @@ def test_errors_point_at_the_word(text, line, column, told):
 def test_nothing_is_nested_a_thousand_deep(nested):
     begin, inner, end = nested
     first = "CAST(a AS " if begin == "ARRAY<" else ""
-    with pytest.raises(SqlError, match=r"nested too deep|too long a chain"):
+    with pytest.raises(SqlError, match=r"nested too deep|too many chained operators"):
         parse("SELECT " + first + begin * (1_000 if inner else 1) + inner + end * 1_000)
 
 

@@ -1,4 +1,4 @@
-"""Values that JSON has no kind for, in queries that go on: the same as a query that ends finds, also after a restart."""
+"""Persistent queries over types that JSON lacks agree with pull queries, also after a restart."""
 
 from collections.abc import Iterator
 from datetime import date, datetime
@@ -11,13 +11,13 @@ import streamlog
 from streamlog import Cluster
 from streamlog.errors import SqlError
 
-FORMED = {
+EXPRESSIONS = {
     "IFNULL(n, x)": 2.5, "COALESCE(n, x)": 2.5, "GREATEST(3, x)": 3, "IF(n IS NULL, x, 1)": 2.5, "ELT(2, n, x)": 2.5,
     "COALESCE(n, 'none')": "none", "ARRAY_CONCAT(ARRAY[1], ARRAY[x])": [1, 2.5],
     "price * 2": Decimal("19999.98"), "price + price": Decimal("19999.98"), "price * price": Decimal("99999800.0001"),
     "price / 3": Decimal("3333.33"), "COALESCE(price, 1000000)": Decimal("9999.99"),
 }  # fmt: skip
-FOLDED = {
+AGGREGATES = {
     "MAX(price)": Decimal("100.00"), "MIN(price)": Decimal("9.50"), "SUM(price)": Decimal("121.85"),
     "SUM(DISTINCT price)": Decimal("121.85"), "TOPK(price, 2)": [Decimal("100.00"), Decimal("12.35")],
     "PERCENTILE_DISC(price, 0.9)": Decimal("100.00"), "MAX(price) - MIN(price)": Decimal("90.50"),
@@ -29,7 +29,7 @@ FOLDED = {
     "HISTOGRAM(at)": {"2026-01-05 00:00:00": 1, "2026-01-07 00:00:00": 1, "2026-01-06 00:00:00": 1},
     "MODE(ARRAY[n > 1])": [True],
 }  # fmt: skip
-"""Of three rows, each of which came after a restart."""
+"""The results for three rows, each inserted after a restart."""
 
 
 @pytest.fixture
@@ -38,19 +38,19 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_each_column_has_room_for_all_that_an_expression_may_give(cluster: Cluster) -> None:
+def test_column_type_holds_every_result_of_its_expression(cluster: Cluster) -> None:
     cluster.sql("CREATE STREAM rows (n INT, x DOUBLE, price DECIMAL(6, 2))")
     cluster.sql("INSERT INTO rows VALUES (NULL, 2.5, 9999.99)")
-    columns = ", ".join(f"{one} AS c{number}" for number, one in enumerate(FORMED))
+    columns = ", ".join(f"{one} AS c{number}" for number, one in enumerate(EXPRESSIONS))
     (found,) = cluster.sql(f"SELECT {columns} FROM rows")
     cluster.sql(f"CREATE STREAM formed AS SELECT {columns} FROM rows")
     (kept,) = cluster.sql("SELECT * FROM formed")
-    assert dict(zip(FORMED, found, strict=True)) == FORMED
-    assert dict(zip(FORMED, kept, strict=True)) == FORMED
+    assert dict(zip(EXPRESSIONS, found, strict=True)) == EXPRESSIONS
+    assert dict(zip(EXPRESSIONS, kept, strict=True)) == EXPRESSIONS
 
 
-def test_amounts_and_times_are_compared_as_what_they_are_also_after_a_restart(tmp_path: Path) -> None:
-    columns = ", ".join(f"{one} AS c{number}" for number, one in enumerate(FOLDED))
+def test_decimals_and_times_keep_their_order_after_a_restart(tmp_path: Path) -> None:
+    columns = ", ".join(f"{one} AS c{number}" for number, one in enumerate(AGGREGATES))
     with streamlog.open(tmp_path) as cluster:
         cluster.sql(
             "CREATE STREAM rows (id STRING KEY, n INT, at TIMESTAMP, day DATE, price DECIMAL(6, 2), code BYTES)"
@@ -64,14 +64,14 @@ def test_amounts_and_times_are_compared_as_what_they_are_also_after_a_restart(tm
     with streamlog.open(tmp_path) as cluster:
         (found,) = cluster.sql(f"SELECT {columns} FROM rows GROUP BY id")
         (kept,) = cluster.sql("SELECT * FROM folded")
-        assert dict(zip(FOLDED, found, strict=True)) == FOLDED
-        assert dict(zip(FOLDED, list(kept)[1:], strict=True)) == FOLDED
+        assert dict(zip(AGGREGATES, found, strict=True)) == AGGREGATES
+        assert dict(zip(AGGREGATES, list(kept)[1:], strict=True)) == AGGREGATES
         over = "SELECT id, COUNT(*) AS n FROM rows GROUP BY id HAVING SUM(price) > 100 AND MAX(price) > 11"
         cluster.sql(f"CREATE TABLE over_100 AS {over}")
         assert [tuple(row) for row in cluster.sql("SELECT * FROM over_100")] == [("a", 3)]
 
 
-def test_amounts_that_a_table_takes_back(cluster: Cluster) -> None:
+def test_decimals_are_retracted_from_table_aggregates(cluster: Cluster) -> None:
     cluster.sql("CREATE TABLE carts (id STRING PRIMARY KEY, city STRING, price DECIMAL(6, 2))")
     cluster.sql(
         "CREATE TABLE cities AS SELECT city, SUM(price) AS price, AVG(price) AS mean FROM carts GROUP BY city"
@@ -82,7 +82,7 @@ def test_amounts_that_a_table_takes_back(cluster: Cluster) -> None:
     assert rows == [("Oulu", Decimal("10000.19"), 5000.095), ("Pori", Decimal("0.10"), 0.1)]
 
 
-def test_a_span_of_time_is_refused_by_what_can_be_kept(cluster: Cluster) -> None:
+def test_interval_cannot_be_stored(cluster: Cluster) -> None:
     cluster.sql("CREATE STREAM calls (id STRING, begin TIMESTAMP, finish TIMESTAMP)")
     with pytest.raises(SqlError, match=r"an INTERVAL cannot be stored; use EXTRACT\(EPOCH FROM"):
         cluster.sql("CREATE STREAM spans AS SELECT finish - begin AS took FROM calls")
@@ -95,7 +95,7 @@ def test_bytes_in_keys_of_several_columns(cluster: Cluster) -> None:
     assert [tuple(row) for row in cluster.sql("SELECT * FROM codes")] == [("a", b"\xff", 2)]
 
 
-def test_rows_that_are_joined_by_bytes(cluster: Cluster) -> None:
+def test_join_on_bytes(cluster: Cluster) -> None:
     cluster.sql("CREATE TABLE codes (code BYTES PRIMARY KEY, name STRING)")
     cluster.sql("CREATE TABLE parts (id STRING PRIMARY KEY, code BYTES)")
     cluster.sql("CREATE TABLE named AS SELECT id, p.code, name FROM parts p JOIN codes c ON p.code = c.code")
@@ -105,14 +105,16 @@ def test_rows_that_are_joined_by_bytes(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("call", "told"),
+    ("call", "message"),
     [
-        ("MAX(part)", "MAX looks for the smallest or largest, and a STRUCT is neither: name a field of it"),
-        ("ARG_MIN(n, part)", "ARG_MIN looks for the smallest or largest, and a STRUCT"),
-        ("COUNT_IF(n)", "COUNT_IF takes a condition, such as ms > 100, not INTEGER"),
+        ("MAX(part)", "MAX .*STRUCT"),
+        ("ARG_MIN(n, part)", "ARG_MIN .*STRUCT"),
+        ("COUNT_IF(n)", "COUNT_IF takes a condition"),
     ],
 )
-def test_what_has_no_order_is_refused_before_a_row_comes(cluster: Cluster, call: str, told: str) -> None:
+def test_invalid_aggregate_argument_is_rejected_when_the_query_is_created(
+    cluster: Cluster, call: str, message: str
+) -> None:
     cluster.sql("CREATE STREAM parts (n INT, part STRUCT<id INT>)")
-    with pytest.raises(SqlError, match=told):
+    with pytest.raises(SqlError, match=message):
         cluster.sql(f"CREATE TABLE largest AS SELECT n, {call} AS x FROM parts GROUP BY n")

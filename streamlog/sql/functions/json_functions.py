@@ -1,0 +1,122 @@
+"""SQL functions on JSON strings. Numbers keep the digits with which they were written."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definitions, Implementation
+from streamlog.sql.functions.types import BOOLEAN, INTEGER, STRING, cast
+
+_decode: Final = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+_STEP: Final = re.compile(
+    r"""
+      \.?\[\s*(?: (?P<index>-?\d+) | "(?P<double>(?:[^"\\]|\\.)*)" | '(?P<single>(?:[^'\\]|\\.)*)' )\s*\]
+    | \."(?P<quoted>(?:[^"\\]|\\.)*)"
+    | \.(?P<name>[^.\[\]"*][^.\[\]]*)
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+
+
+@lru_cache(256)
+def parse_path(path: str) -> tuple[str | int, ...]:
+    """Split a JSON path such as `$.cart[0]["unit price"]` into field names and array indexes.
+
+    Raises:
+        ValueError: The path is malformed, or can select several values.
+    """
+    rest = path[1:] if path[:2] in ("$", "$.", "$[") else path if path[:1] in (".", "[") else f".{path}"
+    steps: list[str | int] = []
+    at = 0
+    while at < len(rest):
+        step = _STEP.match(rest, at)
+        if step is None:
+            raise ValueError(
+                f'invalid JSON path {path!r:.80}; expected steps such as $.name, $[0] or $["a name"], '
+                "without wildcards, slices or filters"
+            )
+        kind = str(step.lastgroup)
+        if kind == "index":
+            steps.append(int(step[kind]))
+        else:
+            steps.append(step[kind] if kind == "name" else re.sub(r"\\(.)", r"\1", step[kind]))
+        at = step.end()
+    return tuple(steps)
+
+
+def _extract(document: Any, path: str) -> Any:
+    """Return the value at a JSON path as a string, or None if there is no such value."""
+    found = _decode(document) if isinstance(document, (str, bytes)) else document
+    for step in parse_path(path):
+        if isinstance(step, int):
+            found = found[step] if isinstance(found, list) and 0 <= step < len(found) else None
+        else:
+            found = found.get(step) if isinstance(found, dict) else None
+    return _to_json(found) if isinstance(found, (list, dict, msgspec.Raw)) else cast(found, STRING)
+
+
+def _to_json(value: Any) -> str:
+    return _encode(value).decode()
+
+
+def _is_json(text: str | None) -> bool:
+    try:
+        _decode("" if text is None else text)
+    except msgspec.DecodeError:
+        return False
+    return True
+
+
+def _concat(*documents: str) -> str:
+    values = [_decode(document) for document in documents]
+    if all(isinstance(value, dict) for value in values):
+        return _to_json({key: one for value in values for key, one in value.items()})
+    return _to_json([one for value in values for one in (value if isinstance(value, list) else [value])])
+
+
+def _array_contains(document: str | None, wanted: Any) -> bool | None:
+    if document is None:
+        return None
+    try:
+        array = msgspec.json.decode(document)
+    except msgspec.DecodeError:
+        return False
+    wanted = msgspec.json.decode(_encode(wanted))
+    return isinstance(array, list) and any(
+        one == wanted and isinstance(one, bool) == isinstance(wanted, bool) for one in array
+    )
+
+
+def _of(kind: type, function: Implementation) -> Implementation:
+    """Return a function of a JSON document that is NULL unless the document is an array or object (`kind`)."""
+    return lambda document: function(value) if isinstance(value := _decode(document), kind) else None
+
+
+FUNCTIONS: Final[Definitions] = {
+    "EXTRACTJSONFIELD": (_extract, STRING),
+    "JSON_CONCAT": (_concat, STRING),
+    "JSON_ARRAY_LENGTH": (_of(list, len), INTEGER),
+    "JSON_KEYS": (_of(dict, list), STRING_ARRAY),
+    "JSON_RECORDS": (
+        _of(dict, lambda fields: {key: _to_json(one) for key, one in fields.items()}),
+        STRING_MAP,
+    ),
+    "JSON_ITEMS": (_of(list, lambda items: list(map(_to_json, items))), STRING_ARRAY),
+}
+NULL_AWARE: Final[Definitions] = {
+    "IS_JSON_STRING": (_is_json, BOOLEAN),
+    "JSON_ARRAY_CONTAINS": (_array_contains, BOOLEAN),
+    "TO_JSON_STRING": (_to_json, STRING),
+}
+KSQL_FORMS: Final[dict[str, Implementation]] = {
+    "JSON_RECORDS": _of(
+        dict,
+        lambda fields: {key: one if isinstance(one, str) else _to_json(one) for key, one in fields.items()},
+    )
+}
+"""ksqlDB returns strings without their quotes."""

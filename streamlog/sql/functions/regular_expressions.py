@@ -1,0 +1,167 @@
+"""The REGEXP functions of SQL.
+
+They use the `regex` package because it can time out. A match in the standard `re` module holds the GIL until it
+ends, so a pattern that backtracks in a background thread would freeze the process, including Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import lru_cache, wraps
+from typing import Any, Final, NamedTuple
+
+from streamlog.errors import SqlError
+from streamlog.sql.functions.limits import check_length
+from streamlog.sql.functions.signatures import STRING_ARRAY, Definitions, Implementation
+from streamlog.sql.functions.types import BOOLEAN, STRING
+
+TIMEOUT_S = 2.0
+"""The CPU time that a function may spend on one value."""
+PATTERN_SIZE_MAX: Final = 100_000
+"""The maximum length of a pattern with its counted repetitions written out, as `regex` does in memory."""
+_UNTIMED_STEPS_MAX: Final = 1e8
+
+_TOKENS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\[])*\]|\{(\d+)(?:,\d*)?\}|.", re.DOTALL)
+_NOT_POLYNOMIAL: Final = re.compile(r"\)[*+{]|\(\?(?!:|P<|i\))|\\[0-9gX]|\{[^0-9,]|\{\d*[<a-z]")
+"""Repeated groups, backreferences and extensions, for which there is no simple bound on the number of steps."""
+_GROUP_REFERENCE: Final = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}", re.DOTALL)
+
+
+class _Pattern(NamedTuple):
+    compiled: Any
+    untimed_length: float
+    """The length up to which matching a string is certain to be quick. A timeout triples the cost of a call."""
+
+    def timeout(self, text: str) -> float | None:
+        return None if len(text) < self.untimed_length else TIMEOUT_S
+
+
+@lru_cache(256)
+def compile_pattern(pattern: str, ignores_case: bool = False) -> _Pattern:
+    """Compile a regular expression.
+
+    Raises:
+        ValueError: The pattern is invalid or too large.
+    """
+    import regex
+
+    if _expanded_size(pattern) > PATTERN_SIZE_MAX:
+        raise ValueError(f"the regular expression expands to more than {PATTERN_SIZE_MAX:,} characters")
+    try:
+        compiled = regex.compile(
+            pattern, regex.V0 | (regex.IGNORECASE if ignores_case else 0), cache_pattern=False
+        )
+    except (regex.error, RecursionError) as error:
+        raise ValueError(f"invalid regular expression: {error}") from None
+    if _NOT_POLYNOMIAL.search(pattern):
+        return _Pattern(compiled, 0)
+    # Each quantifier, and the search itself, multiplies the steps by the length. Each option doubles them.
+    degree = 1 + sum(map(pattern.count, "*+{"))
+    steps = _UNTIMED_STEPS_MAX * 0.5 ** sum(map(pattern.count, "|?")) / (len(pattern) + 1)
+    return _Pattern(compiled, steps ** (1 / degree) - 1)
+
+
+def _expanded_size(pattern: str) -> int:
+    """Return the number of tokens in a pattern after writing out the minimum count of each repetition."""
+    sizes, last = [0], 0
+    for token in _TOKENS.finditer(pattern):
+        if token[0] == "(":
+            sizes.append(0)
+        elif token[0] == ")" and len(sizes) > 1:
+            last = sizes.pop()
+            sizes[-1] += last
+        elif token[1]:
+            sizes[-1] += last * max(0, int(token[1][:12]) - 1)
+        else:
+            last = last if token[0].isspace() and last else 1  # Verbose patterns ignore spaces.
+            sizes[-1] += 1
+        if sizes[-1] > PATTERN_SIZE_MAX:
+            break
+    return sum(sizes)
+
+
+def _time_limited(function: Implementation) -> Implementation:
+    @wraps(function)
+    def call(*values: Any) -> Any:
+        try:
+            return function(*values)
+        except TimeoutError:
+            raise SqlError(
+                f"a regular expression exceeded the limit of {TIMEOUT_S:g} s for one value; "
+                "avoid repetitions that can match the same text in many ways, such as (a|aa)+"
+            ) from None
+
+    return call
+
+
+def _extract(pattern: str, text: str, group: int = 0) -> Any:
+    found = compile_pattern(pattern)
+    match = found.compiled.search(text, timeout=found.timeout(text))
+    return None if match is None else match[group]
+
+
+def _matches(pattern: str, text: str) -> Iterator[Any]:
+    found = compile_pattern(pattern)
+    return iter(found.compiled.finditer(text, timeout=found.timeout(text)))
+
+
+def _extract_all(pattern: str, text: str, group: int = 0) -> list[str | None]:
+    parts, length = [], 0
+    for match in _matches(pattern, text):
+        parts.append(match[group])
+        length += len(parts[-1] or "")
+        check_length("REGEXP_EXTRACT_ALL", length, 0)  # Groups in a lookahead can overlap.
+    return parts
+
+
+def _split(text: str, pattern: str) -> list[str]:
+    """Split a string at each match. Unlike in Python, the groups of the pattern are not returned."""
+    parts, start = [], 0
+    for match in _matches(pattern, text):
+        if match.end() > 0 and match.start() < len(text):
+            parts.append(text[start : match.start()])
+            start = match.end()
+    return [*parts, text[start:]]
+
+
+def _replace(text: str, pattern: str, replacement: str, flags: str = "") -> Any:
+    """Replace all matches of a pattern. The flag `i` ignores case, and `g` (global) is always implied."""
+    import regex
+
+    found = compile_pattern(pattern, "i" in flags)
+    template = _template(replacement, found.compiled) if "$" in replacement else replacement
+    length = 0
+
+    def checked(match: Any) -> Any:
+        nonlocal length
+        length += len(template) + template.count("\\") * max(len(one or "") for one in match[:])
+        check_length("REGEXP_REPLACE", length, 0)
+        return match.expand(template)
+
+    is_small = len(text) * len(template) < 10_000
+    try:
+        return found.compiled.sub(template if is_small else checked, text, timeout=found.timeout(text))
+    except regex.error as error:
+        raise ValueError(f"invalid replacement: {error}") from None
+
+
+def _template(replacement: str, compiled: Any) -> str:
+    """Translate Java's `$1`, `${name}` and `\\$`. A `$` that refers to no group of the pattern stays a `$`."""
+
+    def translated(match: re.Match[str]) -> str:
+        escaped, number, name = match.groups()
+        if name in compiled.groupindex or (number and compiled.groups >= max(1, int(number))):
+            return f"\\g<{number or name}>"
+        return "$" if escaped == "$" else match[0]
+
+    return _GROUP_REFERENCE.sub(translated, replacement)
+
+
+FUNCTIONS: Final[Definitions] = {
+    "REGEXP_EXTRACT": (_time_limited(_extract), STRING),
+    "REGEXP_EXTRACT_ALL": (_time_limited(_extract_all), STRING_ARRAY),
+    "REGEXP_MATCHES": (_time_limited(lambda text, pattern: _extract(pattern, text) is not None), BOOLEAN),
+    "REGEXP_REPLACE": (_time_limited(_replace), STRING),
+    "REGEXP_SPLIT_TO_ARRAY": (_time_limited(_split), STRING_ARRAY),
+}
