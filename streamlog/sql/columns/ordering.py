@@ -7,18 +7,37 @@ from datetime import date
 from decimal import Decimal
 from operator import ne
 from types import NoneType
-from typing import Any
+from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.identity import are_several, kinds_of, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
+
+_SHORT_STRING: Final = 100
+
+
+def representatives(column: Sequence[Any]) -> Sequence[Any]:
+    """Return values that have the types of a column's values, which is a single value for most columns.
+
+    Joining strings or adding numbers is several times faster than checking each type. A column of integers and
+    floats is represented by a float, and booleans among numbers count as numbers.
+    """
+    kind = type(column[0]) if column else None
+    try:
+        if kind is str and len(column[0]) <= _SHORT_STRING:
+            return ["".join(column)]
+        if kind in (int, float) and type(total := sum(column)) in (int, float) and total == total:
+            return [total]
+    except (TypeError, ArithmeticError):
+        pass
+    return column
 
 
 def ordered(columns: Sequence[Sequence[Any]], how: Sequence[syntax.Order]) -> list[int]:
     """Return the row indexes in sorted order. The sort is stable, and NaN is greater than every other value."""
     rows = list(range(len(columns[0])))
     for column, order in reversed(list(zip(columns, how, strict=True))):
-        kinds = set(map(type, column))
+        kinds = set(map(type, representatives(column)))
         nulls, nans = [], []
         if NoneType in kinds:
             nulls = [row for row in rows if column[row] is None]
@@ -64,11 +83,11 @@ class GroupKeys:
         """
         found = [self._column(number, column) for number, column in enumerate(columns)]
         if is_plain:
-            return list(found[0])
+            return found[0] if isinstance(found[0], list) else list(found[0])
         return list(zip(*found, strict=True)) if found else [()] * count
 
     def _column(self, number: int, column: Sequence[Any]) -> Sequence[Any]:
-        kinds = kinds_of(column)
+        kinds = kinds_of(representatives(column))
         self._kinds[number] |= kinds
         if not self._is_written_out[number] and kinds.isdisjoint((list, dict)):
             return column

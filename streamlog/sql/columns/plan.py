@@ -21,6 +21,7 @@ from streamlog.sql.columns import provenance
 from streamlog.sql.columns.compiler import Compiled, Known, Scope
 from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler
+from streamlog.sql.columns.ordering import representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate, numbers_only
 from streamlog.sql.functions.functions import is_function, unknown_function
@@ -168,7 +169,7 @@ class Expressions:
         names = known[1]
         if isinstance(expression, syntax.Name) and names:
             return block[names[0]]
-        types = {name: exact_type(block[name], self._columns[name]) for name in names}
+        types = {name: exact_type(representatives(block[name]), self._columns[name]) for name in names}
         key = (id(expression), tuple(types.values()))
         loop = self._loops.get(key)
         if loop is None:
@@ -480,11 +481,19 @@ def filtered(
             yield kept, {name: list(compress(block[name], mask)) for name in names}
 
 
+def is_repeatable(condition: syntax.Expression) -> bool:
+    """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
+    return not any(isinstance(part, (syntax.Call, syntax.Cast)) for part in parts_of(condition))
+
+
 def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequence[Any]:
     """Evaluate the arguments of an aggregate for each row."""
     given = [rows.compute(one, block, count) for one in fold.arguments]
-    if fold.takes_numbers:
-        given = [numbers_only(column, type) for column, type in zip(given, fold.types, strict=True)]
+    for number, column in enumerate(given) if fold.takes_numbers else ():
+        # An aggregate that returns one of its inputs needs TRUE converted to 1, unless arithmetic has done so.
+        is_arithmetic = fold.about.takes_numbers or isinstance(fold.arguments[number], syntax.Binary)
+        if not is_arithmetic or representatives(column) is column or isinstance(column[0], str):
+            given[number] = numbers_only(column, fold.types[number])
     if len(given) == 1:
         return given[0]
     return [None if None in row else row for row in zip(*given, strict=True)]

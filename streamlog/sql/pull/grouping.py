@@ -144,7 +144,7 @@ class _Folding:
         """One aggregate call for each column that `add` takes."""
         users: dict[Any, list[_Partials]] = {}
         for fold, partials in zip(folds, self._partials, strict=True):
-            key = shape(fold.arguments), fold.takes_numbers
+            key = shape(fold.arguments), fold.takes_numbers, fold.about.takes_numbers
             if partials is not None:
                 self.arguments += [] if key in users else [fold]
                 users.setdefault(key, []).append(partials)

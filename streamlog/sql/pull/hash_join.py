@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.sql.columns.ordering import GroupKeys
+from streamlog.sql.columns.ordering import GroupKeys, representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several
 from streamlog.sql.functions.timestamps import to_timestamp
@@ -120,7 +120,7 @@ class _Index:
     ) -> Iterator[tuple[range, Sequence[int], Sequence[int]]]:
         """Match a block's key columns. Yield ranges of its rows, with the rows and held positions of their pairs."""
         conversions = tuple(
-            _conversion(types | set(map(type, column)))
+            _conversion(types | set(map(type, representatives(column))))
             for types, column in zip(self._types, columns, strict=True)
         )
         if conversions not in self._tables:

@@ -18,12 +18,12 @@ import msgspec
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.columns.plan import Expressions, Named, Table, filtered
+from streamlog.sql.columns.plan import Expressions, Named, Table, filtered, is_repeatable
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import conditions_of, parts_of
+from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.sql.pull.hash_join import Blocks, Input, Residual, hash_join
 from streamlog.sql.pull.ranges import Ranges, Seekable
 
@@ -206,15 +206,14 @@ class JoinedRows:
         return filtered(table, names, self._of[-1], self._filter(number))
 
     def _filter(self, number: int) -> syntax.Expression | None:
-        """Return the WHERE conditions that can be applied to a source before it is joined."""
+        """Return the WHERE conditions that can be applied to a source before it is joined, as well as after."""
         is_optional = number and self._joins[number - 1].kind in ("LEFT", "FULL")
         if is_optional or any(join.kind in ("RIGHT", "FULL") for join in self._joins[number:]):
             return None
         conditions = [
             condition
             for condition in self._where
-            # WHERE is evaluated again after the join, which a UDF or the count of failed casts would reveal.
-            if not any(isinstance(part, (syntax.Call, syntax.Cast)) for part in parts_of(condition))
+            if is_repeatable(condition)
             and self._numbers(len(self._sides) - 1, condition) == {number}
         ]
         return reduce(partial(syntax.Binary, "AND"), conditions) if conditions else None

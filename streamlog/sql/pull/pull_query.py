@@ -10,6 +10,7 @@ ORDER BY without LIMIT hold all rows.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import compress
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import GroupKeys, ordered
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows, is_repeatable
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
 from streamlog.sql.functions.types import SqlType
@@ -29,6 +30,7 @@ from streamlog.sql.parsing.rewriting import changed, parts_of
 from streamlog.sql.persistent.explode import exploded
 from streamlog.sql.pull.grouping import grouped
 from streamlog.sql.pull.ranges import Ranges, Seekable, ranges_of
+from streamlog.sql.pull.scan import Scan
 from streamlog.sql.pull.top_rows import TopRows
 
 Chunk = tuple[int, list[Sequence[Any]]]
@@ -125,6 +127,8 @@ class PullQuery:
             self._results = plan.results.with_more(types)
         if query.where is not None and isinstance(table, Seekable):
             table.restrict(ranges_of(query.where, plan.rows))
+        if query.where is not None and isinstance(table, Scan) and is_repeatable(query.where):
+            table.prefilter(plan.rows.used([query.where]), partial(plan.rows.mask, query.where))
 
     def _column_of(self, node: syntax.Node) -> syntax.Node | None:
         """Replace a window function call with a reference to the column that will hold its results."""

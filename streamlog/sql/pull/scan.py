@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 BLOCK_RECORDS: Final = 20_000
 _SEEK_GAP: Final = 2_000
 """Ranges of offsets that are closer than this are read as one, because a seek discards the fetched records."""
+_SELECTIVE: Final = 0.15
+"""The fraction of matching records up to which it pays to decode the columns of a condition separately."""
+Mask = Callable[[Block, int], Sequence[Any]]
 
 
 class Scan:
@@ -48,6 +51,7 @@ class Scan:
         """
         self._topic, self._new_fields = topic, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
+        self._condition: tuple[Sequence[str], Mask] | None = None
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -63,16 +67,36 @@ class Scan:
             if position is not None:
                 self._ranges[position] = intersection(self._ranges[position], some)
 
+    def prefilter(self, names: Sequence[str], mask: Mask) -> None:
+        """Allow the scan to omit the rows that fail a condition on the named columns, before decoding the others."""
+        if not self._topic.is_table and self._topic.event_time is None:
+            self._condition = names, mask
+
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         new_fields = self._new_fields if set(self.shown) <= set(names) else None
 
         def read(fields: set[str]) -> Iterator[Columns]:
-            for part in self._parts(fields if new_fields is None else fields | {"headers"}):
+            parts = self._parts(fields if new_fields is None else fields | {"headers"})
+            if self._condition is not None and set(self._condition[0]) < set(names):
+                parts = self._prefiltered(parts, *self._condition)
+            for part in parts:
                 if new_fields is not None:
                     new_fields.inspect(part)
                 yield part
 
         return self._topic.blocks(names, read=read)
+
+    def _prefiltered(self, parts: Iterator[Columns], names: Sequence[str], mask: Mask) -> Iterator[Columns]:
+        """Yield the records that satisfy a condition, or all records once it has proved to match many."""
+        seen = kept = 0
+        for part in parts:
+            matches = selected(part, mask(self._topic.block(part, names), len(part)))
+            seen, kept = seen + len(part), kept + len(matches)
+            if len(matches):
+                yield matches
+            if kept > _SELECTIVE * seen:
+                break
+        yield from parts
 
     def _parts(self, fields: set[str]) -> Iterator[Columns]:
         topic, times = self._topic, self._ranges["timestamp"]
@@ -162,8 +186,9 @@ def _between_times(part: Columns, start_ms: int, end_ms: int) -> Columns:
     return selected(part, [start_ms <= time < end_ms for time in times])
 
 
-def selected(part: Columns, mask: Sequence[bool]) -> Columns:
+def selected(part: Columns, mask: Sequence[Any]) -> Columns:
     """Return the records for which `mask` is true."""
+    rows = list(compress(range(len(part)), mask))
     columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
-    kept: list[Any] = [None if column is None else list(compress(column, mask)) for column in columns]
+    kept: list[Any] = [None if column is None else [column[row] for row in rows] for column in columns]
     return Columns(part.topic, part.partition, *kept)
