@@ -404,7 +404,7 @@ class Plan:
             raise error_at(self.text, columns[0].at, columns[0].width, message)
         compares = about.compares or (about.columns == 2 and not about.takes_numbers)
         if compares and types[-1].name in ("MAP", "STRUCT"):
-            message = f"{node.name} looks for the smallest or largest, and a {types[-1].name} is neither: name a field of it"
+            message = f"{node.name} cannot order {types[-1].name} values; use one of their fields"
             raise error_at(self.text, columns[-1].at, columns[-1].width, message)
         result = self._type(about, [*types, *[UNKNOWN] * len(values)])
         takes_numbers = about.takes_numbers or (about.compares and types[0].is_number)

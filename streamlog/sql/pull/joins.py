@@ -213,8 +213,7 @@ class JoinedRows:
         conditions = [
             condition
             for condition in self._where
-            if is_repeatable(condition)
-            and self._numbers(len(self._sides) - 1, condition) == {number}
+            if is_repeatable(condition) and self._numbers(len(self._sides) - 1, condition) == {number}
         ]
         return reduce(partial(syntax.Binary, "AND"), conditions) if conditions else None
 

@@ -16,6 +16,7 @@ import msgspec
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.membership import InSet, Members
 from streamlog.sql.columns.plan import Table
 from streamlog.sql.columns.topic_source import Block, TopicSource
@@ -172,6 +173,8 @@ class _Statement:
         query = self._with_values(query)
         sources = [query.source, *(join.source for join in query.joins)]
         tables = [self._table(source) for source in sources]
+        topics = [None if one.query or not one.name else self._sources[one.name][0] for one in sources]
+        query = with_cell_text(query, topics, parameters)
         names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
         times: tuple[syntax.Expression, ...] = tuple(
             syntax.Name("rowtime", name, at=source.at, width=source.width)

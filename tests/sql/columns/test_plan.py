@@ -39,7 +39,9 @@ def cluster():
         cluster.create_topic("orders", partitions=3)
         with cluster.producer(value_serializer="json") as producer:
             for order in orders():  # A NULL field is either omitted or null.
-                fields = {name: value for name, value in order.items() if value is not None or order["id"] % 2}
+                fields = {
+                    name: value for name, value in order.items() if value is not None or order["id"] % 2
+                }
                 producer.send("orders", fields, key=b"%d" % order["id"])
         yield cluster
 

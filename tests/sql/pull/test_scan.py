@@ -16,15 +16,15 @@ RECORDS = 10_000
 
 @pytest.fixture
 def decoded(monkeypatch):
-    """The offsets of the records whose columns have been decoded."""
-    offsets, block = [], TopicSource.block
+    """The partitions and offsets of the records whose columns have been decoded."""
+    positions, block = set(), TopicSource.block
 
     def counting(self, part, names):
-        offsets.extend(part.offsets)
+        positions.update((part.partition, offset) for offset in part.offsets)
         return block(self, part, names)
 
     monkeypatch.setattr(TopicSource, "block", counting)
-    return offsets
+    return positions
 
 
 @pytest.fixture
