@@ -1,4 +1,4 @@
-"""The cases of `worked_cases.txt`: record by record, all at once, and with a new beginning behind each record."""
+"""Run the cases of `worked_cases.txt` record by record, in one batch, and with a restart after each record."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SOURCES = {
 
 
 def cases():
-    """Title, statement, and the lines below it."""
+    """Yield the statement and the input lines of each case."""
     text = (Path(__file__).parent / "worked_cases.txt").read_text()
     for block in text.partition("\n==")[2].split("\n\n"):
         title, _, rest = block.partition("\n")
@@ -32,17 +32,17 @@ def cases():
 
 
 def record_of(text):
-    """`key value @seconds`."""
+    """Parse `key value @seconds`."""
     key, value, seconds = re.fullmatch(r"(\S+) (.*) @(\d+)", text.strip()).groups()
     return None if key == "-" else key, None if value == "-" else value, int(seconds) * 1000
 
 
 def parsed(line):
-    """The record that comes, and those that it brings."""
-    given, _, brought = line.partition("=>")
+    """Return the input record of a line, and the results that it produces."""
+    given, _, results = line.partition("=>")
     topic, seconds, key, value = given.split(maxsplit=3)
     return (topic, *record_of(f"{key} {value.strip()} {seconds}")), [
-        record_of(one) for one in brought.split(";") if one.strip()
+        record_of(one) for one in results.split(";") if one.strip()
     ]
 
 
@@ -60,7 +60,7 @@ class Case:
             )
 
     def read(self):
-        """What is new in `out`."""
+        """Return the new records in `out`."""
         self._cluster.sql.run(stop_at_end=True)
         records = self._cluster.topic("out")[0].read(0, max_records=1000)[self._seen :]
         self._seen += len(records)
@@ -74,7 +74,7 @@ class Case:
 
 
 def newest(records):
-    """The last value of each key. One that is deleted is as one that never was."""
+    """Return the last value of each key, omitting deleted keys."""
     found = {key: value for key, value, _ in records}
     return {key: value for key, value in found.items() if value is not None}
 
@@ -82,20 +82,20 @@ def newest(records):
 @pytest.mark.parametrize(("statement", "lines"), list(cases()))
 def test_worked_case(statement, lines):
     steps = [parsed(line) for line in lines]
-    assert any(brought for _, brought in steps), "a case has results"
-    every = [record for _, brought in steps for record in brought]
-    for way in ("one by one", "with restarts", "all at once"):
+    assert any(results for _, results in steps), "a case has results"
+    every = [record for _, results in steps for record in results]
+    for way in ("one by one", "with restarts", "in one batch"):
         with streamlog.open(":memory:", sync="off", config={"log.retention.ms": -1}) as cluster:
             case = Case(cluster, statement)
-            if way == "all at once":
+            if way == "in one batch":
                 cluster.sql("PAUSE ALL")
-            for given, brought in steps:
+            for given, results in steps:
                 case.send(*given)
-                if way != "all at once":
-                    assert case.read() == brought, (way, given)
+                if way != "in one batch":
+                    assert case.read() == results, (way, given)
                 if way == "with restarts":
                     case.restart()
-            if way == "all at once":
+            if way == "in one batch":
                 cluster.sql("RESUME ALL")
                 found = case.read()
                 if "CREATE TABLE" in statement:  # one change for each key and transaction

@@ -24,6 +24,8 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, in_utc, to_timestamp
 
 ANY: Final = "ANY"
+ANY_DECIMAL: Final = "ANY_DECIMAL"
+"""Declares a DECIMAL whose values each keep their own scale. Plain DECIMAL means DECIMAL(38, 10)."""
 NUMBERS: Final = ("INTEGER", "BIGINT", "DECIMAL", "DOUBLE")
 """The numeric types, from narrowest to widest. Arithmetic results in the wider of the two operand types."""
 SYNONYMS: Final = {
@@ -85,6 +87,8 @@ INTERVAL: Final = SqlType("INTERVAL")
 def type_of(written: syntax.Type) -> SqlType | str:
     """Resolve a parsed type, or return an error message if it is invalid."""
     name = SYNONYMS.get(written.name, written.name)
+    if name == ANY_DECIMAL:
+        return DECIMAL
     if name not in NAMES:
         near = closest(name, [*NAMES, *SYNONYMS])
         return f"unknown type {written.name}" + (

@@ -20,7 +20,7 @@ import msgspec
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.inference import WHOLE, Found
-from streamlog.sql.functions.types import DECIMAL, UNKNOWN, SqlType, type_of
+from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType, type_of
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent import catalogue_log
 from streamlog.sql.persistent.catalogue_log import CatalogueLog
@@ -90,10 +90,9 @@ def from_text(found: str | dict[str, str]) -> Found:
     if isinstance(found, str):
         return found
     types = {name: type_of(parse_type(text.removesuffix(_FROM_TEXT))) for name, text in found.items()}
-    inferred = {"BIGINT": WHOLE, "DECIMAL": DECIMAL}  # These have no fixed precision.
     return {
         name: msgspec.structs.replace(
-            inferred.get(type.name, type), is_from_text=found[name].endswith(_FROM_TEXT)
+            WHOLE if type == BIGINT else type, is_from_text=found[name].endswith(_FROM_TEXT)
         )
         for name, type in types.items()
         if isinstance(type, SqlType)
@@ -232,6 +231,8 @@ def _whole(type: SqlType, is_key: bool = False) -> SqlType:
         return SqlType(type.name, _whole(type.element or UNKNOWN))
     if type.name == "STRUCT" and type.fields:
         return SqlType(type.name, fields=tuple((name, _whole(one)) for name, one in type.fields))
+    if type.name == "DECIMAL" and type.precision is None:
+        return SqlType(ANY_DECIMAL)
     return UNKNOWN if type.name == "STRUCT" or (type.may_have_fractions and not is_key) else type
 
 

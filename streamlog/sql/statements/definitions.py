@@ -12,7 +12,7 @@ from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, r
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.functions.types import DIGITS_MAX, SqlType
+from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
 from streamlog.sql.persistent.bad_records import split_policy
@@ -122,7 +122,12 @@ def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> 
 
     def kept(old: SqlType | None, new: SqlType) -> SqlType:
         # Decimal results used to be limited to `DIGITS_MAX` digits.
-        was_limited = old is not None and old.precision == DIGITS_MAX < (new.precision or 0)
+        was_limited = (
+            old is not None
+            and old.precision == DIGITS_MAX
+            and new.name == "DECIMAL"
+            and (new.precision or PRECISION_MAX) > DIGITS_MAX
+        )
         return old if old is not None and (was_limited or str(old) == str(new)) else new
 
     return {name: kept(known.get(name.upper()), type) for name, type in columns.items()}

@@ -1,4 +1,4 @@
-"""What expressions give: SQL's rules for NULL, numbers, texts, casts and comparison, as one table of cases."""
+"""SQL's rules for NULL, numbers, strings, casts and comparisons."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ def result(expression, *parameters, types=TYPES):
 
 
 CASES = [
-    # NULL makes anything NULL ...
+    # NULL propagates
     ("none + 1", None), ("none = none", None), ("none <> 1", None), ("NOT none", None), ("-none", None),
     ("s || none", None), ("none BETWEEN 1 AND 2", None), ("none LIKE 'a'", None), ("UCASE(none)", None),
-    # ... but these
+    # exceptions to NULL propagation
     ("none AND FALSE", False), ("none AND TRUE", None), ("none OR TRUE", True), ("none OR FALSE", None),
     ("none IS NULL", True), ("n IS NOT NULL", True), ("none IS DISTINCT FROM n", True),
     ("none IS NOT DISTINCT FROM none", True),
@@ -57,12 +57,12 @@ CASES = [
     ("CAST(b AS STRING)", "true"), ("CAST('yes' AS BOOLEAN)", True), ("CAST(n AS DOUBLE) / 2", 3.5),
     ("CAST('2024-01-02' AS DATE)", date(2024, 1, 2)), ("CAST(0 AS TIMESTAMP)", datetime(1970, 1, 1)),
     ("CAST(u->tags AS STRING)", '["a","b"]'),
-    # what is in columns
+    # columns
     ("u->city", "Turku"), ("u->tags[1]", "a"), ("u->tags[-1]", "b"), ("u->tags[3]", None), ("u->none", None),
     ("ARRAY[1, 2][2]", 2), ("MAP('a' := 1)['a']", 1), ("STRUCT(x := n)->x", 7),
     ("TRANSFORM(ARRAY[1, 2], x => x * n)", [7, 14]), ("REDUCE(ARRAY[1, 2], 10, (s, x) => s + x)", 13),
     ("FILTER(ARRAY[1, 2, 3], x => x > 1)", [2, 3]),
-    # texts and times
+    # strings and times
     ("SUBSTRING(s, 2)", "nn"), ("SUBSTR(s, -2, 1)", "n"), ("LEFT(s, 2)", "An"), ("RIGHT(s, 1)", "n"), ("UPPER(s)", "ANN"),
     ("LPAD(s, 5, '.')", "..Ann"), ("INSTR(s, 'n', 1, 2)", 3), ("SPLIT('a,b', ',')", ["a", "b"]), ("LEN(s) || ''", "3"),
     ("MASK('Ab1-')", "Xxn-"), ("MASK_LEFT('abc', 1)", "xbc"), ("MASK_KEEP_RIGHT('abc', 1)", "xxc"),
@@ -74,7 +74,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("expression", "expected"), CASES)
-def test_an_expression_gives(expression, expected):
+def test_expression_result(expression, expected):
     found = result(expression)
     assert found == expected and type(found) is type(expected)
 
@@ -86,7 +86,7 @@ UNDECLARED = [
 
 
 @pytest.mark.parametrize(("expression", "expected"), UNDECLARED)
-def test_what_nobody_declared_is_judged_by_its_value(expression, expected):
+def test_untyped_values_are_inspected_at_run_time(expression, expected):
     assert result(expression, types={}) == expected
 
 
@@ -95,12 +95,12 @@ def test_parameters_are_values():
     assert result("? || ?", "'; DROP", " x") == "'; DROP x"
 
 
-def test_long_chains_are_no_deep_ones():
+def test_long_chains_do_not_exceed_the_nesting_limit():
     assert result(" OR ".join(["n = 1"] * 150 + ["n = 7"])) is True
 
 
 @pytest.mark.parametrize(
-    ("expression", "told"),
+    ("expression", "message"),
     [
         ("s + 1", "+ takes numbers, not STRING; use || to concatenate"),
         ("s > 1", "STRING and INTEGER cannot be compared; CAST one of them"),
@@ -113,10 +113,10 @@ def test_long_chains_are_no_deep_ones():
         ("CAST(s AS INTGER)", "unknown type INTGER; did you mean INTEGER?"),
         ("n = ?", "there is no value for this ?; 0 were passed"),
         (" || ".join(["s"] * 150), "too many operators in one expression"),
-        (" || ".join(["s"] * 1000), "allowed: 200 operators in a row"),
+        (" || ".join(["s"] * 1000), "too many chained operators"),
     ],
 )
-def test_what_cannot_be_is_told(expression, told):
+def test_invalid_expression_is_reported(expression, message):
     with pytest.raises(SqlError) as raised:
         result(expression)
-    assert told in str(raised.value)
+    assert message in str(raised.value)

@@ -1,4 +1,4 @@
-"""Topics in which a field is a number here and something else there: no query fails at one of their records."""
+"""Queries do not fail on topics whose fields have different types in different records."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ def cluster():
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_each_value_is_judged_by_itself(cluster, query):
+def test_each_value_is_evaluated_by_its_own_type(cluster, query):
     assert sorted(map(tuple, cluster.sql(query)), key=str) == sorted(QUERIES[query], key=str)
 
 
-def test_a_query_that_goes_on_is_not_stopped_by_one_either(cluster):
+def test_mixed_types_do_not_stop_a_persistent_query(cluster):
     cluster.sql("CREATE STREAM large AS SELECT x FROM t WHERE x > 5 OR x LIKE 'a%'")
     assert sorted(map(tuple, cluster.sql("SELECT x FROM large")), key=str) == [("abc",), (7,)]
 
 
-def test_what_may_be_anything_is_declared_as_that(cluster):
+def test_result_of_unknown_type_is_declared_as_any(cluster):
     cluster.sql(
         "CREATE STREAM prices AS SELECT COALESCE(x, 0) AS x, CASE WHEN TRUE THEN x ELSE 1 END AS y FROM t"
     )
@@ -61,7 +61,7 @@ def test_what_may_be_anything_is_declared_as_that(cluster):
     assert sorted(map(tuple, cluster.sql("SELECT x, y FROM prices")), key=str) == sorted(expected, key=str)
 
 
-def test_fields_may_be_called_anything(cluster):
+def test_field_names_can_contain_any_character(cluster):
     names = ['a"b', "c'd", "e}{0}", "f\\g", "naïve", "class", ""]
     cluster.create_topic("odd")
     with cluster.producer(value_serializer="json") as producer:

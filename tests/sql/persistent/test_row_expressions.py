@@ -1,4 +1,4 @@
-"""Columns that nobody has declared, in queries that go on: what they hold is known once it comes."""
+"""Undeclared columns in persistent queries, whose types are known only as records arrive."""
 
 from __future__ import annotations
 
@@ -35,18 +35,18 @@ def add(cluster, *values):
         ([[1], [1.0], [2]], {"[1]": 2, "[2]": 1}),
     ],
 )
-def test_equal_numbers_are_one_group_whenever_they_come(cluster, values, groups):
+def test_equal_numbers_form_one_group_across_batches(cluster, values, groups):
     add(cluster, values[0])
     cluster.sql(f"CREATE TABLE one AS {COUNT}; CREATE TABLE two AS {TWO}")
     for value in values[1:]:
         add(cluster, value)
-        cluster.sql("SELECT * FROM one")  # each is counted by itself
+        cluster.sql("SELECT * FROM one")  # Process each record in its own batch.
     for table in ("one", "two"):
         assert {str(row.a): row.n for row in cluster.sql(f"SELECT * FROM {table}")} == groups
     assert sorted(row.n for row in cluster.sql(COUNT)) == sorted(groups.values())
 
 
-def test_what_begins_with_whole_numbers_may_have_fractions(cluster):
+def test_inferred_integer_column_accepts_fractions(cluster):
     add(cluster, 5)
     cluster.sql("CREATE TABLE t AS SELECT SUM(a) AS s, MAX(a) AS m, COLLECT_LIST(a) AS l FROM x")
     cluster.sql("CREATE STREAM twice AS SELECT a * 2 AS a FROM x")
@@ -55,7 +55,7 @@ def test_what_begins_with_whole_numbers_may_have_fractions(cluster):
     assert [row.a for row in cluster.sql("SELECT a FROM twice")] == [10, 10.5]
 
 
-def test_a_text_among_numbers_counts_for_nothing(cluster):
+def test_aggregates_ignore_a_string_among_numbers(cluster):
     add(cluster, 5)
     cluster.sql("CREATE TABLE t AS SELECT SUM(a) AS s, MAX(a) AS m, AVG(a) AS mean, COUNT(*) AS n FROM x")
     add(cluster, "n/a", 7)

@@ -1,4 +1,4 @@
-"""What CREATE OR REPLACE, INSERT and ASSERT allow, and what they say to write instead."""
+"""The rules and error messages of CREATE OR REPLACE, INSERT and ASSERT."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def rows(cluster, query):
     return [tuple(row) for row in cluster.sql(query)]
 
 
-def refused(cluster, statement, *words):
+def assert_rejected(cluster, statement, *words):
     with pytest.raises(SqlError) as raised:
         cluster.sql(statement)
     for word in words:
         assert word in str(raised.value)
 
 
-def test_another_query_goes_on_where_the_old_one_was(cluster):
+def test_replacement_resumes_at_the_old_position(cluster):
     cluster.sql("CREATE STREAM slow AS SELECT page, ms FROM clicks WHERE ms > 10")
     assert rows(cluster, "SELECT page, ms FROM slow") == [("/cart", 50)]
     cluster.sql(
@@ -48,8 +48,8 @@ def test_another_query_goes_on_where_the_old_one_was(cluster):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_the_same_query_again(cluster, is_old):
-    """is_old: of times when columns that nobody had declared were declared by the numbers in them."""
+def test_replacing_a_query_with_itself(cluster, is_old):
+    """If `is_old`, the stored result declares inferred columns with numeric types, as earlier versions did."""
     cluster.create_topic("raw")
     with cluster.producer() as producer:
         producer.send("raw", b'{"ms": 5}')
@@ -69,9 +69,9 @@ def test_the_same_query_again(cluster, is_old):
 
 @pytest.mark.parametrize("clause", ["LIMIT 1", "LIMIT ?", "OFFSET 1", "OFFSET ?", "ORDER BY page"])
 @pytest.mark.parametrize("begin", ["CREATE STREAM s AS", "INSERT INTO clicks", "EXPLAIN"])
-def test_clauses_that_a_query_that_goes_on_cannot_have(cluster, begin, clause):
-    told = f"{' '.join(clause.split()[:-1])} is not possible in a query that goes on"
-    with pytest.raises(SqlError, match=told):
+def test_persistent_queries_reject_pull_only_clauses(cluster, begin, clause):
+    message = f"{' '.join(clause.split()[:-1])} is not supported in a persistent"
+    with pytest.raises(SqlError, match=message):
         cluster.sql(f"{begin} SELECT name, name, 1 FROM users {clause}", *[1] * clause.count("?"))
 
 
@@ -86,8 +86,8 @@ def test_clauses_that_a_query_that_goes_on_cannot_have(cluster, begin, clause):
         ),
     ],
 )
-def test_what_was_made_with_clauses_that_say_nothing_goes_on(cluster, query, words):
-    """As such queries were taken once."""
+def test_stored_query_with_ineffective_clauses_still_runs(cluster, query, words):
+    """Earlier versions accepted these queries."""
     kind = "TABLE" if "GROUP" in query else "STREAM"
     cluster.sql(f"CREATE {kind} old AS {query.replace(words, '')}")
     before = rows(cluster, "SELECT * FROM old")
@@ -101,7 +101,7 @@ def test_what_was_made_with_clauses_that_say_nothing_goes_on(cluster, query, wor
 
 
 @pytest.mark.parametrize(
-    ("statement", "told"),
+    ("statement", "message"),
     [
         ("STREAM s (n INT) WITH (partitions=2, partitions=3)", "partitions appears twice"),
         ("STREAM s (n INT) WITH (format='JSON', value_format='KAFKA')", "value_format appears twice"),
@@ -128,23 +128,23 @@ def test_what_was_made_with_clauses_that_say_nothing_goes_on(cluster, query, wor
         ),
     ],
 )
-def test_options_that_would_say_nothing(cluster, statement, told):
-    refused(cluster, f"CREATE {statement}", told)
+def test_ineffective_options_are_rejected(cluster, statement, message):
+    assert_rejected(cluster, f"CREATE {statement}", message)
     assert "s" not in cluster.topics and "t" not in cluster.topics
 
 
-def test_the_keys_of_a_query_are_as_kafka_writes_them(cluster):
+def test_query_writes_keys_in_kafka_format(cluster):
     cluster.sql("CREATE STREAM s WITH (key_format='KAFKA') AS SELECT ms, page FROM clicks PARTITION BY ms")
     cluster.sql("INSERT INTO clicks VALUES ('eve', '/help', 1234)")
     assert rows(cluster, "SELECT * FROM s WHERE ms > 50") == [(1234, "/help")]
     assert cluster.topic("s")[0].read()[-1].key == b"\x00\x00\x04\xd2"
 
 
-def test_sources_are_not_written(cluster):
+def test_source_streams_are_read_only(cluster):
     cluster.sql("CREATE SOURCE STREAM theirs (n INT)")
-    refused(cluster, "INSERT INTO theirs VALUES (1)", "whose topic is read-only")
-    refused(cluster, "INSERT INTO theirs SELECT ms FROM clicks", "whose topic is read-only")
-    refused(cluster, "DROP STREAM theirs DELETE TOPIC", "DROP it without DELETE TOPIC")
+    assert_rejected(cluster, "INSERT INTO theirs VALUES (1)", "whose topic is read-only")
+    assert_rejected(cluster, "INSERT INTO theirs SELECT ms FROM clicks", "whose topic is read-only")
+    assert_rejected(cluster, "DROP STREAM theirs DELETE TOPIC", "DROP it without DELETE TOPIC")
     cluster.sql("DROP STREAM theirs")
     assert "theirs" in cluster.topics
 
@@ -158,11 +158,13 @@ def test_a_table_that_fills_another_deletes_its_rows(cluster):
     with cluster.producer() as producer:
         producer.send("users", None, key=b"eve")
     assert rows(cluster, "SELECT * FROM known") == [("ann", "Ann")]
-    refused(cluster, "INSERT INTO known SELECT name, id FROM users", "must be the key of the query's source")
+    assert_rejected(
+        cluster, "INSERT INTO known SELECT name, id FROM users", "must be the key of the query's source"
+    )
 
 
-def test_different_rows_come_once(cluster):
-    """Also if the same comes again."""
+def test_distinct_push_query_emits_each_row_once(cluster):
+    """A repeated row is not emitted again."""
     found = []
     for row in cluster.sql("SELECT DISTINCT page FROM clicks EMIT CHANGES LIMIT 4"):
         found.append(row.page)
@@ -173,7 +175,7 @@ def test_different_rows_come_once(cluster):
 @pytest.mark.parametrize(
     "query", ["SELECT page FROM clicks", "SELECT page, COUNT(*) FROM clicks GROUP BY page"]
 )
-def test_rows_that_come_are_counted(cluster, query):
+def test_push_query_applies_limit_and_offset(cluster, query):
     cluster.sql("INSERT INTO clicks VALUES ('eve', '/help', 1), ('eve', '/end', 1)")
     found = {
         limit: [row.page for row in cluster.sql(f"{query} EMIT CHANGES {limit}")]
@@ -187,7 +189,7 @@ def test_rows_that_come_are_counted(cluster, query):
     }
 
 
-def test_a_count_goes_on_with_other_columns(cluster):
+def test_replacement_keeps_aggregate_state(cluster):
     cluster.sql.run(stop_at_end=True)
     cluster.sql(
         "CREATE OR REPLACE TABLE per_page AS SELECT page, COUNT(*) AS n, COUNT(*) * 2 AS twice FROM clicks "
@@ -198,7 +200,7 @@ def test_a_count_goes_on_with_other_columns(cluster):
 
 
 @pytest.mark.parametrize(
-    ("statement", "told"),
+    ("statement", "message"),
     [
         (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "nor to another WHERE before them"),
         (COUNT.replace("COUNT(*)", "SUM(ms)").replace("SUM(ms) AS n", "COUNT(ms) AS n"), "what was counted"),
@@ -220,13 +222,13 @@ def test_a_count_goes_on_with_other_columns(cluster):
         ("TABLE per_page (page STRING PRIMARY KEY)", "write CREATE OR REPLACE TABLE per_page AS SELECT"),
     ],
 )
-def test_what_does_not_fit_to_what_is_there_is_refused(cluster, statement, told):
-    refused(cluster, f"CREATE OR REPLACE {statement}", told)
+def test_incompatible_replacement_is_rejected(cluster, statement, message):
+    assert_rejected(cluster, f"CREATE OR REPLACE {statement}", message)
     assert rows(cluster, "SELECT * FROM per_page ORDER BY page") == [("/", 1), ("/cart", 1)], "it goes on"
 
 
-def test_what_is_there_stays_where_a_statement_says_so(cluster):
-    refused(cluster, f"CREATE {COUNT}", "write IF NOT EXISTS or CREATE OR REPLACE")
+def test_if_not_exists_keeps_the_definition(cluster):
+    assert_rejected(cluster, f"CREATE {COUNT}", "write IF NOT EXISTS or CREATE OR REPLACE")
     done = cluster.sql(f"CREATE {COUNT.replace('per_page', 'IF NOT EXISTS per_page')}")
     assert done.message == "per_page already exists"
 
@@ -239,13 +241,17 @@ def test_scripts_assert_record_by_record(cluster):
         ASSERT VALUES per_page (n) VALUES (2);
         INSERT INTO users VALUES ('ann', 'Ann')
     """)
-    refused(cluster, "ASSERT VALUES per_page VALUES ('/', 3)", "there is no further record in per_page")
-    refused(cluster, "ASSERT VALUES users (name) VALUES ('Bob')", "is name='Ann', not name='Bob'")
-    refused(cluster, "ASSERT VALUES users (nam) VALUES ('Bob')", "users has no column 'nam'; it has id, name")
-    refused(cluster, "ASSERT VALUES nobody (a) VALUES (1)", "there is no stream or table 'nobody'")
+    assert_rejected(
+        cluster, "ASSERT VALUES per_page VALUES ('/', 3)", "there is no further record in per_page"
+    )
+    assert_rejected(cluster, "ASSERT VALUES users (name) VALUES ('Bob')", "is name='Ann', not name='Bob'")
+    assert_rejected(
+        cluster, "ASSERT VALUES users (nam) VALUES ('Bob')", "users has no column 'nam'; it has id, name"
+    )
+    assert_rejected(cluster, "ASSERT VALUES nobody (a) VALUES (1)", "there is no stream or table 'nobody'")
 
 
-def test_a_topic_that_is_made_anew_is_asserted_anew(cluster):
+def test_assertions_restart_for_a_recreated_topic(cluster):
     for number in (1, 2):
         cluster.sql(f"CREATE STREAM s (n INT); INSERT INTO s VALUES ({number})")
         cluster.sql(f"ASSERT VALUES s (n) VALUES ({number}); DROP STREAM s DELETE TOPIC")
@@ -262,7 +268,7 @@ def test_names_match_in_any_letter_case(cluster):
         assert rows(cluster, "SELECT * FROM orders") == [(1,)]
 
 
-def test_a_query_goes_though_what_it_reads_and_calls_is_gone(cluster):
+def test_query_can_be_dropped_without_its_source_and_functions(cluster):
     @cluster.sql.function
     def of_this_process(page):
         return page
@@ -277,7 +283,7 @@ def test_a_query_goes_though_what_it_reads_and_calls_is_gone(cluster):
     assert [topic for topic in cluster.topics if topic.startswith(("called", "per_page-"))] == []
 
 
-def test_statements_of_several_threads_do_not_forget_each_other(cluster):
+def test_concurrent_statements_are_all_stored(cluster):
     cluster.sql("CREATE STREAM pages (page STRING)")
     begin = Barrier(4)
 
@@ -297,12 +303,14 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
     cluster.sql("INSERT INTO users VALUES ('ann', 'Ann')")
     with cluster.producer() as producer:
         producer.send("users", None, key=b"ann")
-    refused(cluster, "ASSERT NULL VALUES users (id) KEY ('ann')", "the next record of users has a value")
+    assert_rejected(
+        cluster, "ASSERT NULL VALUES users (id) KEY ('ann')", "the next record of users has a value"
+    )
     cluster.sql("ASSERT NULL VALUES users (id) KEY ('ann')")
 
 
 @pytest.mark.parametrize(
-    ("statement", "told"),
+    ("statement", "message"),
     [
         ("INSERT INTO clicks SELECT id, page, ms FROM clicks", "clicks is among its sources"),
         (
@@ -318,7 +326,7 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
             "INSERT INTO clicks SELECT page, COUNT(*), 1 FROM clicks GROUP BY page",
             "from a query without GROUP BY",
         ),
-        ("CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name", "MAX cannot take back a row"),
+        ("CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name", "MAX is not supported on a table"),
         (
             "CREATE TABLE t AS SELECT COUNT(*) FROM clicks GROUP BY id EMIT FINAL",
             "EMIT FINAL needs a WINDOW",
@@ -335,16 +343,16 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         ("CREATE STREAM s AS SELECT id FROM (SELECT id FROM clicks)", "CREATE one AS the inner query"),
         (
             "CREATE TABLE t AS SELECT id FROM clicks WINDOW TUMBLING (SIZE 1 HOUR, RETENTION 1 MINUTE) GROUP BY id",
-            "RETENTION is at least SIZE",
+            "RETENTION must be at least SIZE",
         ),
         (
             "CREATE STREAM s AS SELECT name FROM clicks c JOIN users u ON c.id = u.name",
-            "a table is joined by its key, here u.id",
+            "joined on exactly its primary key: u.id",
         ),
         ("CREATE STREAM s AS SELECT name FROM clicks c JOIN users u ON c.ms = u.id", "INTEGER and STRING"),
         (
             "CREATE STREAM s AS SELECT name FROM clicks c JOIN users u WITHIN 1 DAY ON c.id = u.id",
-            "has no WITHIN",
+            "WITHIN is not allowed",
         ),
         (
             "CREATE STREAM s AS SELECT name FROM clicks c FULL JOIN users u ON c.id = u.id",
@@ -352,11 +360,11 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         ),
         (
             "CREATE STREAM s AS SELECT 1 FROM clicks JOIN clicks WITHIN 1 DAY ON clicks.id = clicks.id",
-            "write clicks AS b",
+            "give one an alias",
         ),
         (
             "CREATE STREAM s AS SELECT u.id FROM clicks c JOIN users u ON c.id = u.id AND c.ms > 3",
-            "stand behind WHERE",
+            "other conditions in WHERE",
         ),
         ("CREATE STREAM s (id STRING KEY, h INT HEADER('x'))", "a HEADER column must be BYTES or STRING"),
         (
@@ -365,12 +373,12 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         ),
     ],
 )
-def test_what_cannot_go_on_says_what_to_write_instead(cluster, statement, told):
-    refused(cluster, statement, told, "^")
+def test_invalid_statements_suggest_a_fix(cluster, statement, message):
+    assert_rejected(cluster, statement, message, "^")
     assert [row.name for row in cluster.sql("SHOW QUERIES")] == ["per_page"], "nothing was made"
 
 
-def test_rows_are_made_of_elements(cluster):
+def test_explode_produces_a_row_per_element(cluster):
     select = "SELECT id, EXPLODE(ARRAY[ms, 0]) AS n FROM clicks"
     assert rows(cluster, f"{select} ORDER BY n DESC, id LIMIT 3") == [("bob", 50), ("ann", 5), ("ann", 0)]
     assert rows(cluster, f"{select} EMIT CHANGES LIMIT 2") == [("ann", 5), ("ann", 0)]
@@ -378,7 +386,7 @@ def test_rows_are_made_of_elements(cluster):
     assert cube == [([None, None],), ([None, "/"],), (["ann", None],), (["ann", "/"],)]
 
 
-def test_headers_and_places_are_columns():
+def test_headers_and_offsets_are_columns():
     with streamlog.open(":memory:") as cluster:
         all_of_them = "ARRAY<STRUCT<key STRING, value BYTES>> HEADERS"
         cluster.sql(
@@ -393,7 +401,7 @@ def test_headers_and_places_are_columns():
         assert rows(cluster, "SELECT * FROM out") == expected
 
 
-def test_tables_with_other_numbers_of_partitions_meet():
+def test_tables_with_different_partition_counts_are_joined():
     with streamlog.open(":memory:", config={"log.retention.ms": -1}) as cluster:
         cluster.sql("""
             CREATE TABLE users (id STRING PRIMARY KEY, name STRING) WITH (partitions=2);
