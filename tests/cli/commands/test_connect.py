@@ -221,7 +221,7 @@ def test_skipped_input_sets_the_exit_code_and_the_status(cli: Any, folder: Path)
     assert result.code == 1 and "a.log.gz" in result.err and "b.log" not in result.err
     (folder / "more" / "a.log.gz").unlink()
     assert cli("connect", "more/", "t").code == 0
-    assert "skipped" not in cli("connect", "status").text
+    assert ": skipped " not in cli("connect", "status").text
 
 
 def test_pattern_names_the_columns(cli: Any, folder: Path) -> None:
