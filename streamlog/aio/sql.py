@@ -13,12 +13,13 @@ from collections.abc import AsyncIterator, Callable, Generator
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAwait
+from streamlog.client.cancellation import Cancellation
 from streamlog.errors import UnsupportedOperationError
 from streamlog.runtime import thread_pool
 
 if TYPE_CHECKING:
     from streamlog.aio.waiting import Workers
-    from streamlog.client.rows import Row, Rows
+    from streamlog.client.rows import ResultWarning, Row, Rows
 
 
 class Statement(NeedsAsyncFor, NeedsAwait):
@@ -28,6 +29,7 @@ class Statement(NeedsAsyncFor, NeedsAwait):
 
     def __init__(self, workers: Workers, execute: Callable[[], Rows], text: str) -> None:
         self._workers, self._execute, self._text = workers, execute, text
+        self._result: Rows | None = None
 
     def __repr__(self) -> str:
         return f"<statement {self._text!r:.60}, not awaited>"
@@ -35,8 +37,26 @@ class Statement(NeedsAsyncFor, NeedsAwait):
     def __await__(self) -> Generator[Any, None, Rows]:
         return self._rows().__await__()
 
+    async def _executed(self) -> Rows:
+        """Execute the statement in a thread. If the task is cancelled, a running query stops as well."""
+        cancellation = Cancellation()
+        try:
+            rows = await asyncio.shield(
+                self._workers.submit(lambda: cancellation.run(self._execute), waits=True)
+            )
+        finally:
+            cancellation.is_set = True
+        assert rows is not None
+        self._result = rows
+        return rows
+
+    @property
+    def warnings(self) -> tuple[ResultWarning, ...]:
+        """The warnings of the result so far, for a statement that is iterated with `async for`."""
+        return () if self._result is None else self._result.warnings
+
     async def _rows(self) -> Rows:
-        rows = await self._workers.call(self._execute)
+        rows = await self._executed()
         if not rows.is_finite:
             raise UnsupportedOperationError(
                 "a push query (EMIT CHANGES) never ends, so it cannot be awaited; use `async for row in "
@@ -45,7 +65,7 @@ class Statement(NeedsAsyncFor, NeedsAwait):
         return rows
 
     async def __aiter__(self) -> AsyncIterator[Row]:
-        rows: Any = await self._workers.call(self._execute)
+        rows: Any = await self._executed()
         if rows.is_finite:
             for row in rows:
                 yield row

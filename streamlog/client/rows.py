@@ -85,11 +85,11 @@ class Row:
 
 
 class Rows(Sequence[Row]):
-    """The result of a SQL statement, as a sequence of `Row` objects.
+    """The result of a SQL statement, as a sequence of `Row` objects. Notebooks display it as a table.
 
     Attributes:
         columns (tuple[str, ...]): The column names.
-        message (str): A status message, for statements that return no rows.
+        message (str): A status message, or the details that `DESCRIBE ... EXTENDED` adds.
         warnings (tuple[ResultWarning, ...]): Values that casts or decoding turned into NULL, and records that
             the persistent queries behind the result have skipped.
     """
@@ -111,7 +111,14 @@ class Rows(Sequence[Row]):
         self._values = values
 
     def __repr__(self) -> str:
-        return f"<Rows {len(self)}: {', '.join(self.columns)}>" if self.columns else f"<Rows: {self.message}>"
+        text = f"Rows {len(self)}: {', '.join(self.columns)}" if self.columns else f"Rows: {self.message}"
+        return f"<{'; '.join([text, *map(str, self.warnings)])}>"
+
+    def _repr_html_(self) -> str | None:
+        """Return a table for notebooks, or None for a push query, whose rows would have to be waited for."""
+        from streamlog.client.rows_html import html_of
+
+        return html_of(self) if self.is_finite else None
 
     def __len__(self) -> int:
         return len(self._values)
@@ -126,7 +133,9 @@ class Rows(Sequence[Row]):
     def __getitem__(self, key: slice) -> Rows: ...
     def __getitem__(self, key: int | slice) -> Row | Rows:
         if isinstance(key, slice):
-            return Rows(self.columns, self._values[key])
+            rows = Rows(self.columns, self._values[key])
+            rows.warnings = self.warnings
+            return rows
         return Row(self.columns, self._values[key])
 
     def arrow(self) -> Any:

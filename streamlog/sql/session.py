@@ -60,7 +60,7 @@ class Sql:
         with collecting() as nulls, collecting_warnings() as warnings:
             for part in parts:
                 rows = self._rows(text, part, parameters)
-        if nulls or warnings:
+        if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.cli.terminal import Terminal, is_number, show
-from streamlog.client.rows import Rows
+from streamlog.client.rows import ResultWarning, Rows
 from streamlog.errors.wording import plural, readable
 from streamlog.files.csv_cells import csv_row
 
@@ -26,18 +26,34 @@ _BORDERS: Final = 3
 
 
 def write(rows: Rows, format: str, terminal: Terminal) -> None:
-    """Print the rows to stdout. Rows of an unbounded result are printed as they arrive."""
-    if not rows.is_finite:
-        _write_streaming(rows, format, terminal)
-    elif not rows.columns and format == "table":
-        if rows.message:
-            terminal.note(rows.message)
-    elif format == "json":
+    """Print the rows to stdout and their warnings to stderr. A push query's rows are printed as they arrive."""
+    printed: set[ResultWarning] = set()
+    try:
+        if rows.is_finite:
+            _write_finite(rows, format, terminal)
+        else:
+            _write_streaming(rows, format, terminal, printed)
+        terminal.flush()
+    finally:
+        _write_warnings(rows.warnings, terminal, printed)
+
+
+def _write_warnings(
+    warnings: Iterable[ResultWarning], terminal: Terminal, printed: set[ResultWarning]
+) -> None:
+    for warning in warnings:
+        if warning not in printed:
+            printed.add(warning)
+            terminal.warn(f"warning: {warning}")
+
+
+def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
+    if format == "json":
         terminal.document([row._asdict() for row in rows])
     elif format == "csv":
         for line in (rows.columns, *rows):
             terminal.out.write(_csv(line))
-    else:
+    elif rows.columns:
         cells = [[cell(value) for value in row] for row in rows]
         width = terminal.width
         if width is None or sum(_widths(rows.columns, cells)) + _BORDERS * len(rows.columns) < width:
@@ -47,14 +63,19 @@ def write(rows: Rows, format: str, terminal: Terminal) -> None:
                 terminal.line(text)
         if terminal.is_terminal:
             terminal.note(plural(len(rows), "row"))
+    if format == "table" and rows.message:
+        terminal.flush()
+        for text in rows.message.splitlines():
+            terminal.note(text)
 
 
-def _write_streaming(rows: Rows, format: str, terminal: Terminal) -> None:
-    widths = [len(name) for name in rows.columns]
+def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[ResultWarning]) -> None:
+    """Print each row as it arrives, and each kind of warning when it first occurs."""
+    widths, kinds = [len(name) for name in rows.columns], 0
 
-    def aligned(texts: Iterable[str]) -> str:
+    def aligned(cells: Iterable[str]) -> str:
         """Align a row, widening the columns as needed."""
-        shown = list(texts)
+        shown = list(cells)
         widths[:] = map(max, widths, map(len, shown))
         return "  ".join(text.ljust(width) for text, width in zip(shown, widths, strict=True)).rstrip()
 
@@ -71,6 +92,9 @@ def _write_streaming(rows: Rows, format: str, terminal: Terminal) -> None:
         else:
             terminal.out.write(_csv(row))
         terminal.flush()
+        if len(rows.warnings) > kinds:
+            kinds = len(rows.warnings)
+            _write_warnings(rows.warnings, terminal, printed)
 
 
 def _csv(values: Iterable[Any]) -> bytes:
@@ -122,10 +146,10 @@ def narrow(columns: Sequence[str], cells: Sequence[Sequence[str | None]], width:
     for row in [list(columns), *shown]:
         parts = [_wrapped(text, each) for text, each in zip(row, widths, strict=True)]
         for number in range(max(map(len, parts))):
-            texts = [part[number] if number < len(part) else "" for part in parts]
+            cells = [part[number] if number < len(part) else "" for part in parts]
             padded = [
                 text.rjust(each) if to_right else text.ljust(each)
-                for text, each, to_right in zip(texts, widths, right, strict=True)
+                for text, each, to_right in zip(cells, widths, right, strict=True)
             ]
             lines.append((" " * _GAP).join(padded).rstrip())
     return lines

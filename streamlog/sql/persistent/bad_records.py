@@ -120,11 +120,24 @@ class QueryFaults(Faults):
     """
 
     def __init__(
-        self, cluster: Cluster, entry: Entry, inputs: Sequence[str], on_commit: Callable[[Status], None]
+        self,
+        cluster: Cluster,
+        entry: Entry | None,
+        inputs: Sequence[str],
+        on_commit: Callable[[Status], None],
     ) -> None:
-        """Create the policy. `on_commit` receives the counts of each committed batch that had problems."""
-        super().__init__(cluster, "skip", dead_letters_of(entry))
+        """Create the policy.
+
+        Args:
+            cluster: The cluster that the query runs on.
+            entry: The persistent query, or None for a push query, which has the default policy without dead
+                letters.
+            inputs: The topics that the query reads.
+            on_commit: Receives the counts of each committed batch that had problems.
+        """
+        super().__init__(cluster, "skip", None if entry is None else dead_letters_of(entry))
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
+        self._policy = Policy() if entry is None else Policy(entry.on_error, entry.dead_letters)
         self._skipped: Problems = {}
         self._has_skipped = False
         self.nulls: Problems = {}
@@ -155,24 +168,25 @@ class QueryFaults(Faults):
     def judge(
         self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
     ) -> None:
-        entry = self._entry
-        is_default = entry.on_error is None and entry.dead_letters is None
-        if entry.on_error == "raise" or (is_default and _is_from_function(error)):
+        if self._policy.on_error == "raise" or (self._policy == Policy() and _is_from_function(error)):
+            message = f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
+            if self._entry is not None:
+                resume = f"RESUME {self._entry.name} WITH (on_error='skip')"
+                message += f"; to skip such records, run {resume} or WITH (dead_letters='topic')"
             raise StreamProcessingError(
-                f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}; to skip "
-                f"such records, run RESUME {entry.name} WITH (on_error='skip') or WITH (dead_letters='topic')",
+                message,
                 topic=partition.topic,
                 partition=partition.partition,
                 offset=offset,
                 step=step,
             ) from error
-        if not self._has_skipped:
-            self._prepare(partition, offset, error)
+        if self._entry is not None and not self._has_skipped:
+            self._prepare(self._entry.name, partition, offset, error)
         super().judge(partition, offset, error, step, has_letter)
         problem = Problem(1, summary(error), (partition.topic, partition.partition, offset))
         self._skipped = combined(self._skipped, {self.dead_letters or DROPPED: problem})
 
-    def _prepare(self, partition: TopicPartition, offset: int, error: Exception) -> None:
+    def _prepare(self, name: str, partition: TopicPartition, offset: int, error: Exception) -> None:
         """Create the dead-letter topic and log a warning. Called for the first skipped record of a run."""
         topic = self.dead_letters
         if topic is not None and topic not in self._cluster.topics:
@@ -180,7 +194,7 @@ class QueryFaults(Faults):
         Logger("streamlog.sql").log(
             WARNING,
             "query %s skips record %d of %s: %s. SHOW QUERIES EXTENDED counts such records",
-            self._entry.name,
+            name,
             offset,
             partition,
             summary(error),

@@ -11,24 +11,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing
+from contextvars import copy_context
 from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.backends.local.opening import open_cluster
-from streamlog.client.rows import Row, Rows
+from streamlog.client.rows import ResultWarning, Row, Rows
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import follow
+from streamlog.sql.conversions import Position, Problems, collecting
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.parsing.rewriting import parts_of
+from streamlog.sql.persistent.bad_records import QueryFaults
 from streamlog.sql.persistent.catalogue import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.planner import Planner, check_flat, sources_of
+from streamlog.sql.persistent.status import HEALTHY, Status
 from streamlog.streams.running.running import opened
 from streamlog.streams.running.topics import OUTPUT
 
@@ -57,12 +63,29 @@ class Changes(Rows):
         self._rows, self._following = rows, Following(cluster)
 
     def __iter__(self) -> Iterator[Row]:
-        following = self._following
+        # A generator shares its caller's context, in which other statements run between two rows.
+        context, rows = copy_context(), self._collecting()
         try:
-            yield from self._rows(following)
+            while (row := context.run(next, rows, None)) is not None:
+                yield row
+        finally:
+            context.run(rows.close)
+
+    def _collecting(self) -> Generator[Row, None, None]:
+        following = self._following
+        following.status, following.nulls = HEALTHY, {}
+        try:
+            with collecting(following.nulls):
+                yield from self._rows(following)
         except ClosedError:
-            if not following.is_over:
+            if not following.is_closed:
                 raise
+
+    @property
+    def warnings(self) -> tuple[ResultWarning, ...]:  # type: ignore[override]
+        """The values that have become NULL and the records that have been skipped so far."""
+        following = self._following
+        return tuple(following.status.plus(Status(nulls=dict(following.nulls))).warnings())
 
     def __repr__(self) -> str:
         return f"<Changes: {', '.join(self.columns)}>"
@@ -73,23 +96,26 @@ class Changes(Rows):
 
 
 class Following:
-    """Tracks the consumers of a push query so that another thread can interrupt them."""
+    """Tracks the consumers of a push query so that another thread can interrupt them, and its problems."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._consumers: list[Consumer] = []
-        self.is_over = False
+        self.is_closed = False
+        self.status = HEALTHY
+        """The problems of the query's application, if it has one."""
+        self.nulls: Problems = {}
 
     def consumer(self, **options: Any) -> Consumer:
         """Create a consumer. After `end`, it is returned closed, and using it raises ClosedError."""
-        made = self._cluster.consumer(**options)
-        self._consumers.append(made)
-        if self.is_over:
-            made.close()
-        return made
+        consumer = self._cluster.consumer(**options)
+        self._consumers.append(consumer)
+        if self.is_closed:
+            consumer.close()
+        return consumer
 
     def end(self) -> None:
-        self.is_over = True
+        self.is_closed = True
         for consumer in self._consumers:
             consumer.close()
 
@@ -102,7 +128,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
     """
     check_flat(text, query)
     names = [source.name for source in sources_of(query)]
-    if query.joins or query.group_by or query.window or query.emit == "FINAL" or _is_more(query):
+    if query.joins or query.group_by or query.window or query.emit == "FINAL" or _needs_application(query):
         persistent = context.planner.persistent_query(text, query, parameters)
         persistent.application(context.cluster, NAME, _target(persistent))  # Validate the query early.
         columns: list[str] = persistent.plan.names
@@ -129,7 +155,7 @@ def _counted(rows: Generator[Row, None, None], offset: int, limit: int | None) -
             yield from islice(rows, offset, None if limit is None else offset + limit)
 
 
-def _is_more(query: syntax.Query) -> bool:
+def _needs_application(query: syntax.Query) -> bool:
     """Return whether DISTINCT, an aggregate or EXPLODE breaks the one-to-one mapping of records to rows."""
     calls = [
         part.name for column in query.select for part in parts_of(column) if isinstance(part, syntax.Call)
@@ -153,25 +179,32 @@ def _computed(
     ):
         copying = Copying(context.cluster, memory, reader, persistent.topics)
         app = persistent.application(memory, NAME, target, exactly_once=False)
+
+        def count(batch: Status) -> None:
+            skipped, nulls = copying.in_source(batch.skipped), copying.in_source(batch.nulls)
+            following.status = following.status.plus(Status(skipped=skipped, nulls=nulls))
+
+        app.program.faults = faults = QueryFaults(memory, None, persistent.topics, count)
         parts = copying.parts(needs_all=persistent.needs_order)
         if len(persistent.topics) > 1:  # A join infers the partitioners of its inputs when it starts.
             parts = chain([next(parts)], parts)
         with opened(app.program) as engine, memory.consumer() as reading:
             results = Planner(memory, Catalogue(memory)).topic(NAME, target)
-            places = [TopicPartition(NAME, number) for number in range(results.partitions)]
-            reading.assign(places)
-            reading.seek_to_beginning(places)
-            told: set[bytes | None] = set()
+            partitions = [TopicPartition(NAME, number) for number in range(results.partitions)]
+            reading.assign(partitions)
+            reading.seek_to_beginning(partitions)
+            yielded: set[bytes | None] = set()
             """For DISTINCT, the keys of the rows that have been yielded and not deleted since."""
             for _ in parts:
-                _run(engine)
-                copying.forget()
+                with collecting(faults.nulls):
+                    _run(engine, following)
+                copying.delete_copies()
                 for key, row in _results(reading, results, persistent.plan.names):
                     if row is None:
-                        told.discard(key)
-                    elif key not in told:
+                        yielded.discard(key)
+                    elif key not in yielded:
                         if persistent.query.is_distinct:
-                            told.add(key)
+                            yielded.add(key)
                         yield row
 
 
@@ -187,11 +220,11 @@ def _results(
                 yield key, None if value is None else Row(names, row)
 
 
-def _run(engine: Engine) -> None:
-    """Step the engine until it is idle."""
+def _run(engine: Engine, following: Following) -> None:
+    """Step the engine until it is idle or the query is closed."""
     engine.expect_no_more_input()
     idle = 0
-    while idle < 2:  # The first step may only have joined the consumer group.
+    while idle < 2 and not following.is_closed:  # The first step may only have joined the consumer group.
         idle = 0 if engine.step(0.0 if engine.tasks else 0.05) else idle + 1
 
 
@@ -200,25 +233,28 @@ class Copying:
 
     def __init__(self, source: Cluster, target: Cluster, reader: Consumer, topics: Sequence[str]) -> None:
         self._target, self._reader = target, reader
-        self._places = [
+        self._partitions = [
             TopicPartition(topic, number) for topic in topics for number in range(len(source.topic(topic)))
         ]
         for topic in topics:
             target.create_topic(topic, partitions=len(source.topic(topic)), config=OUTPUT)
         self._producer = target.producer()
+        self._offsets: dict[tuple[str, int], list[Sequence[int]]] = {}
+        """The original offsets of the copies that have not been deleted."""
 
     def parts(self, needs_all: bool) -> Iterator[None]:
         """Copy records, yielding after each poll.
 
         If `needs_all` is true, the first yield comes only after all existing records have been copied.
         """
-        reader, places = self._reader, self._places
-        reader.assign(places)
-        reader.seek_to_beginning(places)
-        ends = reader.end_offsets(places)
+        reader, partitions = self._reader, self._partitions
+        reader.assign(partitions)
+        reader.seek_to_beginning(partitions)
+        ends = reader.end_offsets(partitions)
         while True:
-            is_behind = all(reader.position(place) >= ends[place] for place in places)
-            for part in reader.poll_columns(WAIT_SECONDS if is_behind else 0.0, fields=FIELDS):
+            is_at_end = all(reader.position(tp) >= ends[tp] for tp in partitions)
+            for part in reader.poll_columns(WAIT_SECONDS if is_at_end else 0.0, fields=FIELDS):
+                self._offsets.setdefault((part.topic, part.partition), []).append(part.offsets)
                 self._producer.send_columns(
                     part.topic,
                     part.values or [],
@@ -228,12 +264,28 @@ class Copying:
                     partition=part.partition,
                 )
             self._producer.flush()
-            if not needs_all or all(reader.position(place) >= ends[place] for place in places):
+            if not needs_all or all(reader.position(tp) >= ends[tp] for tp in partitions):
                 yield
 
-    def forget(self) -> None:
+    def in_source(self, problems: Problems) -> Problems:
+        """Return the problems with the positions of the original records instead of their copies."""
+        return {
+            name: replace(problem, position=problem.position and self._original(*problem.position))
+            for name, problem in problems.items()
+        }
+
+    def _original(self, topic: str, partition: int, offset: int) -> Position | None:
+        index = offset - self._target.topic(topic)[partition].log_start_offset
+        for offsets in self._offsets.get((topic, partition), ()):
+            if 0 <= index < len(offsets):
+                return topic, partition, offsets[index]
+            index -= len(offsets)
+        return None
+
+    def delete_copies(self) -> None:
         """Delete the copied records. Call this once they have been processed."""
-        for topic, number in self._places:
+        self._offsets.clear()
+        for topic, number in self._partitions:
             partition = self._target.topic(topic)[number]
             if partition.high_watermark > partition.log_start_offset:
                 partition.delete_records(partition.high_watermark)

@@ -45,16 +45,17 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
             self, skipped=combined(self.skipped, later.skipped), nulls=combined(self.nulls, later.nulls)
         )
 
-    def warnings(self, name: str) -> list[ResultWarning]:
-        """Return the warnings for a result that depends on the query `name`."""
+    def warnings(self, name: str | None = None) -> list[ResultWarning]:
+        """Return the warnings for a result that depends on the query `name`, or for a push query."""
+        prefix = "" if name is None else f"query {name}: "
         skipped = [
             problem.warning(
-                f"query {name}: skipped {plural(problem.count, 'record')}"
+                f"{prefix}skipped {plural(problem.count, 'record')}"
                 + ("" if topic == DROPPED else f", see topic {topic}")
             )
             for topic, problem in self.skipped.items()
         ]
-        return skipped + null_warnings(self.nulls, f"query {name}: ")
+        return skipped + null_warnings(self.nulls, prefix)
 
 
 HEALTHY: Final = Status()
