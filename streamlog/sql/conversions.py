@@ -62,13 +62,6 @@ def report_nulls(conversion: str, count: int, value: Any, position: Position | N
         problems[conversion] = Problem(earlier.count + count, earlier.example, earlier.position)
 
 
-def report_all(problems: Mapping[str, Problem]) -> None:
-    """Report the problems that a nested `collecting` has gathered."""
-    outer = _collected.get()
-    if outer is not None:
-        outer.update(combined(outer, problems))
-
-
 @contextmanager
 def collecting(problems: Problems | None = None) -> Iterator[Problems]:
     """Collect the reports of the current thread in `problems`, or in a new dict."""

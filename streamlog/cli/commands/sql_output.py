@@ -44,7 +44,7 @@ def _write_warnings(
     for warning in warnings:
         if warning not in printed:
             printed.add(warning)
-            terminal.warn(f"warning: {warning}")
+            terminal.warn(f"warning: {_escaped(warning.message)}")
 
 
 def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
@@ -66,7 +66,7 @@ def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
     if format == "table" and rows.message:
         terminal.flush()
         for text in rows.message.splitlines():
-            terminal.note(text)
+            terminal.note(_escaped(text))
 
 
 def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[ResultWarning]) -> None:
@@ -117,7 +117,12 @@ def cell(value: Any) -> str | None:
         return None if value is None else str(value).lower()
     if isinstance(value, float):
         return str(round(value, 6) if abs(value) >= 0.001 else value)
-    return readable(str(_text(_plain(value))).encode("utf-8", "backslashreplace"))
+    return _escaped(str(_text(_plain(value))))
+
+
+def _escaped(text: str) -> str:
+    """Escape control characters, which a terminal would interpret."""
+    return readable(text.encode("utf-8", "backslashreplace"))
 
 
 def _text(value: Any) -> Any:

@@ -42,6 +42,9 @@ RELEASE_MS_MAX: Final = 6_000
 TRANSACTION_MS_MAX: Final = 25_000
 """Longer than the brokers take to abort the transaction of a process that was killed."""
 FOREIGN_TRANSACTION_MS_MAX: Final = 1_000
+"""The limit for the target of an INSERT query, where the transaction may be the caller's own."""
+FETCH_WAIT_MS: Final = 10
+"""On Kafka, a seek takes effect only after the pending fetch has returned."""
 
 
 class _Confirmed(NamedTuple):
@@ -127,7 +130,8 @@ class _Wait:
 
     @cached_property
     def _consumer(self) -> Consumer:
-        return self._resources.enter_context(self._cluster.consumer(isolation_level="read_committed"))
+        consumer = self._cluster.consumer(isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS)
+        return self._resources.enter_context(consumer)
 
     @cached_property
     def _backlog(self) -> Backlog:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import GroupMember
 
 PAUSE_MS_MAX: Final = 100
+PROBE_SECONDS: Final = 0.005
 START_MS_MAX: Final = 10_000
 STOP_MS_MAX: Final = 60_000
 """Several times the session timeout, after which a process that was killed leaves the group."""
@@ -115,8 +116,8 @@ class Backlog:
         partitions = list(group.high_watermarks(group.inputs))
         self._ends: Mapping[TopicPartition, int] = consumer.end_offsets(partitions) if partitions else {}
         self._round = 0
-        self._unprocessed: dict[TopicPartition, int] = {}
-        """For each partition, the committed offset at which a record was last found."""
+        self._next: dict[TopicPartition, int | None] = {}
+        """The offset of the next record in each partition that is probed, or None while it is being read."""
         self.committed: dict[TopicPartition, int] = {}
 
     def is_processed(self) -> bool:
@@ -124,8 +125,8 @@ class Backlog:
         group = self._group
         while True:
             self.committed = group.offsets()
-            self._ends = {tp: end for tp, end in self._ends.items() if self._has_records(tp, end)}
-            if self._ends:
+            self._ends = {tp: end for tp, end in self._ends.items() if self.committed.get(tp, 0) < end}
+            if self._ends and self._has_records():
                 return False
             runners = group.runners()
             assigned = [tp for member in runners for tp in member.assignment]
@@ -136,27 +137,38 @@ class Backlog:
             if self._round >= len(topics):
                 return True
             self._round += 1
-            self._ends = group.high_watermarks(sorted(topics))
+            self._ends, self._next = group.high_watermarks(sorted(topics)), {}
 
     def recheck_repartitioned(self) -> None:
         """Include the records that have been written to the repartition topics since they were checked."""
         self._round = 0
 
-    def _has_records(self, tp: TopicPartition, end: int) -> bool:
-        """Return whether there may be unprocessed records before `end`.
+    def _has_records(self) -> bool:
+        """Return whether there may be records between the committed offsets and the ends.
 
-        The committed offset alone is not enough, because it can stay before trailing transaction markers and
-        aborted records.
+        The offsets alone are not enough, because they can stay before trailing transaction markers and
+        aborted records. A read that has not finished is continued by the next call.
         """
-        offset, consumer = self.committed.get(tp, 0), self._consumer
-        if offset >= end:
-            return False
-        if self._unprocessed.get(tp) == offset:
-            return True
-        consumer.assign([tp])
-        consumer.seek(tp, max(offset, consumer.beginning_offsets([tp])[tp]))
-        records = consumer.poll(PAUSE_MS_MAX / 1000, max_records=1) if consumer.position(tp) < end else []
-        if records and records[0].offset < end:
-            self._unprocessed[tp] = offset
-            return True
-        return consumer.position(tp) < end
+        consumer = self._consumer
+        if not self._next:
+            consumer.assign(list(self._ends))
+        passed = [tp for tp in self._ends if self._needs_probe(tp)]
+        for tp, first in (consumer.beginning_offsets(passed) if passed else {}).items():
+            consumer.seek(tp, max(first, self.committed.get(tp, 0)))
+            consumer.resume(tp)
+            self._next[tp] = None
+        if any(self._next[tp] is None for tp in self._ends):
+            for part in consumer.poll_columns(PROBE_SECONDS, fields=("timestamp",)):
+                tp = TopicPartition(part.topic, part.partition)
+                if self._next[tp] is None:
+                    self._next[tp] = part.offsets[0]
+                    consumer.pause(tp)
+        return any(
+            (consumer.position(tp) if (found := self._next[tp]) is None else found) < end
+            for tp, end in self._ends.items()
+        )
+
+    def _needs_probe(self, tp: TopicPartition) -> bool:
+        """Return whether a partition has not been probed since the group processed its next record."""
+        found = self._next.get(tp, -1)
+        return found is not None and found < self.committed.get(tp, 0)

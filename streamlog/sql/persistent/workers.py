@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.errors import ClosedError, StreamlogError
+from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.sql.persistent.catalogue import TOPIC
 from streamlog.sql.persistent.query_group import START_MS_MAX, polling
@@ -215,7 +215,11 @@ class Workers:
         for entry in entries:
             key = entry.name.upper()
             self._kept[key] = is_standby and self._kept.get(key, True)
-            self._start(key)
+            try:
+                self._start(key)
+            except SqlError:
+                del self._kept[key]
+                raise
 
     def _start(self, key: str) -> None:
         """Start a worker for the current revision of a kept query, unless it has one."""
