@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog.errors import IllegalStateError, NonEmptyGroupError
 from streamlog.runtime import new_lock
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue import TOPIC, Catalogue, Entry
@@ -105,7 +106,12 @@ class Context:
     def end(self, entry: Entry) -> None:
         """Stop a query in every process, and delete its state and status."""
         self.pause(entry)
-        self.planner.reset(entry)
+        try:
+            self.planner.reset(entry)
+        except (IllegalStateError, NonEmptyGroupError):
+            # A process that was just starting the query has joined its group, and leaves it immediately.
+            self.group(entry).wait_until_stopped(unless=lambda: False)
+            self.planner.reset(entry)
         self.statuses.delete(entry.name)
 
     def catch_up(self, names: Sequence[str]) -> None:

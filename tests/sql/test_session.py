@@ -287,7 +287,11 @@ def test_limits_of_what_comes_take_values(cluster):
 
 @pytest.mark.parametrize(
     ("values", "told"),
-    [((), "there is no value for this ?"), ((-1,), "from 0, not -1"), (("x",), "LIMIT takes a whole number")],
+    [
+        ((), "there is no value for this ?"),
+        ((-1,), "non-negative integer, not -1"),
+        (("x",), "LIMIT takes a non-negative integer"),
+    ],
 )
 def test_a_limit_is_a_number(cluster, values, told):
     with pytest.raises(SqlError) as raised:
@@ -419,7 +423,7 @@ def test_looking_around(cluster):
         ("CREATE STREAM s (a INT) WITH (partitons=3)", "did you mean partitions?"),
         ("CREATE STREAM s (a INT) WITH (value_format='AVRO')", "allowed: JSON, DELIMITED, KAFKA, NONE"),
         ("CREATE STREAM s AS SELECT page, COUNT(*) FROM clicks GROUP BY page", "this query produces a table"),
-        ("CREATE STREAM s AS SELECT page FROM clicks LIMIT 3", "LIMIT is not possible"),
+        ("CREATE STREAM s AS SELECT page FROM clicks LIMIT 3", "LIMIT is not supported"),
         ("INSERT INTO clicks VALUES ('ann', '/')", "2 values for 3 columns"),
         ("INSERT INTO clicks VALUES ('ann', '/', 'x')", "ms is INTEGER, and this value cannot be cast to it"),
         ("INSERT INTO clicks SELECT page FROM clicks", "clicks takes 3 columns"),
@@ -427,11 +431,11 @@ def test_looking_around(cluster):
         ("DROP TABLE clicks", "clicks is a stream"),
         (
             "CREATE STREAM s AS SELECT * FROM clicks a JOIN clicks b ON a.id = b.id",
-            "says how close records are: WITHIN",
+            "requires a time range",
         ),
         (
             "CREATE STREAM s AS SELECT * FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.id = '1'",
-            "ON takes a column of each side",
+            "ON must compare a column of each side",
         ),
         (
             "CREATE STREAM s AS SELECT id FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.id = b.id",

@@ -59,6 +59,8 @@ class Entry(msgspec.Struct):
     """The query's policy for records that fail: "raise", "skip", or None for the default."""
     dead_letters: str | None = None
     """The topic for the records that the query skips."""
+    type: str | None = None
+    """The definition of a type alias from CREATE TYPE."""
 
     @property
     def declared(self) -> Declared:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.rows import ResultWarning
-from streamlog.errors import AuthorizationError, ClosedError, StreamlogTimeoutError
+from streamlog.errors import AuthorizationError, StreamlogTimeoutError
 from streamlog.sql.execution import warn
 from streamlog.sql.persistent.planner import query_of
 from streamlog.sql.persistent.query_group import Backlog, QueryGroup, polling
@@ -141,8 +141,6 @@ class _Wait:
         """Wait until the existing records are processed. Return False if they will not be."""
         for waited_ms in polling(self._cluster):
             self._waited_ms = waited_ms
-            if self._workers.is_closed:
-                raise ClosedError("the cluster was closed while a statement was waiting for a query")
             if self._catalogue.revision(self._entry.name) != self._revision:
                 break
             worker = self._workers.get(self._entry.name)

@@ -191,12 +191,14 @@ class Workers:
         with self._lock:
             self._keep(entries, False)
         for entry in entries:
-            if (worker := self.get(entry.name)) is not None:
-                self._wait_until_joined(worker, self._group(entry))
+            self._wait_until_joined(self._group(entry))
 
-    def _wait_until_joined(self, worker: Worker, group: QueryGroup) -> None:
+    def _wait_until_joined(self, group: QueryGroup) -> None:
         for waited_ms in polling(self._cluster):
-            if worker.has_exited or worker.assignments or waited_ms >= START_MS_MAX:
+            worker = self.get(group.name)
+            if worker is not None and worker.assignments:
+                return
+            if claimant(group.name, self._cluster) is None or waited_ms >= START_MS_MAX:
                 return
             # Read-only clients of a directory see a member only once it has its partitions.
             if any(member.assignment or self.is_remote for member in group.runners()):
@@ -238,7 +240,7 @@ class Workers:
         """Prepare a worker, or return None if the query must not run or already runs in this process."""
         self._stop_superseded(key)
         entry, revision = self._catalogue.versioned(key)
-        if entry is None or not is_runnable(entry) or self._is_closed:
+        if entry is None or not is_runnable(entry):
             return None
         other = claimant(entry.name, self._cluster)
         if (other is not None and other.on_assigned is not None) or (
@@ -332,10 +334,6 @@ class Workers:
             supervisor.stop()
 
     def close(self) -> None:
-        """Stop all queries and prevent new workers from starting."""
+        """Stop all queries and start no more threads."""
         self._is_closed = True
         self.stop()
-
-    @property
-    def is_closed(self) -> bool:
-        return self._is_closed

@@ -65,7 +65,7 @@ def test_csv_output_escapes_spreadsheet_formulas(logs: Any) -> None:
 
 def test_oversized_and_deeply_nested_statements_are_rejected(logs: Any, tmp_path: Path) -> None:
     (tmp_path / "large.sql").write_text("SELECT 1;" + " " * 1_000_000)
-    logs("sql", str(tmp_path / "large.sql")).failed(1, "allowed: 500,000")
+    logs("sql", str(tmp_path / "large.sql")).failed(1, "the limit is 500,000")
     nested = logs("sql", stdin=b"SELECT " + b"(" * 1_000 + b"1" + b")" * 1_000)
     assert nested.code == 1 and "nested too deep" in nested.err
 

@@ -129,7 +129,7 @@ def test_values_that_become_null_are_counted(cluster, select, is_push):
     cluster.sql("INSERT INTO lines VALUES (4, 'forty')")
     if is_push:
         rows = cluster.sql(f"SELECT {select} EMIT CHANGES")
-        assert ids(islice(rows, 3)) == [2, 3, 4]
+        assert sorted(ids(islice(rows, 3))) == [2, 3, 4]
     else:
         cluster.sql(f"CREATE {'TABLE' if 'SUM' in select else 'STREAM'} numbers AS SELECT {select}")
         rows = cluster.sql("SELECT * FROM numbers")

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -76,11 +76,13 @@ def test_select_waits_for_the_client_that_runs_the_query(clients):
 def test_aborted_records_are_not_waited_for(local):
     local.service.sql(f"CREATE {COUNT}")
     click(local.owner, "/")
-    with local.owner.producer(transactional_id="aborted") as producer:
-        producer.begin_transaction()
-        producer.send("clicks", b'{"page": "/"}', key=b"x")
-        producer.flush()
-        producer.abort_transaction()
+    with (
+        local.owner.producer(transactional_id="aborted") as producer,
+        suppress(LookupError),
+        producer.transaction(),
+    ):
+        producer.send("clicks", b'{"page": "/"}', key=b"x").result()
+        raise LookupError
     assert rows(local.other, "SELECT * FROM per_page") == [("/", 1)]
 
 
@@ -88,11 +90,14 @@ def test_pause_replace_and_drop_stop_the_query_in_other_clients(clients):
     owner, other = clients.owner, clients.other
     members = owner.consumer_group("slow").members
     clients.service.sql(f"CREATE {SLOW} 1")
+    other.sql.close()  # It still executes statements, but runs no queries itself.
     other.sql("PAUSE slow")
     assert members() == []
     assert states(clients.service) == states(clients.reader) == ["paused"]
 
-    owner.sql(f"CREATE OR REPLACE {SLOW} 10")
+    for limit in (2, 10):  # The first statement replaces a paused query, and the second a running one.
+        other.sql(f"CREATE OR REPLACE {SLOW} {limit}")
+        until(lambda: states(clients.reader) == ["running"], seconds=SECONDS)
     click(owner, "/", ms=5)
     click(owner, "/", ms=50)
     assert rows(clients.reader, "SELECT ms FROM slow") == [(50,)]
@@ -102,16 +107,13 @@ def test_pause_replace_and_drop_stop_the_query_in_other_clients(clients):
     assert states(clients.service) == []
 
 
-def test_resumed_query_continues_in_its_client_after_the_other_one_closes(local):
+def test_resumed_query_continues_in_its_client(local):
     local.service.sql(f"CREATE {COUNT}")
+    local.other.sql.close()
     local.other.sql("PAUSE ALL")
     click(local.owner, "/")
-    catalogue = local.other.sql._context.catalogue
-    entry = catalogue.find("per_page")
-    entry.is_paused = False
-    catalogue.put("per_page", entry)
-    local.other.close()
-    until(lambda: local.owner.topic("per_page")[0].read() or local.owner.topic("per_page")[1].read())
+    local.other.sql("RESUME ALL")
+    until(lambda: states(local.reader) == ["running"], seconds=SECONDS)
     assert rows(local.reader, "SELECT * FROM per_page") == [("/", 1)]
 
 

@@ -56,7 +56,7 @@ def test_describe_extended_adds_a_message_to_the_columns(sql, statement):
 
 
 def test_describe_all_tables(sql):
-    assert list(sql("DESCRIBE TABLES")) == [("totals", "id", "STRING"), ("totals", "ms", "BIGINT")]
+    assert list(sql("DESCRIBE TABLES")) == [("totals", "id", "STRING"), ("totals", "ms", "INTEGER")]
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_describe_all_tables(sql):
     [
         ("upper", ("UCASE", 1, 1)),
         ("left", ("LEFT", 2, 2)),
-        ("topk", ("TOPK", 2, 2)),
+        ("correlation", ("CORRELATION", 2, 2)),
         ("explode", ("EXPLODE", 1, 1)),
     ],
 )
@@ -88,7 +88,7 @@ def test_print_interval(sql):
         "ASSERT TOPIC copied WITH (partitions=2, replicas=1) TIMEOUT 10 SECONDS",
         "ASSERT NOT EXISTS TOPIC other-topic TIMEOUT 1 SECOND",
         "ASSERT STREAM copies (ID VARCHAR KEY, MS INTEGER) WITH (kafka_topic='copied', value_format='json')",
-        "ASSERT TABLE totals (id STRING PRIMARY KEY, ms BIGINT)",
+        "ASSERT TABLE totals (id STRING PRIMARY KEY, ms INT)",
     ],
 )
 def test_assertions_that_hold(sql, statement):
