@@ -6,7 +6,8 @@
     anything else                                                     value
 
 Every topic also has the pseudo-columns in `OF_RECORDS`. A declared column replaces a pseudo-column of the same
-name, in any letter case. An inferred field replaces only `key`, `value` and `headers`.
+name, in any letter case. An inferred field replaces only `key`, `value` and `headers`; a field named like any
+other pseudo-column gets a suffix, as in `rowtime_field`.
 
 Invariants:
  1. A field that is missing or cannot be decoded is NULL, so a malformed record never fails a pull query.
@@ -19,7 +20,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
-from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -29,11 +29,16 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql.columns import provenance
-from streamlog.sql.columns.decoding import conformed, losses, plain, strings
-from streamlog.sql.columns.decoding import from_json as from_texts
 from streamlog.sql.columns.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.columns.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference, exact_type
-from streamlog.sql.columns.value_formats import JsonValues, LineValues, Report, Values, column_name
+from streamlog.sql.columns.record_batches import (
+    header_column,
+    latest_records,
+    metadata_column,
+    selected_records,
+    with_origins,
+)
+from streamlog.sql.columns.value_formats import JsonValues, LineValues, Report, Values
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
@@ -48,16 +53,7 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.processing import Batch
     from streamlog.streams.stream import Stream
 
-__all__ = [
-    "NO_PARTITION",
-    "OF_RECORDS",
-    "Block",
-    "Layout",
-    "TopicSource",
-    "conformed",
-    "exact_type",
-    "from_texts",
-]
+__all__ = ["NO_PARTITION", "OF_RECORDS", "Block", "Layout", "TopicSource", "exact_type"]
 
 Block = dict[str, Sequence[Any]]
 """Columns by name, all of the same length."""
@@ -151,7 +147,11 @@ class TopicSource:
             name: type for name, type in layout.values.columns.items() if not self._is_hidden(name)
         }
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
-        regular |= self._in_values
+        hidden = [] if self.semantics == FIRST_SEMANTICS else filter(self._is_hidden, layout.values.columns)
+        self._renamed = {
+            f"{field}_field": field for field in hidden if f"{field}_field" not in self._in_values
+        }
+        regular |= self._in_values | {name: layout.values.columns[one] for name, one in self._renamed.items()}
         taken = set(regular)
         if self.semantics != FIRST_SEMANTICS:
             lower = {name.lower() for name in regular}
@@ -172,7 +172,7 @@ class TopicSource:
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, and return its name."""
         name = f"{field} (as text)"
-        self._text_columns[name] = field
+        self._text_columns[name] = self._renamed.get(field, field)
         self._use(self._layout)
         return name
 
@@ -185,7 +185,8 @@ class TopicSource:
         """The columns that `*` expands to."""
         if self.is_declared:
             return list(self._layout.shown)
-        return [*([self.key_name] if self._inference.has_keys else []), *(self._in_values or ["value"])]
+        fields = [*self._in_values, *self._renamed]
+        return [*([self.key_name] if self._inference.has_keys else []), *(fields or ["value"])]
 
     @property
     def key_name(self) -> str:
@@ -214,7 +215,7 @@ class TopicSource:
         """Return the part of the record that stores a column."""
         if name in self._pseudo:
             return _RECORD_FIELDS[name]
-        if name in self._in_values or name in self._text_columns:
+        if name in self._in_values or name in self._renamed or name in self._text_columns:
             return "value"
         return "headers" if name in self._layout.headers else "key" if name in self._in_keys else None
 
@@ -222,8 +223,8 @@ class TopicSource:
         """Return all the parts of the records that are needed to decode the named columns."""
         fields: set[str] = set()
         for name in names:
-            if name in self._in_values:
-                fields |= self._layout.values.fields(name)
+            if name in self._in_values or name in self._renamed:
+                fields |= self._layout.values.fields(self._renamed.get(name, name))
             elif (field := self._field(name)) is not None:
                 fields.add(field)
         return fields
@@ -302,7 +303,7 @@ class TopicSource:
         if is_latest:
             fields |= {"key", "value"}
         parts = self._timed_parts(fields, read or partial(self._parts, follows=follows))
-        for part in self._latest(parts) if is_latest else parts:
+        for part in latest_records(self.name, parts, self._layout.keys) if is_latest else parts:
             yield len(part), self.block(part, names)
         provenance.announce(None)
 
@@ -319,36 +320,6 @@ class TopicSource:
                 check_cancelled()
                 yield from consumer.poll_columns(max_records=count, fields=fields)
 
-    def _latest(self, parts: Iterable[Columns]) -> Iterator[Columns]:
-        """Yield the latest record for each key, omitting deleted keys."""
-        latest: dict[int, dict[bytes | None, tuple[Any, ...]]] = {}
-        for part in parts:
-            keys, absent = part.keys or [], [None] * len(part)
-            fields = (
-                part.offsets,
-                part.timestamps or absent,
-                keys,
-                part.values or (),
-                part.headers or absent,
-            )
-            identities = keys if self._layout.keys is None else self._layout.keys.identities(keys)
-            latest.setdefault(part.partition, {}).update(
-                zip(identities, zip(*fields, strict=True), strict=True)
-            )
-        for partition, records in latest.items():
-            rows = [record for key, record in records.items() if key is not None and record[3] is not None]
-            if rows:
-                offsets, times, keys, values, headers = map(list, zip(*rows, strict=True))
-                yield Columns(
-                    self.name,
-                    partition,
-                    offsets,
-                    None if times[0] is None else times,
-                    keys,
-                    values,
-                    None if headers[0] is None else headers,
-                )
-
     # -- event time --------------------------------------------------------------------------------------
 
     def _timed_parts(self, fields: set[str], read: Read) -> Iterator[Columns]:
@@ -363,7 +334,7 @@ class TopicSource:
             if None in times:
                 invalid = [index for index, time in enumerate(times) if time is None]
                 self._report(part, f"the timestamp column {name} (the records are skipped)", invalid, given)
-                part = _selected(part, [time is not None for time in times])
+                part = selected_records(part, [time is not None for time in times])
             if len(part):
                 yield part
 
@@ -401,10 +372,11 @@ class TopicSource:
 
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
-        in_values = [name for name in names if name in self._in_values]
+        in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
-            block |= zip(in_values, layout.values.read(part, in_values, report), strict=True)
+            fields = [self._renamed.get(name, name) for name in in_values]
+            block |= zip(in_values, layout.values.read(part, fields, report), strict=True)
         in_keys = [name for name in names if name not in block and name in self._in_keys]
         if in_keys and layout.keys is not None:
             block |= layout.keys.read(part.keys or (), in_keys, report)
@@ -415,11 +387,11 @@ class TopicSource:
                 cells = JsonValues({self._text_columns[name]: STRING}, is_declared=True)
                 (block[name],) = cells.read(part, list(cells.columns), report)
             elif name in layout.headers:
-                block[name] = _header(part, name, *layout.headers[name], report)
+                block[name] = header_column(part, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)
             else:
-                block[name] = _of_records(part, _RECORD_FIELDS[name])
+                block[name] = metadata_column(part, _RECORD_FIELDS[name])
         return block
 
     def _report(self, part: Columns, what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
@@ -468,56 +440,13 @@ class TopicSource:
             self.name, NO_PARTITION, range(len(values)), batch.timestamps, batch.stored_keys, values
         )
         if not self._fields(names).isdisjoint(("headers", "offset", "partition")):
-            part = _with_origins(part, batch)
+            part = with_origins(part, batch)
 
         def report(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
-            self._report(_with_origins(part, batch), what, indexes, given)
+            self._report(with_origins(part, batch), what, indexes, given)
 
         return self._decode(part, names, report)
 
 
-def _with_origins(part: Columns, batch: Batch) -> Columns:
-    """Add the partition, offsets and headers of a batch's input records. This takes time per record."""
-    origins = batch.read_from
-    return replace(
-        part,
-        partition=origins[0][0].partition,
-        offsets=[columns.offsets[index] for columns, index in origins],
-        headers=[columns.headers[index] if columns.headers else () for columns, index in origins],
-    )
-
-
 def _ignore(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
     """Discard a report of NULLs."""
-
-
-def _selected(part: Columns, mask: Sequence[bool]) -> Columns:
-    """Return the records for which `mask` is true."""
-    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
-    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
-    return Columns(part.topic, part.partition, *selected)
-
-
-def _of_records(part: Columns, field: str) -> Sequence[Any]:
-    if field == "key":
-        return strings(part.keys or ())
-    if field == "headers":
-        return [
-            dict(zip([key for key, _ in one], strings([data for _, data in one]), strict=True))
-            for one in part.headers or ()
-        ]
-    if field == "partition":
-        return [part.partition] * len(part)
-    return part.offsets if field == "offset" else part.timestamps or ()
-
-
-def _header(part: Columns, column: str, name: str | None, type: SqlType, report: Report) -> Sequence[Any]:
-    """Return each record's last header called `name`, or all its headers if `name` is None."""
-    every = part.headers or ()
-    if name is None:
-        return [[{"KEY": key, "VALUE": value} for key, value in one] for one in every]
-    given = [dict(one).get(name) for one in every]
-    decoded = plain(given, type)
-    if failed := losses(given, decoded, type):
-        report(column_name(column, type), failed, given)
-    return decoded
