@@ -73,6 +73,13 @@ def is_parsed_type(sa: Any, kind: Any) -> bool:
 class AnyValue:
     """The type of a SQLite column that has been widened to hold strings in addition to its declared type."""
 
+    def __init__(self, is_real: bool = False) -> None:
+        self.is_real = is_real
+        """Whether the column converts integers to floats."""
+
+    def __str__(self) -> str:
+        return "REAL" if self.is_real else "NUMERIC"
+
 
 def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
     """Return a function that converts a value for a column of type `kind`.
@@ -80,13 +87,14 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
     The function raises `ValueError` if the column cannot hold the value.
     """
     if isinstance(kind, AnyValue):
-        return _sqlite_value
+        return partial(_sqlite_value, partial(_double, False) if kind.is_real else _sqlite_number)
     if isinstance(kind, sa.JSON):
         return _unchanged
     if isinstance(kind, sa.Enum):
         return partial(_one_of, kind.enums)
     if isinstance(kind, sa.String):
-        return _text if kind.length is None or dialect == "sqlite" else partial(_bounded_text, kind.length)
+        is_bounded = kind.length is not None and dialect != "sqlite" and type(kind).__name__ != "SET"
+        return partial(_bounded_text, kind.length) if is_bounded else _text
     if isinstance(kind, sa.Boolean):
         return _boolean
     if is_number_type(sa, kind):
@@ -154,7 +162,7 @@ def _array(item: Converter, value: Any) -> list[Any]:
     ]
 
 
-def _sqlite_value(value: Any) -> Any:
+def _sqlite_value(number: Converter, value: Any) -> Any:
     if isinstance(value, (date, time)):
         return value.isoformat(" ", "microseconds") if isinstance(value, datetime) else value.isoformat()
     if isinstance(value, str):
@@ -162,7 +170,7 @@ def _sqlite_value(value: Any) -> Any:
             float(value)
         except ValueError:
             return value  # SQLite would convert any other string to a number
-    return value if isinstance(value, bool) else _sqlite_number(value)
+    return value if isinstance(value, bool) else number(value)
 
 
 # -- numbers -------------------------------------------------------------------------------------------------

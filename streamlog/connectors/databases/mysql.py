@@ -5,6 +5,7 @@ Source: the server and client error references of both products.
 
 from __future__ import annotations
 
+import re
 from datetime import datetime, timezone
 from typing import Any, Final
 
@@ -71,6 +72,11 @@ def table_options(dialect: Any) -> dict[str, str]:
     collation = "utf8mb4_nopad_bin" if dialect.is_mariadb else "utf8mb4_0900_bin"
     options = {"engine": "InnoDB", "charset": "utf8mb4", "collate": collation}
     return {f"{dialect.name}_{name}": value for name, value in options.items()}
+
+
+def without_utc_offset(value: str) -> str:
+    """Remove `+00:00` from a timestamp. MariaDB does not parse offsets, and the session uses UTC."""
+    return re.sub(r"^(\d{4}-\d\d-\d\d [\d:.]+)\+00:00$", r"\1", value)
 
 
 def _utc_timestamp(value: str) -> datetime | str:

@@ -6,34 +6,53 @@ A transaction that commits late can add a row with a lower value than rows that 
 therefore the maximum that was visible `settle_ms` ago. All lower values have been committed since, unless a
 transaction took longer than that; the rows of such a transaction are never read. Updates and deletes are not
 detected either, unless the column increases with every change.
+
+Several rows may have the same value, and more may be added with it later. The position therefore also holds a
+digest of each copied row whose value equals `after`; see `seen_rows.py`. Only the database compares values,
+because its collation may differ from Python's. No transaction stays open while a batch is delivered.
 """
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Iterator
+from contextlib import contextmanager
+from tempfile import SpooledTemporaryFile
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.connectors.databases import mysql
+from streamlog.connectors.databases.column_values import ENCODER
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
+from streamlog.connectors.databases.seen_rows import SeenRows
+from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime
 
 ROWS_MAX: Final = 2_000
+EQUAL_ROWS_MAX: Final = 1_000_000
+"""The maximum number of rows with the same value, which bounds the size of the position."""
+SPOOL_BYTES_MAX: Final = 16 * 1024 * 1024
+ID: Final = "id"
+
+_Row = tuple[bytes | None, bytes]
+"""A record's key and value."""
 
 
 def query(
-    url: str, select: str, *, column: str = "id", key: str | None = None, settle_ms: int = 1_000
+    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: int = 1_000
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
     Args:
         url: A database URL, as for `sql`.
-        select: A table name or a SELECT statement.
-        column: A column that increases with every new row, such as a serial ID. Its values must be unique.
+        select: A table name, optionally with its schema, or a SELECT statement.
+        column: A column whose value never decreases from one new row to the next, such as a serial ID or a
+            modification time.
         key: The column to use as the record key. Defaults to `column`.
         settle_ms: The longest time that a transaction writing these rows may take, in milliseconds.
 
@@ -41,7 +60,9 @@ def query(
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
     """
     if not select.strip():
-        raise ConfigError("select=''; allowed: a table's name, or a SELECT", option="select", value=select)
+        raise ConfigError(
+            "select=''; allowed: a table name or a SELECT statement", option="select", value=select
+        )
     return QuerySource(Database(url), select.strip().rstrip(";"), column, key or column, settle_ms)
 
 
@@ -50,73 +71,202 @@ class QuerySource:
 
     def __init__(self, database: Database, select: str, column: str, key: str, settle_ms: int) -> None:
         self._database = database
+        self._select = select
         self._column = column
         self._key = key
         self._settle_ms = settle_ms
-        sa = database.sa
-        if database.engine.driver == "psycopg":
-            sa.event.listen(database.engine, "connect", _prepare)
-        is_table = len(select.split()) == 1
-        self._rows = (
-            sa.select(sa.text("*")).select_from(sa.table(select))
-            if is_table
-            else sa.select(sa.text("*")).select_from(
-                sa.text(f"({select.replace(':', chr(92) + ':')}\n) AS rows_there")  # it may end in a comment
-            )
+        configure = {"psycopg": _configure_psycopg, "pymysql": mysql.configure_reading}.get(
+            database.engine.driver
         )
+        if configure is not None:
+            database.sa.event.listen(database.engine, "connect", configure)
 
     def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        after = position["after"] if position else None
         pause = ThreadedRuntime().waiter()
         try:
+            reader = _Reader(self._database, self._select, self._column, self._key, position or {})
             while True:
-                end = self._end(after)
-                if end is None:
-                    yield [], {} if after is None else {"after": after}
-                    continue
-                pause.wait(self._settle_ms)
-                while rows := self._between(after, end):
-                    after = _as_position(_field(rows[-1], self._column))
-                    yield [self._record(row) for row in rows], {"after": after}
+                end = reader.end()
+                if end is not None:
+                    pause.wait(self._settle_ms)
+                is_idle = True
+                for records in reader.batches(end):
+                    is_idle = False
+                    yield records, reader.position()
+                if is_idle:
+                    yield [], reader.position()
         finally:
             self._database.close()
 
-    def _end(self, after: Any) -> Any:
-        """Return the column's maximum value, or `None` if no value is greater than `after`."""
-        sa = self._database.sa
-        column = sa.column(self._column)
-        found = self._rows.with_only_columns(sa.func.max(column), maintain_column_froms=True)
-        with self._database.transaction() as connection:
-            end = connection.execute(found if after is None else found.where(column > self._bound(after)))
-            return _as_position(end.scalar())
 
-    def _between(self, after: Any, end: Any) -> list[dict[str, Any]]:
-        column = self._database.sa.column(self._column)
-        rows = self._rows.where(column <= self._bound(end)).order_by(column).limit(ROWS_MAX)
-        with self._database.transaction() as connection:
-            found = connection.execute(rows if after is None else rows.where(column > self._bound(after)))
-            return [dict(row) for row in found.mappings()]
+class _Reader:
+    """The state of one run of a query source."""
 
-    def _bound(self, value: Any) -> Any:
+    def __init__(
+        self, database: Database, select: str, column: str, key: str, position: dict[str, Any]
+    ) -> None:
+        self._database = database
+        self._sa = sa = database.sa
+        self._name = column
+        self._column = sa.column(column)
+        self._key = key
+        self._after = position.get("after")
+        self._seen = SeenRows.from_position(position)
+        """The copied rows whose value equals `_after`. If it is empty, they all count as copied."""
+        self._count: int | None = None
+        """The number of rows with that value when they were last read."""
+        self._is_unique = column.lower() == ID
+        with database.transaction() as connection:
+            if is_table_name(select):
+                table = resolve(database, connection, select, NameSource.OPTION)
+                self._from = sa.table(table.name, schema=table.schema)
+                inspector = sa.inspect(connection)
+                if inspector.has_table(table.name, table.schema):
+                    keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
+                    self._is_unique = keys == [column] if keys else self._is_unique
+            else:  # the statement may end in a comment
+                self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
+            if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
+                _warn("rows whose %r is NULL are not copied", column)
+
+    def position(self) -> dict[str, Any]:
+        """Return the position after the last batch."""
+        if self._after is None:
+            return {}
+        needs_digests = len(self._seen) > 1 or not self._is_unique
+        return {"after": self._after, **(self._seen.fields() if needs_digests else {})}
+
+    def end(self) -> Any:
+        """Return the column's maximum value, or `None` if no value is greater than the position."""
+        with self._database.transaction() as connection:
+            return _as_position(
+                connection.scalar(self._query(self._sa.func.max(self._column), self._is_new()))
+            )
+
+    def batches(self, end: Any) -> Iterator[list[Record]]:
+        """Yield the rows that were added at the position's value, then those up to and including `end`."""
+        if self._after is not None and self._has_new_equal_rows(is_advancing=end is not None):
+            with self._equal_rows(self._after) as pages:
+                yield from self._unseen(pages, [])
+        while end is not None:
+            column, is_new = self._column, self._is_new()
+            with self._database.transaction() as connection:
+                values = self._query(column, is_new, column < self._literal(end)).order_by(column)
+                bound = _as_position(connection.scalar(values.offset(ROWS_MAX - 1).limit(1)))
+                if bound is None:
+                    bound, end = end, None
+                lower = self._query(self._sa.text("*"), is_new, column < self._literal(bound)).order_by(
+                    column
+                )
+                result = connection.execute(lower)
+                rows = self._encoded(list(result.keys()), result.all())
+            if bound == self._after:
+                raise ConnectorError(
+                    f"column {self._name!r} does not compare equal to its own value {bound!r}; "
+                    "use an integer, timestamp or text column"
+                )
+            with self._equal_rows(bound) as pages:
+                self._after, self._seen = bound, SeenRows()
+                yield from self._unseen(pages, rows)
+
+    def _has_new_equal_rows(self, is_advancing: bool) -> bool:
+        """Return whether the rows with the position's value must be read again."""
+        with self._database.transaction() as connection:
+            count = connection.scalar(self._query(self._sa.func.count(), self._equals(self._after)))
+        previous, self._count = self._count, count
+        if not self._seen and count > 1 and count != previous:
+            _warn(
+                "%d rows have the value %r in column %r, and the stored position counts all of them as copied",
+                *(count, self._after, self._name),
+            )
+        if not self._seen or count == len(self._seen) == 1:
+            return False
+        return bool(count != previous or is_advancing)  # the count stays equal if one row replaces another
+
+    @contextmanager
+    def _equal_rows(self, value: Any) -> Iterator[Iterator[list[_Row]]]:
+        """Read all rows with a value in one statement, and yield them in pages from a temporary file."""
+        with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
+            count = pages = 0
+            with self._database.transaction() as connection:
+                rows = self._query(self._sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
+                with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
+                    for page in result.partitions():
+                        count, pages = count + len(page), pages + 1
+                        pickle.dump(self._encoded(list(result.keys()), page), spool)
+            if count > EQUAL_ROWS_MAX:
+                raise ConnectorError(
+                    f"more than {EQUAL_ROWS_MAX:,} rows have the value {value!r} in column {self._name!r}; "
+                    "use a column with fewer equal values"
+                )
+            self._count = count
+            spool.seek(0)
+            yield (pickle.load(spool) for _ in range(pages))
+
+    def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
+        """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""
+        is_new = self._seen.matcher()
+        for page in pages:
+            rows += [row for row in page if is_new(row[1])]
+            if rows:
+                yield [Record(key=key, value=value) for key, value in rows]
+                rows = []
+        if rows:
+            yield [Record(key=key, value=value) for key, value in rows]
+
+    def _encoded(self, names: list[str], rows: list[Any]) -> list[_Row]:
+        if not rows:
+            return []
+        _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
+        key, encode = _index_of(names, self._key), ENCODER.encode
+        names = [*map(str, names)]
+        return [(_as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
+
+    def _query(self, what: Any, *conditions: Any) -> Any:
+        return self._sa.select(what).select_from(self._from).where(*conditions)
+
+    def _is_new(self) -> Any:
+        return self._column.is_not(None) if self._after is None else self._column > self._literal(self._after)
+
+    def _equals(self, value: Any) -> Any:
+        return self._column == self._literal(value)
+
+    def _literal(self, value: Any) -> Any:
         """Return an untyped literal that takes the column's type; positions store timestamps as strings."""
-        return self._database.sa.literal(value, self._database.sa.types.NullType())
-
-    def _record(self, row: dict[str, Any]) -> Record:
-        key = _field(row, self._key)
-        text = key if isinstance(key, str) else msgspec.json.encode(key).decode().strip('"')
-        return Record(key=None if key is None else text.encode(), value=msgspec.json.encode(row))
+        if self._database.dialect == "mysql" and isinstance(value, str):
+            value = mysql.without_utc_offset(value)
+        return self._sa.literal(value, self._sa.types.NullType())
 
 
-def _field(row: dict[str, Any], name: str) -> Any:
-    """Return a column's value, ignoring case as SQLite does. Raise `ConnectorError` if it is missing."""
-    there = name if name in row else next((one for one in row if one.lower() == name.lower()), None)
-    if there is None:
-        raise ConnectorError(f"the rows have no column {name!r}; they have {', '.join(row)}")
-    return row[there]
+def _index_of(names: list[str], name: str) -> int:
+    """Return a column's index, ignoring case as SQLite does. Raise `ConnectorError` if it is missing."""
+    matches = [at for at, one in enumerate(names) if one == name] or [
+        at for at, one in enumerate(names) if one.lower() == name.lower()
+    ]
+    if not matches:
+        raise ConnectorError(f"the rows have no column {name!r}; they have {', '.join(names)}")
+    return matches[-1]
 
 
-def _prepare(connection: Any, _: object) -> None:
+def _as_key(value: Any) -> bytes | None:
+    if value is None:
+        return None
+    return value.encode() if isinstance(value, str) else ENCODER.encode(value).strip(b'"')
+
+
+def _as_position(value: Any) -> Any:
+    """Convert a value for storage in a position. Exact numbers become strings to keep their precision."""
+    if isinstance(value, msgspec.Raw):
+        return bytes(value).decode()
+    if isinstance(value, bytes):
+        raise ConnectorError(
+            "a binary column cannot order the rows; use an integer, timestamp or text column"
+        )
+    return value if value is None or isinstance(value, (str, int, float)) else str(value)
+
+
+def _configure_psycopg(connection: Any, _: object) -> None:
     """Configure a PostgreSQL connection to return values in the same form as the CDC source."""
     adapt(connection)
     for name, value in SETTINGS.items():
@@ -124,6 +274,5 @@ def _prepare(connection: Any, _: object) -> None:
     connection.commit()
 
 
-def _as_position(value: Any) -> Any:
-    """Convert a value for storage in a position. Exact numbers become strings to keep their precision."""
-    return bytes(value).decode() if isinstance(value, msgspec.Raw) else value
+def _warn(message: str, *arguments: object) -> None:
+    Logger("streamlog.connectors").log(WARNING, message, *arguments)

@@ -120,7 +120,8 @@ class RowWriter:
             return
         if not all(len(row) == len(names) for row in rows):
             rows = [{name: row.get(name) for name in names} for row in rows]
-        if is_upsert and self._database.dialect == "mysql" and target.has_unique_columns:
+        has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
+        if is_upsert and self._database.dialect == "mysql" and (target.has_unique_columns or has_percent):
             self._insert_or_update(target, rows)
         else:
             self._connection.execute(self._sa.insert(target.table) if upsert is None else upsert, rows)

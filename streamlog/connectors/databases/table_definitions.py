@@ -241,17 +241,17 @@ class TableDefinitions:
         sa, dialect = self._sa, self._database.dialect
         if isinstance(kind, sa.Integer) and not getattr(kind, "unsigned", False):
             yield sa.BigInteger()
-        exceeds_decimal = dialect == "mysql" and (
-            isinstance(kind, sa.Float) or (getattr(kind, "scale", None) or 0) > _MYSQL_DECIMAL[1]
-        )
-        if is_number_type(sa, kind) and not exceeds_decimal:
+        is_float = isinstance(kind, sa.Float)
+        scale = getattr(kind, "scale", None) or 0
+        fits_decimal = dialect == "postgresql" or (not is_float and scale <= _MYSQL_DECIMAL[1])
+        if is_number_type(sa, kind) and fits_decimal:
             yield self._decimal()
         if isinstance(kind, sa.Date):
             yield AnyValue() if dialect == "sqlite" and to_text else self._timestamp()
         if isinstance(kind, sa.String) and not isinstance(kind, sa.Enum):
             yield self._text()
         elif to_text:
-            yield AnyValue() if dialect == "sqlite" else self._text()
+            yield AnyValue(is_float) if dialect == "sqlite" else self._text()
 
     def _widening(self, target: Target, name: str, kind: Any) -> str:
         column, quoted, compiled = (
