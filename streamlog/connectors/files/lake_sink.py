@@ -9,6 +9,9 @@ and the next offset is recorded once all of them exist. If the process is killed
 deletes the recorded files and writes them again. Readers therefore never see duplicate rows, and other tools
 may merge, move or delete the files.
 
+Readers such as DuckDB take a column's type from the first file and cast the other files to it. Before a column
+is widened, the topic's earlier files are therefore converted, each one atomically.
+
 Invariants:
  1. `offset` never advances past a record that has not been written to a file.
  2. Every file with records at or after `offset` is listed in `writing`.
@@ -19,9 +22,10 @@ between reading the position and writing may duplicate its successor's output.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
 from hashlib import blake2b
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
@@ -29,6 +33,7 @@ from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink_connector import BatchLimits
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 
 POSITIONS: Final = "_positions"
 """The directory for positions. Tools that read whole directories skip names that start with `_`."""
@@ -39,7 +44,9 @@ FILES: Final = BatchLimits(records_max=100_000, bytes_max=64 * 1024 * 1024, ms_m
 """The default limits for one file."""
 
 
-Encoded = tuple[dict[str, bytes], dict[str, str]]
+Files = dict[str, bytes]
+Columns = dict[str, str]
+Encoded = tuple[Files, Columns]
 """The file content for each directory (`""` for the root), and the updated column types."""
 
 
@@ -54,6 +61,26 @@ class Format(Protocol):
         Raises:
             Refused: Some records cannot be encoded.
         """
+
+
+class WideningError(Exception):
+    """A column cannot be widened without changing a stored value. The argument is the column's name."""
+
+
+@runtime_checkable
+class TypedFormat(Protocol):
+    """A file format whose column types can be widened."""
+
+    def encode(
+        self, records: list[Record], columns: Mapping[str, str], fixed: Collection[str] = ()
+    ) -> Encoded:
+        """Like `Format.encode`, but do not widen the `fixed` columns."""
+
+    def wider(self, first: str, second: str) -> str:
+        """Return the wider of two column types."""
+
+    def widened(self, content: bytes, columns: Mapping[str, str]) -> bytes | None:
+        """Return a file converted to these types, or `None` if it has them. Raise `WideningError` on loss."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -72,10 +99,13 @@ class LakeSink:
         self.batch_limits = batch_limits
         self._store = store
         self._format = format
+        self._typed = format if isinstance(format, TypedFormat) else None
         self._progress: dict[str, Progress] = {}
         """The progress by place, a string that identifies the connector, partition and topic ID."""
         self._columns: dict[str, dict[str, str]] = {}
         """The column types of each topic's files, merged across its partitions."""
+        self._fixed: dict[str, set[str]] = {}
+        """The columns of each topic that could not be widened."""
 
     def positions(self) -> Mapping[str, int]:
         """Return the next offset for each partition."""
@@ -91,30 +121,91 @@ class LakeSink:
         Raises:
             Refused: Some records were rejected. Nothing has been written.
         """
+        if self._typed:
+            for name in self._store.names(POSITIONS):  # another worker may have widened a column
+                self._merge_columns(self._read(name))
+        files, columns = self._encode_all(records, list(positions))
+        while not self._widen_all(columns, list(positions)):
+            files, columns = self._encode_all(records, list(positions))
+        for place, offset in positions.items():
+            self._write(Progress(place, offset, columns=columns[_topic(place)]), files[place])
+
+    def _encode_all(
+        self, records: list[Record], places: list[str]
+    ) -> tuple[dict[str, Files], dict[str, Columns]]:
+        """Return the files by place and the column types by topic."""
         parts: dict[str, list[Record]] = {}
         for record in records:
             parts.setdefault(f"{record.topic}-{record.partition}", []).append(record)
-        made = []
-        refused: list[Refusal] = []
-        known = dict(self._columns)
-        for place, offset in positions.items():
-            part = parts.get(_partition(place), [])
-            columns = known.get(_topic(place), {})
-            contents: dict[str, bytes] = {}
-            if part:
+        columns = {_topic(place): self._columns.get(_topic(place), {}) for place in places}
+        while True:  # repeat if one partition widens a column that an earlier one has used
+            files: dict[str, Files] = {}
+            used: dict[str, Columns] = {}
+            refused: list[Refusal] = []
+            for place in places:
+                part, topic = parts.get(_partition(place), []), _topic(place)
                 try:
-                    contents, columns = self._format.encode(part, columns)
+                    contents, columns[topic] = self._encode(place, part, columns[topic])
                 except Refused as error:
                     refused += error.refusals
                     continue
-                known[_topic(place)] = columns
-            names = {folder: f"{folder}{_name(place, part)}{self._format.suffix}" for folder in contents}
-            files = {names[folder]: content for folder, content in contents.items()}
-            made.append((Progress(place, offset, columns=columns), files))
-        if refused:
-            raise Refused(refused)
-        for progress, files in made:
-            self._write(progress, files)
+                used[place] = columns[topic]
+                files[place] = {
+                    f"{folder}{_name(place, part)}{self._format.suffix}": content
+                    for folder, content in contents.items()
+                }
+            if refused:
+                raise Refused(refused)
+            if not any(_has_changed_types(used[place], columns[_topic(place)]) for place in places):
+                return files, columns
+
+    def _encode(self, place: str, records: list[Record], columns: Columns) -> Encoded:
+        if not records:
+            return {}, columns
+        if self._typed:
+            return self._typed.encode(records, columns, self._fixed.get(_topic(place), ()))
+        return self._format.encode(records, columns)
+
+    def _widen_all(self, columns: dict[str, Columns], places: list[str]) -> bool:
+        """Convert earlier files to the new types. If a column does not permit it, fix its type and return `False`."""
+        for topic in columns:
+            try:
+                self._widen_files(
+                    topic, columns[topic], [place for place in places if _topic(place) == topic]
+                )
+            except WideningError as error:
+                [name], fixed = error.args, self._fixed.setdefault(topic, set())
+                if name not in fixed:
+                    fixed.add(name)
+                    return False
+                Logger("streamlog.connectors").log(
+                    WARNING, "the existing files of topic %r differ in the type of column %r", topic, name
+                )
+        return True
+
+    def _widen_files(self, topic: str, columns: Columns, places: list[str]) -> None:
+        """Convert the topic's files if `columns` differs from their types. Check them all before changing any."""
+        if not self._typed:
+            return
+        if _has_changed_types(self._columns.get(topic, {}), columns):
+            stored = [self._read(name) for name in self._store.names(POSITIONS)]
+            places = [one.place for one in stored if _topic(one.place) == topic]
+        else:  # a file may have been written while another worker was converting the others
+            stored = [self._progress[place] for place in places if place in self._progress]
+            places = [one.place for one in stored if _has_changed_types(one.columns, columns)]
+        if not places:
+            return
+        marks = set(map(_mark, places))
+        pattern = re.compile(rf".*-\d{{20}}-(\w+){re.escape(self._format.suffix)}")
+        names = [
+            name for name in self._store.walk() if (found := pattern.fullmatch(name)) and found[1] in marks
+        ]
+        for is_trial in (True, False):
+            for name in names:
+                content = self._store.get(name)
+                converted = content and self._typed.widened(content, columns)
+                if converted and not is_trial:
+                    self._store.put(name, converted)
 
     def _write(self, progress: Progress, files: Mapping[str, bytes]) -> None:
         known = self._progress.get(progress.place, Progress(progress.place))
@@ -138,7 +229,17 @@ class LakeSink:
 
     def _remember(self, progress: Progress) -> None:
         self._progress[progress.place] = progress
-        self._columns.setdefault(_topic(progress.place), {}).update(progress.columns)
+        self._merge_columns(progress)
+
+    def _merge_columns(self, progress: Progress) -> None:
+        columns = self._columns.setdefault(_topic(progress.place), {})
+        for name, kind in progress.columns.items():
+            if columns.setdefault(name, kind) != kind:
+                columns[name] = self._typed.wider(columns[name], kind) if self._typed else kind
+
+
+def _has_changed_types(old: Mapping[str, str], new: Mapping[str, str]) -> bool:
+    return any(new.get(name, kind) != kind for name, kind in old.items())
 
 
 def _partition(place: str) -> str:

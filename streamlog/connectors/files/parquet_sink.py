@@ -3,46 +3,51 @@
     {"city": "Ulm", "amount": 7}    ->    key | city | amount | _partition | _offset | _timestamp
 
 The fields of a JSON object become columns, and any other value goes into the column `value`. A column keeps
-the type of its first values, except that integers may widen to floats. Other values that do not fit are
-rejected. A new field adds a column to all later files. Lists and objects are stored as JSON strings.
+the type of its first values, but may be widened (see `parquet_columns.py`). Other values that do not fit are
+rejected. A new field adds a column to all later files. Lists and objects are stored as JSON strings. Once a
+value has its own, different field named `key`, record keys go into the column `_key`.
 
 Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its name for missing values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timezone
 from itertools import chain
-from types import NoneType
 from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
 
-from streamlog.connectors.databases.entries import KEY, fields_of, key_of
-from streamlog.connectors.databases.entries import ORIGIN as PLACE
-from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink
+from streamlog.connectors.databases.column_values import json_text, may_be_inexact
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key, key_of
+from streamlog.connectors.files import parquet_columns
+from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
+from streamlog.connectors.files.parquet_columns import (
+    RECORD_KEY,
+    STRING,
+    array_of,
+    arrow_type,
+    inferred_type,
+    parse_fraction,
+    widened_type,
+)
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.sink_connector import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
+from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.record import NO_TIMESTAMP, Record
 
 DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"
 FOLDER_BYTES_MAX: Final = 250
 
-INTEGER, FRACTION, TRUTH, TEXT = "int64", "double", "bool", "string"
-TAKEN: Final[Mapping[str, frozenset[type]]] = {
-    INTEGER: frozenset({NoneType, int}),
-    FRACTION: frozenset({NoneType, int, float}),
-    TRUTH: frozenset({NoneType, bool}),
-    TEXT: frozenset({NoneType, bool, int, float, str, list, dict}),
-}
-"""The Python types that each column type accepts, narrowest first."""
+_FLOATS: Final = msgspec.json.Decoder()
+_EXACT: Final = msgspec.json.Decoder(float_hook=parse_fraction)
 
 Row = dict[str, Any]
 
@@ -73,7 +78,7 @@ def parquet(
     fields = [partition_by] if isinstance(partition_by, str) else list(partition_by)
     if by_day and DAY in fields:
         raise ConfigError(
-            "by_day=True names its folders `day`, as partition_by does; allowed: one of them",
+            "by_day=True and partition_by both create directories named `day`; allowed: one of them",
             option="partition_by",
             value=DAY,
         )
@@ -85,7 +90,7 @@ def parquet(
     for option, value in bounds.items():
         if not isinstance(value, int) or isinstance(value, bool) or value < 1:
             raise ConfigError(
-                f"{option}={value!r:.80}; allowed: a whole number from 1",
+                f"{option}={value!r:.80}; allowed: a positive integer",
                 option=option,
                 value=repr(value)[:80],
             )
@@ -97,6 +102,8 @@ class ParquetFormat:
 
     suffix = ".parquet"
 
+    wider = staticmethod(parquet_columns.wider)
+
     def __init__(self, partition_by: list[str], by_day: bool) -> None:
         library("pyarrow.parquet", "Parquet needs pyarrow", "arrow", "place")
         import pyarrow
@@ -105,31 +112,90 @@ class ParquetFormat:
         self._partition_by = partition_by
         self._by_day = by_day
 
-    def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
+    def encode(
+        self, records: list[Record], columns: Mapping[str, str], fixed: Collection[str] = ()
+    ) -> Encoded:
         """Return the file content for each directory, and the updated column types.
+
+        Args:
+            records: The records of one partition.
+            columns: The column types of the existing files.
+            fixed: The columns that must not be widened.
 
         Raises:
             Refused: Some records do not fit the columns or cannot be partitioned.
         """
-        rows = [{KEY: key_of(record), **fields_of(record, msgspec.json)} for record in records]
         refused: dict[int, ValueError] = {}
+        kinds = dict(columns)
+        rows = self._rows(records, kinds, refused)
         folders = self._folders(records, rows, refused)
-        arrays, kinds = {}, dict(columns)
+        typed = [
+            (index, types)
+            for index, one in enumerate(records)
+            if one.headers and (types := types_of(one.headers))
+        ]
+        arrays = {}
         shapes = dict.fromkeys(map(tuple, rows))  # usually only a few
         for name in dict.fromkeys(chain(columns, *shapes)):
-            values = [row.get(name) for row in rows]
-            if name in PLACE:
-                wrong = ValueError(f"{name!r} is a column of its own here; rename the field with transform=")
-                refused.update({number: wrong for number, row in enumerate(rows) if name in row})
-            elif (kind := _kind(set(map(type, values)), columns.get(name))) is not None:
-                kinds[name] = kind
-                arrays[name] = self._array(name, values, kind, refused)
+            if name in ORIGIN:
+                refused.update({index: _reserved(name) for index, row in enumerate(rows) if name in row})
+                continue
+            cells = [row.get(name) for row in rows]
+            column = self._column(name, cells, typed, kinds.get(name), name in fixed, refused)
+            if column is not None:
+                kinds[name], arrays[name] = column
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
-        table = self._arrow.table({**arrays, **self._places(records)})
+        table = self._arrow.table({**arrays, **self._origins(records)})
         if len(folders) == 1:
             return {folder: self._file(table) for folder in folders}, kinds
         return {folder: self._file(table.take(numbers)) for folder, numbers in folders.items()}, kinds
+
+    def widened(self, content: bytes, columns: Mapping[str, str]) -> bytes | None:
+        """Return a file converted to these column types, or `None` if it has them already.
+
+        Raises:
+            WideningError: The file has a value that the new type would change.
+        """
+        arrow = self._arrow
+        try:
+            file = arrow.parquet.ParquetFile(arrow.BufferReader(content))
+        except arrow.ArrowInvalid:  # another tool has replaced it
+            return None
+        schema = file.schema_arrow
+        names = [
+            name
+            for name, kind in columns.items()
+            if name in schema.names and schema.field(name).type != arrow_type(arrow, kind)
+        ]
+        if not names:
+            return None
+        table = file.read()
+        for name in names:
+            try:
+                values = array_of(arrow, table[name].to_pylist(), columns[name])
+            except ValueError:
+                raise WideningError(name) from None
+            table = table.set_column(schema.get_field_index(name), name, values)
+        return self._file(table)
+
+    def _rows(
+        self, records: list[Record], kinds: dict[str, str], refused: dict[int, ValueError]
+    ) -> list[Row]:
+        """Decode records and add their keys. If those move to the column `_key`, record that in `kinds`."""
+        decoder = _EXACT if may_be_inexact(b"".join([one.value or b"" for one in records])) else _FLOATS
+        fields = [fields_of(record, decoder) for record in records]
+        keys = list(map(key_of, records))
+        if kinds.get(ALTERNATE_KEY) != RECORD_KEY:
+            hidden = [at for at, row in enumerate(fields) if KEY in row and hides_key(row, keys[at])]
+            if not hidden or ALTERNATE_KEY in kinds:
+                refused.update({index: _reserved(KEY) for index in hidden})
+                return [{KEY: key, **row} for key, row in zip(keys, fields, strict=True)]
+            kinds[ALTERNATE_KEY] = RECORD_KEY
+        refused.update(
+            {at: _reserved(ALTERNATE_KEY) for at, row in enumerate(fields) if ALTERNATE_KEY in row}
+        )
+        return [{ALTERNATE_KEY: key, **row} for key, row in zip(keys, fields, strict=True)]
 
     def _folders(
         self, records: list[Record], rows: list[Row], refused: dict[int, ValueError]
@@ -151,44 +217,70 @@ class ParquetFormat:
         Raises:
             ValueError: No directory name can be built for the record.
         """
-        said: Row = {}
+        parts: Row = {}
         if self._by_day:
             if DAY in row:
-                raise ValueError(f"{DAY!r} names folders here; rename the field with transform=")
-            said[DAY] = _day(record)
-        said.update({name: row.pop(name, None) for name in self._partition_by})
+                raise ValueError(f"{DAY!r} is reserved for directory names; rename the field with transform=")
+            parts[DAY] = _day(record)
+        parts.update({name: row.pop(name, None) for name in self._partition_by})
         folders = []
-        for name, value in said.items():
+        for name, value in parts.items():
             if isinstance(value, (dict, list)):
-                raise ValueError(f"{name!r} is {value!r:.80}, and names no folder")
-            text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
+                raise ValueError(f"{name!r} is {value!r:.80}, which cannot be a directory name")
+            text = value if isinstance(value, str) else json_text(value)
             folder = f"{quote(name, safe='')}={MISSING if value in (None, '') else quote(text, safe='')}"
             if len(folder) > FOLDER_BYTES_MAX:
-                raise ValueError(f"{name!r} is {text!r:.80}, too long for a folder's name")
+                raise ValueError(f"{name!r} is {text!r:.80}, which is too long for a directory name")
             folders.append(f"{folder}/")
         return "".join(folders)
 
+    def _column(
+        self,
+        name: str,
+        cells: list[Any],
+        typed: list[tuple[int, ColumnTypes]],
+        known: str | None,
+        is_fixed: bool,
+        refused: dict[int, ValueError],
+    ) -> tuple[str, Any] | None:
+        """Return a column's type and array, or `None` if it has only ever been null.
+
+        `typed` holds the index and column types of each CSV row. A CSV column whose cells have no common type
+        becomes a string column.
+        """
+        values = cells
+        if typed and known not in (STRING, RECORD_KEY):
+            values = list(cells)
+            for index, types in typed:
+                if name in types.converters:
+                    values[index] = types.converters[name](cells[index])
+        kind = inferred_type(values) if known is None else known if is_fixed else widened_type(known, values)
+        if kind is None:
+            return None
+        if values is not cells and kind != STRING:
+            try:
+                return kind, array_of(self._arrow, values, kind)
+            except ValueError:
+                kind = STRING
+        return kind, self._array(name, cells, kind, refused)
+
     def _array(self, name: str, values: list[Any], kind: str, refused: dict[int, ValueError]) -> Any:
         """Build an Arrow column. Values that do not fit are added to `refused` by index."""
-        taken, of_kind = TAKEN[kind], self._arrow.type_for_alias(kind)
-        if kind == TEXT:
-            values = [one if one is None or type(one) is str else _json(one) for one in values]
-        if taken.issuperset(map(type, values)):
-            try:
-                return self._arrow.array(values, of_kind)
-            except (self._arrow.ArrowInvalid, OverflowError):  # an integer does not fit exactly
-                pass
+        try:
+            return array_of(self._arrow, values, kind)
+        except ValueError:
+            pass
         for number, value in enumerate(values):
             try:
-                if type(value) in taken:
-                    self._arrow.scalar(value, of_kind)
-                    continue
-            except (self._arrow.ArrowInvalid, OverflowError):
-                pass
-            refused[number] = ValueError(f"column {name!r} is {kind} here, and does not hold {value!r:.80}")
+                array_of(self._arrow, [value], kind)
+            except ValueError:
+                shown = repr(value) if isinstance(value, str) else json_text(value)
+                refused[number] = ValueError(
+                    f"column {name!r} is {arrow_type(self._arrow, kind)} here, and does not hold {shown:.80}"
+                )
         return None
 
-    def _places(self, records: list[Record]) -> dict[str, Any]:
+    def _origins(self, records: list[Record]) -> dict[str, Any]:
         arrow = self._arrow
         times = [None if record.timestamp == NO_TIMESTAMP else record.timestamp for record in records]
         columns = (
@@ -196,7 +288,7 @@ class ParquetFormat:
             arrow.array([record.offset for record in records], arrow.int64()),
             arrow.array(times, arrow.timestamp("ms", "UTC")),
         )
-        return dict(zip(PLACE, columns, strict=True))
+        return dict(zip(ORIGIN, columns, strict=True))
 
     def _file(self, table: Any) -> bytes:
         sink = self._arrow.BufferOutputStream()
@@ -210,17 +302,8 @@ def _day(record: Record) -> str | None:
     try:
         return datetime.fromtimestamp(record.timestamp / 1000, timezone.utc).date().isoformat()
     except (OverflowError, OSError) as error:
-        raise ValueError(f"its timestamp {record.timestamp} is in no calendar") from error
+        raise ValueError(f"the timestamp {record.timestamp} is out of range for a date") from error
 
 
-def _kind(found: set[type], known: str | None) -> str | None:
-    """Infer a column's type from its value types. Return `None` if it has only ever been null."""
-    found -= {NoneType}
-    if not found:
-        return known
-    kind = next(kind for kind, taken in TAKEN.items() if found <= taken)
-    return kind if known is None or (known, kind) == (INTEGER, FRACTION) else known
-
-
-def _json(value: Any) -> str:
-    return msgspec.json.encode(value).decode()
+def _reserved(name: str) -> ValueError:
+    return ValueError(f"the column name {name!r} is reserved; rename the field with transform=")

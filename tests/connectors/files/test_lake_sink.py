@@ -1,4 +1,4 @@
-"""Batches as files: each record once, whatever breaks off the writing."""
+"""The lake sink writes each record exactly once, wherever it is interrupted."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.connectors.conftest import run_and_kill
 
 
 class Split:
-    """A line for each record, in folders by its last digit."""
+    """A format with one line per record, in a directory named after its last digit."""
 
     suffix = ".txt"
 
@@ -62,8 +62,8 @@ def lines(contents) -> list[int]:
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_broken_off_at_each_step(after: bool) -> None:
-    """Batches of other sizes come after each start, as a topic gives them."""
+def test_interrupted_at_each_step(after: bool) -> None:
+    """The batch size changes after each restart, as it can with a real topic."""
 
     def written(store: Memory) -> list[int]:
         return lines(content for name, content in store.items() if name.endswith(Split.suffix))
@@ -90,7 +90,7 @@ def test_broken_off_at_each_step(after: bool) -> None:
             return
 
 
-def test_another_worker_has_taken_over(tmp_path: Path) -> None:
+def test_zombie_worker_is_fenced(tmp_path: Path) -> None:
     place = "lake t-0 id"
     old, new = (LakeSink(Folder(str(tmp_path)), Split()) for _ in range(2))
     for sink in (old, new):
@@ -104,10 +104,10 @@ def test_another_worker_has_taken_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_workers_that_come_and_go_while_records_wait(seed: int) -> None:
-    """What waits for its file goes back when its partition goes to another worker."""
+def test_rebalances_while_records_are_buffered(seed: int) -> None:
+    """Buffered records are discarded when their partition is reassigned."""
     simulation, store = Simulation(seed), Memory()
-    chance = random.Random(seed)
+    generator = random.Random(seed)
     count = 0
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:
         cluster.create_topic("t", partitions=3)
@@ -118,16 +118,16 @@ def test_workers_that_come_and_go_while_records_wait(seed: int) -> None:
                     for number in range(20):
                         if number == 8:
                             second.sink("lake", LakeSink(store, Split(), BatchLimits(20, 10_000, 5_000)), "t")
-                        for _ in range(chance.randrange(8)):
-                            producer.send("t", b"%d" % count, partition=chance.randrange(3))
+                        for _ in range(generator.randrange(8)):
+                            producer.send("t", b"%d" % count, partition=generator.randrange(3))
                             count += 1
-                        simulation.sleep(chance.random())
+                        simulation.sleep(generator.random())
             simulation.sleep(30)
             assert first.status()[0].error is None
     assert lines(content for name, content in store.items() if name.endswith(".txt")) == list(range(count))
 
 
-def test_a_topic_made_anew_replaces_no_file(cluster, tmp_path: Path) -> None:
+def test_recreated_topic_replaces_no_file(cluster, tmp_path: Path) -> None:
     for value in (b"1", b"2"):
         cluster.create_topic("t")
         with cluster.producer() as producer:
@@ -139,14 +139,14 @@ def test_a_topic_made_anew_replaces_no_file(cluster, tmp_path: Path) -> None:
     assert lines(path.read_bytes() for path in tmp_path.rglob("*.txt")) == [1, 2]
 
 
-def test_text_files_in_a_bucket_are_whole_ones(tmp_path: Path) -> None:
+def test_each_csv_file_in_a_bucket_has_a_header(tmp_path: Path) -> None:
     made = file("s3://bucket/orders", "csv")
     assert isinstance(made, LakeSink)
     contents, _ = made._format.encode([Record(value=b'{"a":1}'), Record(value=b'{"b":"=2x"}')], {})
     assert contents == {"": b"a,b\r\n1,\r\n,'=2x\r\n"}
 
 
-def test_killed_again_and_again(tmp_path: Path) -> None:
+def test_exactly_once_across_kills(tmp_path: Path) -> None:
     pytest.importorskip("pyarrow")
     import pyarrow.dataset
 

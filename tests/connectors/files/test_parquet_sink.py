@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+from datetime import date, datetime, timezone
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
 
 from streamlog import Record, connectors
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.column_types import HEADER
 from tests import waiting
 
 pytest.importorskip("pyarrow")
@@ -47,7 +50,7 @@ def files_in(lake: Path) -> list[Path]:
 
 
 def rows(path: Path) -> list[dict]:
-    """The rows of a file, without what each has."""
+    """Return the rows of a file without the origin columns."""
     return [
         {name: value for name, value in row.items() if not name.startswith("_")}
         for row in pyarrow.parquet.read_table(path, partitioning=None).to_pylist()
@@ -92,7 +95,7 @@ def test_fields_are_columns(export) -> None:
     assert [time.timestamp() for time in table["_timestamp"].to_pylist()] == [0.007, 0.008, 0.009]
 
 
-def test_values_that_are_no_objects(export) -> None:
+def test_values_that_are_not_objects(export) -> None:
     [path] = export(b"7", b"a line \xff", Record(value=b"with header", headers=(("file", b"a.log"),)))
     assert rows(path) == [
         {"value": "7", "file": None},
@@ -101,8 +104,8 @@ def test_values_that_are_no_objects(export) -> None:
     ]
 
 
-def test_columns_that_come_and_change(export, cluster, lake: Path) -> None:
-    """New fields are new columns, whole numbers become fractions; anything else is refused, by itself."""
+def test_new_and_changed_columns(export, cluster, lake: Path) -> None:
+    """New fields add columns and integers widen to floats. Other changes reject only their record."""
     export({"n": 1})
     [path] = export({"n": 1.5, "more": "x"})
     assert rows(path) == [{"n": 1.5, "more": "x"}]
@@ -145,25 +148,25 @@ def test_folders_by_day_and_field(export, lake: Path) -> None:
 @pytest.mark.parametrize(
     ("value", "why"),
     [
-        ({"day": 7}, "'day' names folders here"),
-        ({"_offset": 7}, "'_offset' is a column of its own here"),
-        ({"country": ["de"]}, "names no folder"),
+        ({"day": 7}, "'day' is reserved for directory names"),
+        ({"_offset": 7}, "'_offset' is reserved"),
+        ({"country": ["de"]}, "cannot be a directory name"),
         ({"country": "x" * 300}, "too long"),
     ],
 )
-def test_what_names_no_folder_is_refused(export, value: dict, why: str) -> None:
+def test_invalid_partition_values_and_reserved_names_are_rejected(export, value: dict, why: str) -> None:
     with pytest.raises(ConnectorError, match=why):
         export(value, by_day=True, partition_by=["country"])
 
 
-def test_files_have_a_size(export) -> None:
+def test_file_size_limits(export) -> None:
     sent = [b'{"n": %d}' % number for number in range(100)]
     made = export(*sent, file_records_max=30, connector={"max_poll_records": 10})
     assert [len(rows(path)) for path in made] == [30, 30, 30, 10]
     assert len(export(*sent, file_bytes_max=200, connector={"max_poll_records": 10})) > 3
 
 
-def test_a_file_does_not_wait_for_ever(cluster, lake: Path) -> None:
+def test_file_is_written_after_the_time_limit(cluster, lake: Path) -> None:
     cluster.create_topic("t")
     with connectors.Worker(cluster) as worker:
         worker.sink("lake", connectors.parquet(lake, file_ms_max=1), "t")
@@ -172,7 +175,7 @@ def test_a_file_does_not_wait_for_ever(cluster, lake: Path) -> None:
         waiting.until(lambda: files_in(lake))
 
 
-def test_what_waits_is_written_when_it_is_stopped(cluster, lake: Path) -> None:
+def test_buffered_records_are_written_on_stop(cluster, lake: Path) -> None:
     cluster.create_topic("t")
     with cluster.producer() as producer:
         producer.send_many("t", [(None, b"1"), (None, b"2")])
@@ -191,3 +194,91 @@ def test_options_are_checked(lake: Path) -> None:
         connectors.parquet(lake, file_records_max=0)
     with pytest.raises(ConfigError, match="by_day"):
         connectors.parquet(lake, by_day=True, partition_by="day")
+
+
+def column(lake: Path, name: str) -> list:
+    """Return a column of all files. This fails unless it has the same type in each."""
+    tables = [pyarrow.parquet.ParquetFile(path).read([name]) for path in files_in(lake)]
+    return pyarrow.concat_tables(tables)[name].to_pylist()
+
+
+def csv_row(types: dict[str, str], **cells: str) -> Record:
+    return Record(value=json.dumps(cells).encode(), headers=((HEADER, json.dumps(types).encode()),))
+
+
+def test_widening_converts_earlier_files(export, lake: Path) -> None:
+    literals = ["10", "10.4", "12345678901234.1234567891", "0.00000000000000000001", "7"]
+    for count, literal in enumerate(literals, 1):
+        export(b'{"n": %s, "part": "a"}' % literal.encode(), partition_by="part")
+        assert [Decimal(str(one)) for one in column(lake, "n")] == [Decimal(one) for one in literals[:count]]
+
+
+def test_one_partition_widens_the_files_of_all(cluster, export, lake: Path) -> None:
+    cluster.create_topic("t", partitions=3)
+    export(Record(partition=2, value=b'{"n": 3}'))
+    export(Record(partition=0, value=b'{"n": 1}'), Record(partition=1, value=b'{"n": 1.5}'))
+    export(Record(partition=2, value=b'{"n": 4}'))
+    assert column(lake, "n") == [1, 1.5, 3, 4]
+
+
+def test_column_widened_by_another_worker_is_adopted(lake: Path) -> None:
+    first, second = connectors.parquet(lake), connectors.parquet(lake)
+    assert first.positions() == second.positions() == {}
+    first.write([Record("t", 0, 0, value=b'{"n": 1}')], {"lake t-0 id": 1})
+    second.write([Record("t", 1, 0, value=b'{"n": 0.5}')], {"lake t-1 id": 1})
+    first.write([Record("t", 0, 1, value=b'{"n": 2}')], {"lake t-0 id": 2})
+    assert column(lake, "n") == [1, 2, 0.5]
+
+
+def test_widening_never_rounds_stored_values_or_touches_other_files(export, lake: Path) -> None:
+    export({"n": 1, "m": 1})
+    [path] = export({"n": 2**60 + 1})
+    other = lake / "merged.parquet"
+    other.write_bytes(path.read_bytes())
+    before = other.read_bytes()
+    [new] = export({"n": 0.5}, {"n": 2, "m": 0.5}, connector={"errors_tolerance": "all"})
+    assert other.read_bytes() == before
+    other.unlink()
+    assert column(lake, "n") == [1, 2**60 + 1, 2]
+    assert column(lake, "m") == [1, None, 0.5]
+    assert len(rows(new)) == 1
+
+
+def test_long_numbers_in_nested_values_keep_their_digits(export) -> None:
+    [path] = export(b'{"list": [0.1234567890123456789012], "n": 0.30000000000000004}')
+    assert rows(path) == [{"list": "[0.1234567890123456789012]", "n": 0.1 + 0.2}]
+
+
+def test_field_named_key_does_not_replace_the_record_key(export) -> None:
+    [path] = export(Record(key=b"1", value=b'{"key": 1}'), b'{"key": 2}')
+    assert rows(path) == [{"key": 1}, {"key": 2}]
+    [path] = export(Record(key=b"a", value=b'{"key": 3}'), Record(key=b"b", value=None))
+    assert pyarrow.parquet.read_table(path, columns=["_key", "key"]).to_pydict() == {
+        "_key": ["a", "b"],
+        "key": [3, None],
+    }
+
+
+def test_csv_types_are_applied(export) -> None:
+    types = {"price": "double:,", "day": "date:dmy", "at": "timestamptz", "paid": "boolean"}
+    [path] = export(
+        csv_row(
+            types, id="007", price="1.234,50", day="01.03.2024", at="2024-03-01T10:00:00+01:00", paid="no"
+        ),
+        csv_row(types, id="008", price="N/A"),
+    )
+    at = datetime(2024, 3, 1, 9, tzinfo=timezone.utc)
+    assert rows(path) == [
+        {"id": "007", "price": 1234.5, "day": date(2024, 3, 1), "at": at, "paid": False},
+        {"id": "008", **dict.fromkeys(types)},
+    ]
+
+
+def test_columns_follow_later_csv_rows(export, lake: Path) -> None:
+    export(csv_row({"n": "integer", "day": "date"}, n="1", day="2024-03-01", price="9.50"))
+    export(
+        csv_row({"day": "timestamp", "price": "double"}, n="about 2", day="2024-03-01 10:00", price="1.50")
+    )
+    assert column(lake, "n") == ["1", "about 2"]
+    assert column(lake, "day") == [datetime(2024, 3, 1), datetime(2024, 3, 1, 10)]
+    assert column(lake, "price") == ["9.50", "1.50"]
