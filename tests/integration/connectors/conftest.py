@@ -1,7 +1,7 @@
-"""Connectors to real systems, which the tests start themselves, each on a free port of 127.0.0.1.
+"""Test connectors against real systems, which the tests start on free ports of 127.0.0.1.
 
-`.ci/systems` installs them. Where one is missing its tests are skipped, with a reason that has its name as it is there:
-CI lets pass only what could not be installed.
+`.ci/systems` installs them. If one is missing, its tests are skipped. The reason must contain the system's name
+as that script spells it, because CI permits only skips for systems that could not be installed.
 """
 
 from __future__ import annotations
@@ -23,6 +23,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def opensearch() -> Iterator[str]:
     """The URL of an OpenSearch server."""
     from tests.integration.connectors.opensearch import served
+
+    with served() as url:
+        yield url
+
+
+@pytest.fixture(scope="session")
+def mariadb() -> Iterator[str]:
+    """The URL of a database on a MariaDB server."""
+    from tests.integration.connectors.mariadb import served
 
     with served() as url:
         yield url

@@ -1,0 +1,12 @@
+"""These tests use SQLite. `tests/integration/connectors/test_sql_servers.py` repeats them on database servers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+
+@pytest.fixture
+def url(tmp_path: Path) -> str:
+    return f"sqlite:///{tmp_path}/a.db"

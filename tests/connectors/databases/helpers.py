@@ -1,0 +1,65 @@
+"""Helpers for the tests of the SQL sink and the query source."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from streamlog import Record, connectors
+from streamlog.files.column_types import HEADER
+
+sa = pytest.importorskip("sqlalchemy")
+
+
+def engine_for(url: str):
+    """Return an engine on which double quotes delimit identifiers."""
+    if url.startswith("mysql"):
+        ansi = {"init_command": "SET sql_mode = 'ANSI_QUOTES', time_zone = '+00:00'"}
+        return sa.create_engine(url.replace("mysql:", "mysql+pymysql:"), connect_args=ansi)
+    return sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
+
+
+def run(url: str, *statements: str) -> list[tuple]:
+    """Execute statements in one transaction, and return the rows of the last."""
+    engine = engine_for(url)
+    try:
+        with engine.begin() as connection:
+            for statement in statements:
+                result = connection.execute(sa.text(statement))
+            return [tuple(row) for row in result] if result.returns_rows else []
+    finally:
+        engine.dispose()
+
+
+def csv_row(types: dict[str, str], **cells: str | None) -> Record:
+    """Return a record as the CSV reader produces it."""
+    return Record(value=json.dumps(cells).encode(), headers=((HEADER, json.dumps(types).encode()),))
+
+
+def send_records(cluster, topic: str, *records: Record) -> None:
+    cluster.create_topic(topic, exist_ok=True)
+    with cluster.producer() as producer:
+        producer.send_many(topic, records)
+
+
+def dead_letters(cluster) -> list[Record]:
+    return list(cluster.topic("letters")[0].read()) if "letters" in cluster.topics else []
+
+
+def send(cluster, topic: str, *records: tuple[bytes | None, object]) -> None:
+    """Send keys and values. Values other than bytes and `None` are encoded as JSON."""
+    cluster.create_topic(topic, exist_ok=True)
+    with cluster.producer() as producer:
+        for key, value in records:
+            is_raw = value is None or isinstance(value, bytes)
+            producer.send(topic, value if is_raw else json.dumps(value).encode(), key)
+
+
+def export(
+    cluster, url: str, *topics: str, table: str | None = None, key=None, auto_evolve=False, **options
+) -> None:
+    with connectors.Worker(cluster) as worker:
+        sink = connectors.sql(url, table, key=key, auto_evolve=auto_evolve)
+        worker.sink("export", sink, topics, **options)
+        worker.run(stop_at_end=True)

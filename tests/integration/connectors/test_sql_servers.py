@@ -1,0 +1,317 @@
+"""The SQL sink and the query source on PostgreSQL and MariaDB, including the tests that also run on SQLite."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from decimal import Decimal
+
+import pytest
+
+from streamlog import Record, connectors
+from streamlog.connectors.databases import query_source
+from streamlog.errors import ConnectorError
+from tests.connectors.conftest import cluster
+from tests.connectors.databases import test_column_types, test_query_source, test_sql_sink
+from tests.connectors.databases.helpers import dead_letters, engine_for, export, run, sa, send, send_records
+from tests.connectors.postgres import served
+
+__all__ = ["cluster"]
+
+globals().update(
+    (name, test)
+    for module in (test_column_types, test_query_source, test_sql_sink)
+    for name, test in vars(module).items()
+    if name.startswith("test_") and "url" in test.__code__.co_varnames[: test.__code__.co_argcount]
+)
+
+only_postgresql = pytest.mark.parametrize("url", ["postgresql"], indirect=True)
+only_mariadb = pytest.mark.parametrize("url", ["mariadb"], indirect=True)
+
+SHOP = (
+    "CREATE TABLE buyers (id INT PRIMARY KEY, mail VARCHAR(9) UNIQUE)",
+    "CREATE TABLE orders (id INT PRIMARY KEY, buyer INT, "
+    "FOREIGN KEY (buyer) REFERENCES buyers (id) ON UPDATE CASCADE ON DELETE CASCADE)",
+    "CREATE TABLE items (id INT PRIMARY KEY, part_of INT, FOREIGN KEY (part_of) REFERENCES orders (id))",
+)
+
+
+@pytest.fixture(scope="module")
+def postgresql() -> Iterator[str]:
+    yield from served()
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def url(request: pytest.FixtureRequest) -> str:
+    url = request.getfixturevalue(request.param)
+    if request.param == "postgresql":
+        run(url, "DROP SCHEMA IF EXISTS public, sales CASCADE", "CREATE SCHEMA public")
+    else:
+        run(url, "DROP DATABASE IF EXISTS sales", "DROP DATABASE shop", "CREATE DATABASE shop")
+    return url
+
+
+def key(table: str, id: int) -> bytes:
+    return json.dumps({"__table": table, "id": id}).encode()
+
+
+def put(table: str, id: int, **fields: object) -> Record:
+    return Record(key=key(table, id), value=json.dumps({"id": id, **fields}).encode())
+
+
+def delete(table: str, id: int) -> Record:
+    return Record(key=key(table, id), value=None)
+
+
+def captured(record: Record) -> Record:
+    return Record(key=record.key, value=record.value, headers=(("__op", b"c"), ("__schema", b"public")))
+
+
+# -- foreign keys and unique columns -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("batch", [1, 7, 2_000])
+def test_random_valid_changes_give_equal_tables(cluster, url: str, batch: int) -> None:
+    run(url, *SHOP)
+    generator = random.Random(batch)
+    tables: dict[str, dict[int, object]] = {"buyers": {}, "orders": {}, "items": {}}
+    columns = {"buyers": "mail", "orders": "buyer", "items": "part_of"}
+    parents, children = {"orders": "buyers", "items": "orders"}, {"buyers": "orders", "orders": "items"}
+    records = []
+    while len(records) < 150:
+        table, id = generator.choice(list(tables)), generator.randrange(6)
+        rows = tables[table]
+        choices = (
+            list(tables[parents[table]]) if table in parents else sorted({*"abcdefg"} - {*rows.values()})
+        )
+        if generator.random() < 0.3 and id not in tables.get(children.get(table), {}).values():
+            rows.pop(id, None)
+            records.append(delete(table, id))
+        elif choices:
+            rows[id] = generator.choice(choices)
+            records.append(put(table, id, **{columns[table]: rows[id]}))
+    send_records(cluster, "t", *records)
+    export(cluster, url, "t", max_poll_records=batch)
+    assert {table: dict(run(url, f"SELECT * FROM {table}")) for table in tables} == tables
+
+
+def test_referenced_rows_may_follow_in_later_batches(cluster, url: str) -> None:
+    run(url, *SHOP)
+    send_records(
+        cluster, "t", *(put("orders", n, buyer=n) for n in range(60)), *(put("buyers", n) for n in range(60))
+    )
+    export(cluster, url, "t", max_poll_records=7)
+    assert run(url, "SELECT count(*) FROM orders") == [(60,)]
+
+
+def test_table_that_references_itself(cluster, url: str) -> None:
+    run(url, "CREATE TABLE tree (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES tree (id))")
+    send_records(cluster, "t", *(put("tree", n, up=n - 1 if n else None) for n in reversed(range(30))))
+    export(cluster, url, "t", max_poll_records=4)
+    send_records(cluster, "t", *(delete("tree", n) for n in range(1, 30)))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM tree") == [(0, None)]
+
+
+def test_only_the_orphan_is_rejected(cluster, url: str) -> None:
+    run(url, *SHOP)
+    send_records(cluster, "t", put("orders", 1, buyer=1), put("orders", 2, buyer=9), put("buyers", 1))
+    export(cluster, url, "t", errors_deadletterqueue_topic_name="letters")
+    assert run(url, "SELECT * FROM orders") == [(1, 1)]
+    assert [letter.key for letter in dead_letters(cluster)] == [key("orders", 2)]
+
+
+def test_changed_key_keeps_the_referencing_rows(cluster, url: str) -> None:
+    run(url, *SHOP)
+    moved = Record(key=key("buyers", 1), value=None, headers=(("__debezium.newkey", key("buyers", 2)),))
+    send_records(
+        cluster, "t", put("buyers", 1, mail="a"), put("orders", 1, buyer=1), put("items", 1, part_of=1)
+    )
+    send_records(cluster, "t", moved, put("buyers", 2, mail="a"), put("orders", 1, buyer=2))
+    export(cluster, url, "t", max_poll_records=1)
+    assert run(url, "SELECT * FROM buyers, orders, items") == [(2, "a", 1, 2, 1, 1)]
+
+
+def test_captured_cycle_is_applied_without_checks(cluster, url: str, caplog) -> None:
+    run(url, "CREATE TABLE pair (id INT PRIMARY KEY, other INT, FOREIGN KEY (other) REFERENCES pair (id))")
+    send_records(cluster, "t", captured(put("pair", 1, other=2)), captured(put("pair", 2, other=1)))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM pair ORDER BY id") == [(1, 2), (2, 1)]
+    assert "without foreign key checks" in caplog.text
+
+
+@only_postgresql
+def test_user_who_may_not_skip_checks_is_given_the_grant(cluster, url: str, caplog) -> None:
+    run(url, *SHOP, "DROP ROLE IF EXISTS plain", "CREATE ROLE plain LOGIN PASSWORD 'geheim'")
+    run(url, "GRANT ALL ON SCHEMA public TO plain", "GRANT ALL ON ALL TABLES IN SCHEMA public TO plain")
+    send_records(cluster, "t", captured(put("orders", 1, buyer=9)))
+    with pytest.raises(ConnectorError, match="foreign key"):
+        export(cluster, url.replace("tester", "plain"), "t")
+    assert "GRANT SET ON PARAMETER session_replication_role" in caplog.text
+
+
+@only_postgresql
+def test_deferred_constraint_spans_batches(cluster, url: str) -> None:
+    run(url, "CREATE TABLE seats (id INT PRIMARY KEY, seat INT UNIQUE DEFERRABLE)")
+    send_records(cluster, "t", *(put("seats", n, seat=n) for n in range(9)))
+    export(cluster, url, "t")
+    send_records(cluster, "t", *(put("seats", n, seat=(n + 1) % 9) for n in range(9)))
+    export(cluster, url, "t", max_poll_records=2)
+    send_records(cluster, "t", put("seats", 9, seat=1), put("seats", 10, seat=10))
+    export(cluster, url, "t", errors_deadletterqueue_topic_name="letters")
+    assert run(url, "SELECT seat FROM seats ORDER BY id") == [(n,) for n in (*range(1, 9), 0, 10)]
+    assert [letter.key for letter in dead_letters(cluster)] == [key("seats", 9)]
+
+
+@only_mariadb
+def test_keys_that_the_collation_equates_are_applied_in_order(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id VARCHAR(9) COLLATE utf8mb4_general_ci PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"a", None), (b"A", {"n": 1}), (b"b", {"n": 2}), (b"B", None))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [("A", 1)]
+
+
+# -- schemas -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_table_in_another_schema(cluster, url: str, exists: bool) -> None:
+    run(url, "CREATE SCHEMA sales", *['CREATE TABLE sales."my items" (id INT PRIMARY KEY)'] * exists)
+    send(cluster, "t", *((None, {"id": n, **({"name": "x"} if n > 100 else {})}) for n in range(180)))
+    export(cluster, url, "t", table='sales."my items"', key="id", auto_evolve=True, max_poll_records=60)
+    assert run(url, 'SELECT count(*), count(name) FROM sales."my items"') == [(180, 79)]
+    with closing(connectors.query(url, 'sales."my items"', settle_ms=0)(None)) as source:
+        assert len(next(source)[0]) == 180
+
+
+def test_existing_table_with_a_dot_in_its_name_stays_in_use(cluster, url: str, caplog) -> None:
+    run(
+        url, "CREATE SCHEMA sales", "CREATE TABLE sales.items (id INT)", 'CREATE TABLE "sales.items" (id INT)'
+    )
+    send(cluster, "t", (None, {"id": 1}))
+    export(cluster, url, "t", table="sales.items")
+    assert run(url, 'SELECT * FROM "sales.items"') == [(1,)]
+    assert "literal name 'sales.items'" in caplog.text
+
+
+@only_postgresql
+@pytest.mark.parametrize(
+    ("options", "table"), [("", "sales.items"), ("?options=-csearch_path%3Dpublic", '"sales.items"')]
+)
+def test_schema_named_in_a_record(cluster, url: str, options: str, table: str) -> None:
+    run(url, "CREATE SCHEMA sales", "CREATE TABLE sales.items (id INT PRIMARY KEY)")
+    send_records(
+        cluster, "t", put("sales.items", 1), put("public.streamlog_offsets", 2), put("pg_catalog.pg_am", 3)
+    )
+    export(cluster, url + options, "t", errors_deadletterqueue_topic_name="letters")
+    assert run(url, f"SELECT id FROM {table}") == [(1,)]
+    assert run(url, 'SELECT id FROM "pg_catalog.pg_am"') == [(3,)]
+    assert len(dead_letters(cluster)) == 1
+
+
+# -- column types --------------------------------------------------------------------------------------------
+
+
+def test_declared_limits_reject_values_or_are_widened(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, n SMALLINT NOT NULL DEFAULT 7, d NUMERIC(5, 2), s VARCHAR(2))",
+    )
+    good = [(None, {"id": n, "n": 1, "d": 0.1 + 0.2, "s": "ab"}) for n in range(119)]
+    send(cluster, "t", *good)
+    export(cluster, url, "t", max_poll_records=60)
+    send(cluster, "t", (None, {"id": 119, "n": 1, "d": 1.005}))
+    with pytest.raises(ConnectorError, match=r"does not hold 1\.005.*ALTER TABLE t "):
+        export(cluster, url, "t", max_poll_records=60)
+    send(cluster, "t", (None, {"id": 120, "n": 2**40, "s": "abc"}), (None, {"id": 121}))
+    export(cluster, url, "t", auto_evolve=True)
+    assert run(url, "SELECT n, d, s FROM t WHERE id >= 118 ORDER BY id") == [
+        (1, Decimal("0.3"), "ab"),
+        (1, Decimal("1.005"), None),
+        (2**40, None, "abc"),
+        (7, None, None),
+    ]
+
+
+@only_postgresql
+def test_field_name_that_would_be_truncated_is_an_error(cluster, url: str) -> None:
+    send(cluster, "t", (None, {"ä" * 32: 1}))
+    with pytest.raises(ConnectorError, match="too long for a column name"):
+        export(cluster, url, "t")
+
+
+@only_mariadb
+def test_mysql_values_survive_a_round_trip(cluster, url: str) -> None:
+    columns = (
+        "id INT AUTO_INCREMENT PRIMARY KEY, big BIGINT UNSIGNED, d DECIMAL(40, 20), f DOUBLE, yes BOOLEAN, "
+        "at TIMESTAMP(3) NULL, local DATETIME(6), day DATE, span TIME(1), y YEAR, doc JSON, data LONGBLOB, "
+        "mood ENUM('good', 'so so'), tags SET('a', 'b'), `50 %` TEXT CHARACTER SET utf8mb4"
+    )
+    run(
+        url,
+        *(f"CREATE TABLE {name} ({columns})" for name in ("a", "b")),
+        "INSERT INTO a VALUES (1, 18446744073709551615, 12345678901234567890.12345678901234567891, 1e300, true, "
+        "'2026-01-02 03:04:05.6', '1000-01-01 00:00:00.000001', '2026-01-02', '-100:00:00.5', 2026, '[1.10]', "
+        "x'00ff5c', 'so so', 'a,b', '\N{PILE OF POO} %s')",
+        "INSERT INTO a (id) VALUES (2)",
+        "UPDATE a SET id = 0 WHERE id = 2",
+    )
+    with connectors.Worker(cluster) as worker:
+        worker.source("a", connectors.query(url.replace("mysql:", "mariadb:"), "a", settle_ms=0), to="b")
+        worker.run(stop_at_end=True)
+    export(cluster, url, "b")
+    assert run(url, "SELECT * FROM b ORDER BY id") == run(url, "SELECT * FROM a ORDER BY id")
+
+
+@only_mariadb
+def test_table_without_transactions_is_an_error(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (n INT) ENGINE = MyISAM")
+    send(cluster, "t", (None, {"n": 1}))
+    with pytest.raises(ConnectorError, match="MyISAM, which has no transactions"):
+        export(cluster, url, "t")
+
+
+# -- connections ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("wrong", ["password", "database"])
+def test_rejected_login_is_not_retried(url: str, wrong: str) -> None:
+    url = url.replace("geheim", "falsch") if wrong == "password" else f"{url}_missing"
+    expected = "authentication failed|Access denied" if wrong == "password" else "_missing"
+    for connect in (connectors.sql(url).positions, lambda: next(connectors.query(url, "t")(None))):
+        with pytest.raises(ConnectorError, match=expected) as caught:
+            connect()
+        assert "falsch" not in str(caught.value)
+
+
+@only_mariadb
+def test_lost_connection_is_transient(url: str) -> None:
+    with closing(connectors.sql(url)) as sink:
+        sink.positions()
+        with sink._database.transaction() as connection:
+            number = connection.scalar(sa.text("SELECT CONNECTION_ID()"))
+        run(url, f"KILL {number}")
+        with pytest.raises(ConnectionError):
+            sink.positions()
+        assert sink.positions() == {}
+
+
+def test_row_committed_during_the_settle_time_is_copied(url: str, monkeypatch) -> None:
+    run(url, "CREATE TABLE late (id INT)")
+    engine = engine_for(url)
+    with engine.connect() as slow, closing(connectors.query(url, "late")(None)) as source:
+
+        class CommitsInsteadOfWaiting:
+            def waiter(self):
+                return self
+
+            def wait(self, ms: int) -> None:
+                slow.commit()
+
+        monkeypatch.setattr(query_source, "ThreadedRuntime", CommitsInsteadOfWaiting)
+        slow.execute(sa.text("INSERT INTO late VALUES (1)"))
+        run(url, "INSERT INTO late VALUES (2)")
+        assert [record.key for record in next(source)[0]] == [b"1", b"2"]
+    engine.dispose()
