@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.sql.columns import provenance
 from streamlog.sql.columns.ordering import GroupKeys, representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several
@@ -59,7 +60,7 @@ def hash_join(
         total += count
         for name, column in columns.items():
             column.extend(block[name])
-    index = _Index(held.keys(dict(columns), total), total)
+    index = _Index([list(key) for key in held.keys(dict(columns), total)], total)
     for column in columns.values():
         column.append(None)  # The partner of unmatched rows, at position `total`.
     matched: set[int] = set()
@@ -75,6 +76,7 @@ def hash_join(
                 rows, partners = _with_unmatched(span, rows, partners, total)
             if rows:
                 yield len(rows), _joined(names, block, rows, columns, partners)
+            provenance.announce(None)  # Failed casts in further pairs are not repetitions.
     if held.is_outer and len(matched) < total:
         partners = [row for row in range(total) if row not in matched]
         nulls: Block = dict.fromkeys(streamed.names, [None] * len(partners))
@@ -99,6 +101,7 @@ def _smaller_first(left: Input, right: Input) -> tuple[Input, Input]:
 
 def _resumed(buffer: deque[tuple[int, Block]], rest: Blocks) -> Blocks:
     while buffer:
+        provenance.announce(None)  # The block that was decoded last is a different one.
         yield buffer.popleft()
     yield from rest
 

@@ -20,6 +20,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns import provenance
 from streamlog.sql.columns.ordering import GroupKeys, ordered
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows, is_repeatable
 from streamlog.sql.columns.topic_source import Block
@@ -199,7 +200,9 @@ class PullQuery:
                 rows = top.candidates(keys)
                 if rows:
                     block = {name: list(map(column.__getitem__, rows)) for name, column in block.items()}
-                    known = {id(expressions[first_key]): list(map(keys.__getitem__, rows))}
+                    known: dict[int, Sequence[Any]] = {
+                        id(expressions[first_key]): list(map(keys.__getitem__, rows))
+                    }
                     top.add(self._computed(expressions, block, len(rows), known))
         result: list[Sequence[Any]] = [*top.columns()]
         yield len(result[-1]), result
@@ -219,6 +222,7 @@ class PullQuery:
                 part = {name: column[start : start + size] for name, column in block.items()}
                 columns, sizes = self._exploded.rows(every, self._computed(every, part, size, {}), size)
                 yield sum(sizes), [*columns[: len(expressions)]]
+                provenance.announce(None)  # Failed casts in the next slice are not repetitions.
 
     def _computed(
         self,

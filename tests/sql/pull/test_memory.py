@@ -78,6 +78,17 @@ def test_growing_aggregates_keep_their_order_across_blocks(cluster):
     assert row == (list(range(RECORDS)), RECORDS, 9_999.5, "h0")
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT COUNT(CAST(p.host AS INT)) FROM hosts h JOIN pings p ON h.host = p.host",
+        "SELECT COUNT(n) FROM (SELECT EXPLODE(ARRAY[CAST(host AS INT)]) AS n FROM pings)",
+    ],
+)
+def test_failed_casts_are_counted_in_buffered_and_split_blocks(cluster, query):
+    assert [warning.count for warning in cluster.sql(query).warnings] == [RECORDS]
+
+
 def test_in_subquery_with_many_values(cluster):
     query = "SELECT COUNT(*) FROM pings WHERE n IN (SELECT ms * 2 FROM pings)"
     assert cluster.sql(query)[0] == (RECORDS // 2,)

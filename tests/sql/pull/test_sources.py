@@ -50,6 +50,7 @@ QUERIES = {
     "SELECT COUNT(*) FROM orders a CROSS JOIN orders b": [(25,)],
     "SELECT a.id FROM orders a JOIN orders b ON a.cents > b.cents AND b.id = 1": [],
     "SELECT city, MAX(cents) FROM orders JOIN customers c ON customer = c.id GROUP BY c.city": [("Turku", 700)],
+    "SELECT o.id FROM orders o JOIN payments p ON o.id = order_id AND o.cents = p.cents + 0": [(1,)],
     # windows
     "SELECT COUNT(*) AS n FROM orders WINDOW TUMBLING (SIZE 1 MINUTE)": [
         (1, 180_000, 240_000), (2, 0, 60_000), (2, 60_000, 120_000),
