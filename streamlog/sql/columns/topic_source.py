@@ -189,6 +189,11 @@ class TopicSource:
         return [*([self.key_name] if self._inference.has_keys else []), *(fields or ["value"])]
 
     @property
+    def regular_columns(self) -> list[str]:
+        """The columns other than pseudo-columns."""
+        return [name for name in self.columns if name not in self._pseudo]
+
+    @property
     def key_name(self) -> str:
         """The name of the pseudo-column that holds the record key."""
         return "key" if "key" in self._pseudo else "rowkey"

@@ -34,13 +34,14 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.value_formats import Report, cells_of, column_name, line_of
 from streamlog.sql.functions.operators import item
-from streamlog.sql.functions.types import BIGINT, NESTED, SqlType, text_of
+from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.encoding import delimited_line
 
 IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
 )
 """Types whose values can be recovered from the text of a key."""
+_ONE_SPELLING: Final = ("STRING", "BYTES", "BOOLEAN", "INTEGER", "BIGINT", "ANY")
 EITHER: Final = "PLAIN OR JSON"
 """The key format under `format='JSON'`, which reads JSON keys too but writes PLAIN ones."""
 
@@ -168,8 +169,8 @@ class Keys(msgspec.Struct, frozen=True):
         return Keys(self.columns, window_ms=self.window_ms)
 
     def identities(self, keys: list[bytes | None]) -> list[bytes | None]:
-        """Return bytes that are equal for equal keys. JSON can differ in spacing and in field order."""
-        if self.needs_conversion or any(type.name in NESTED for _, type in self.columns):
+        """Return bytes that are equal for equal keys, such as 7.5 and 7.50, or objects with other spacing."""
+        if self.needs_conversion or any(type.name not in _ONE_SPELLING for _, type in self.columns):
             return self.converted(keys, self.as_plain())
         return keys
 

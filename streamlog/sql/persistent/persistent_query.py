@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import copy
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
@@ -258,7 +259,8 @@ class PersistentQuery:
             stream = stream.rekey(self._key(rows, [columns[name] for name in target.keys.names], target))
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
-        selected = self._selected(rows, [columns[name].expression for name in target.value_names], target)
+        values = [_for_type(columns[name].expression, target.types[name]) for name in target.value_names]
+        selected = self._selected(rows, values, target)
         step = stream.flat_map if self._exploded.cubes else stream.map
         _write(step(selected, value="bytes"), target, encodes_keys)
         return app
@@ -289,6 +291,13 @@ class PersistentQuery:
 
         text = ", ".join(written(one, self._parameters) for one in columns)
         return Computed(text, explode if self._exploded.cubes else select)
+
+
+def _for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
+    """Make a literal exact if it is inserted into a DECIMAL column."""
+    if type.name == "DECIMAL" and isinstance(expression, syntax.Literal) and expression.digits:
+        return replace(expression, value=Decimal(expression.digits), digits="")
+    return expression
 
 
 def _write(results: Any, target: Declared, has_final_keys: bool = False) -> None:

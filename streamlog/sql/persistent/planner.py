@@ -11,6 +11,7 @@ from streamlog.errors import SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
+from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -21,7 +22,7 @@ from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.inputs import Side, Single, side_of
 from streamlog.sql.persistent.joins import Joined
 from streamlog.sql.persistent.persistent_query import PersistentQuery
-from streamlog.sql.semantics import SEMANTICS, with_semantics
+from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
@@ -201,9 +202,12 @@ class Planner:
 def _checked(
     text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
 ) -> PersistentQuery:
-    query = with_cell_text(query, [side.source for side in sides], parameters)
+    tables = [side.source for side in sides]
+    if tables[0].semantics != FIRST_SEMANTICS:
+        query = with_precedence(query, [side.name for side in sides], tables)
+    query = with_cell_text(query, tables, parameters)
     source = Joined(text, query.joins, sides, parameters) if query.joins else Single(sides[0])
-    return PersistentQuery(text, query, source, parameters, sides[0].source.semantics)
+    return PersistentQuery(text, query, source, parameters, tables[0].semantics)
 
 
 def query_of(entry: Entry) -> syntax.Query:

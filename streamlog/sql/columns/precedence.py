@@ -1,0 +1,49 @@
+"""Resolve `key`, `value` and `headers` in a join, where a column of one source hides the others' pseudo-columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.inference import OVERRIDABLE
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.parsing.rewriting import changed
+
+if TYPE_CHECKING:
+    from streamlog.sql.columns.plan import Table
+
+
+def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[Table]) -> syntax.Query:
+    """Qualify those names with the one source that has a regular column of that name, if there is one.
+
+    Args:
+        query: The query. Its subqueries are not changed.
+        names: The name or alias of each source, in order.
+        tables: The table of each source.
+    """
+    owners: dict[str, list[str]] = {}
+    for source, table in zip(names, tables, strict=True) if query.joins else ():
+        columns = table.regular_columns if isinstance(table, TopicSource) else table.shown
+        for name in {one.lower() for one in columns}.intersection(OVERRIDABLE):
+            owners.setdefault(name, []).append(source)
+    if not owners:
+        return query
+
+    def qualify(node: syntax.Node) -> syntax.Node | None:
+        if isinstance(node, syntax.Name) and node.source is None:
+            sources = owners.get(node.name.lower(), [])
+            return replace(node, source=sources[0]) if len(sources) == 1 else node
+        return node if isinstance(node, (syntax.Subquery, syntax.Source)) else None
+
+    aliases = {one.alias.lower() for one in query.select if one.alias}
+    order_by = tuple(
+        one
+        if isinstance(one.expression, syntax.Name) and one.expression.name.lower() in aliases
+        else changed(one, qualify)
+        for one in query.order_by
+    )
+    qualified: syntax.Query = changed(query, qualify)
+    return replace(qualified, order_by=order_by)
