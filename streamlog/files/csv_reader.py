@@ -62,6 +62,13 @@ class CsvReader:
         """
         self._state, self._options, self._warn = state, options, warn
         self._warned: set[str] = set()
+        given = options._replace(encoding=None)._asdict()
+        self._stored_options = {name: value for name, value in given.items() if value is not None}
+        if "layout" in state and self._stored_options != state.get("options", {}):
+            warn(
+                "was read with other CSV options before, so its columns and the rows already copied are "
+                "unchanged; to apply the options to the whole file, copy it to a new topic"
+            )
 
     def read(
         self, content: bytes, takes_line: bool, takes_record: bool, needs_all_cells: bool = False
@@ -77,12 +84,12 @@ class CsvReader:
         Raises:
             UnsupportedOperationError: The file is not CSV, or a row is longer than `ROW_BYTES_MAX`.
         """
-        is_new = "layout" not in self._state
-        start = self._detect(content, takes_line, takes_record) if is_new else 0
+        start = 0 if "layout" in self._state else self._detect(content, takes_line, takes_record)
         if start is None:
             return CsvBatch([], [], [], 0)
-        self._check_options(is_new)
         layout = Layout(*self._state["layout"])
+        if self._stored_options != self._state.get("options", {}):
+            self._state.update(options=self._stored_options, types=[""] * len(layout.columns))
         if layout.has_mac_line_ends:
             content = content.replace(b"\r", b"\n")
         rows, size = self._rows(content, layout.delimiter, takes_line, takes_record)
@@ -116,20 +123,6 @@ class CsvReader:
         self._state["types"] = [""] * len(layout.columns)
         self._state["lines"] = 0
         return blank + start
-
-    def _check_options(self, is_new: bool) -> None:
-        """Store the options, and warn if the start of the file was read with different ones."""
-        options = {name: value for name, value in self._options._asdict().items() if value is not None}
-        options.pop("encoding", None)
-        if options == self._state.get("options", {}):
-            return
-        self._state["options"] = options
-        if not is_new:
-            self._state["types"] = [""] * len(Layout(*self._state["layout"]).columns)
-            self._warn(
-                "was read with other CSV options before, so its columns and the rows already copied are "
-                "unchanged; to apply the options to the whole file, copy it to a new topic"
-            )
 
     def _rows(
         self, content: bytes, delimiters: str, takes_line: bool, takes_record: bool

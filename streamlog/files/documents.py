@@ -19,8 +19,8 @@ _STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
 class Entries(NamedTuple):
     """Pieces of input that each become a record, with their line positions for error messages."""
 
-    places: Any  # a range or list of line numbers or position descriptions
-    texts: list[bytes]
+    locations: Any  # a range or list of line numbers or position descriptions
+    contents: list[bytes]
     is_unterminated: bool = False
 
 
@@ -40,14 +40,14 @@ class Documents:
     def take(self, entries: Entries) -> Entries:
         """Add lines and return the documents that they complete. Blank lines are skipped."""
         found = Entries([], [])
-        for position, line in zip(entries.places, entries.texts, strict=True):
+        for position, line in zip(entries.locations, entries.contents, strict=True):
             if not self._open:
                 text = line.strip(_WHITESPACE)
                 if not text:
                     continue
                 if text != b"{" and not text.startswith(b"["):
-                    found.places.append(position)
-                    found.texts.append(text)
+                    found.locations.append(position)
+                    found.contents.append(text)
                     continue
                 self._position = position
             self._open.append(line)
@@ -71,13 +71,13 @@ class Documents:
         except (
             msgspec.DecodeError
         ):  # not a complete array; the caller reports any syntax error when it parses the document
-            found.places.append(self._position)
-            found.texts.append(_on_one_line(text))
+            found.locations.append(self._position)
+            found.contents.append(_on_one_line(text))
             return
-        found.places.extend(
+        found.locations.extend(
             [f"{self._position} (element {number})" for number in range(1, len(elements) + 1)]
         )
-        found.texts.extend([_on_one_line(bytes(element)) for element in elements])
+        found.contents.extend([_on_one_line(bytes(element)) for element in elements])
 
 
 def _depth(line: bytes) -> int:

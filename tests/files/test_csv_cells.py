@@ -1,4 +1,4 @@
-"""CSV that spreadsheets show and never compute."""
+"""CSV output that spreadsheets display and never evaluate."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from streamlog.files.csv_cells import csv_row
         ('say "a", b\nc', 'say "a", b\nc'), (" =1", " =1"),
     ],
 )  # fmt: skip
-def test_a_cell_comes_back_as_it_is_shown(value, cell):
+def test_cell_is_read_back_as_written(value, cell):
     assert next(csv.reader(io.StringIO(csv_row([value, "end"]), newline=""))) == [cell, "end"]
 
 
-def test_other_delimiters_are_none_in_a_text():
-    """Where `;` or a tab is the delimiter, a cell stays one cell: it is in quotes."""
+def test_cells_with_other_delimiters_are_quoted():
+    """A reader that splits at `;` or a tab must still see one cell."""
     assert csv_row(["x;=1+1", "y\t=1", "z"]) == '"x;=1+1","y\t=1",z\r\n'
 
 
-def test_a_row_of_nothing_is_a_row():
+def test_row_with_one_empty_cell_is_not_an_empty_line():
     assert csv_row([None]) == '""\r\n'

@@ -21,7 +21,9 @@ def found(data: bytes) -> list[tuple[object, bytes]]:
     """Feed the data line by line and return the location and text of each document."""
     documents = Documents()
     taken = [documents.take(Entries([n], [line])) for n, line in enumerate(data.split(b"\n"), 1)]
-    return [pair for some in (*taken, documents.end()) for pair in zip(some.places, some.texts, strict=True)]
+    return [
+        pair for some in (*taken, documents.end()) for pair in zip(some.locations, some.contents, strict=True)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -53,6 +55,6 @@ def test_array_yields_its_elements_regardless_of_indentation(
 @given(st.lists(st.dictionaries(st.text(max_size=4), JSON, min_size=1, max_size=3), max_size=5))
 def test_consecutive_indented_objects_become_one_line_each(objects: list[object]) -> None:
     data = "\n".join(json.dumps(one, indent=2, ensure_ascii=False) for one in objects).encode()
-    texts = [text for _, text in found(data)]
-    assert [json.loads(text) for text in texts] == objects
-    assert not any(b"\n" in text for text in texts), "a record is one line"
+    contents = [text for _, text in found(data)]
+    assert [json.loads(text) for text in contents] == objects
+    assert not any(b"\n" in text for text in contents), "a record is one line"

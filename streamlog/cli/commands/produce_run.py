@@ -117,7 +117,7 @@ class Production:
         runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
         for entries, types in runs:
             self._maker.column_types = types
-            self.bytes += sum(map(len, entries.texts))
+            self.bytes += sum(map(len, entries.contents))
             yield entries
 
     def _lines(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
@@ -153,16 +153,16 @@ class Production:
 
     def _groups(self, entries: Entries) -> Iterator[Entries]:
         """Split the entries into groups. An entry that exceeds the size limit gets its own group."""
-        locations, texts, is_unterminated = entries
+        locations, contents, is_unterminated = entries
         added_bytes = RECORD_OVERHEAD_BYTES + len(self._maker.key or b"") + headers_bytes(self._maker.headers)
         if self._maker.column_types is not None:
             added_bytes += headers_bytes(((HEADER, self._maker.column_types),))
-        ends = [0, *accumulate([len(text) + added_bytes for text in texts])]
+        ends = [0, *accumulate([len(text) + added_bytes for text in contents])]
         start = 0
-        while start < len(texts):
+        while start < len(contents):
             fitting = bisect_right(ends, ends[start] + self._group_bytes_max) - 1
             end = min(max(fitting, start + 1), start + GROUP_RECORDS_MAX)
-            yield Entries(locations[start:end], texts[start:end], is_unterminated)
+            yield Entries(locations[start:end], contents[start:end], is_unterminated)
             start = end
 
     # -- writing ---------------------------------------------------------------------------------------------
@@ -175,12 +175,12 @@ class Production:
         stored, failure, stored_after = _outcome(producer, sent)
         self.records += stored
         if stored:
-            self._last = _describe_location(source, group.places[stored - 1])
+            self._last = _describe_location(source, group.locations[stored - 1])
         error = failure or send_error or bad_line
         if error is None:
             return
         message = self._describe_size_error(error) if isinstance(error, RecordTooLargeError) else str(error)
-        location = _describe_location(source, group.places[stored])
+        location = _describe_location(source, group.locations[stored])
         message = f"{location}: {message}. {self._describe_written(stored_after)}"
         if isinstance(error, StorageError) and self._last:
             message += f". The last stored record is {self._last}; free up space, then resume after it"
@@ -192,10 +192,10 @@ class Production:
         records: list[Any] = []
         try:
             if maker.makes_pairs and not group.is_unterminated:
-                for text in group.texts:
+                for text in group.contents:
                     records.append(maker.pair(text))
             else:
-                for text in group.texts:
+                for text in group.contents:
                     records.append(maker.record(text, group.is_unterminated))
         except BadLine as bad_line:
             return records, bad_line
@@ -236,7 +236,7 @@ class Production:
         if self._retention_ms is None or not self._maker.is_json:
             return  # only JSON input has timestamps
         oldest_ms = self._clock.wall_ms() - self._retention_ms
-        for location, record in zip(group.places, records, strict=False):
+        for location, record in zip(group.locations, records, strict=False):
             if 0 <= record.timestamp < oldest_ms:
                 command = f"`streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}`"
                 self._terminal.warn(

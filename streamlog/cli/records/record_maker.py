@@ -48,11 +48,11 @@ class RecordMaker:
 
     def without_blank_lines(self, entries: Entries) -> Entries:
         """Drop blank lines in the key-value format, where they are not valid records."""
-        if not self._separator or all(map(bytes.strip, entries.texts)):
+        if not self._separator or all(map(bytes.strip, entries.contents)):
             return entries
         kept = [
             (position, text)
-            for position, text in zip(entries.places, entries.texts, strict=True)
+            for position, text in zip(entries.locations, entries.contents, strict=True)
             if text.strip() or self._separator in text
         ]
         return Entries(

@@ -40,7 +40,7 @@ class CsvRecords:
             warn: A callback for warnings about the file.
             is_finished: Whether the file has not changed for `FINISHED_MS`.
         """
-        self._log, self._options, self._warn, self._is_finished = log, options, warn, is_finished
+        self._log, self._warn, self._is_finished = log, warn, is_finished
         self._reader = CsvReader(log, options, warn)
 
     def __call__(
@@ -75,5 +75,5 @@ class CsvRecords:
 
     def look(self, head: bytes) -> None:
         """Detect the header and types of a file that was previously read as plain lines."""
-        CsvReader(self._log, self._options, self._warn).read(head, b"\n" not in head, takes_record=True)
+        self._reader.read(head, b"\n" not in head, takes_record=True)
         self._log.pop("lines", None)

@@ -27,7 +27,7 @@ from streamlog.record import Headers, Record
 
 LINE_BYTES_MAX: Final = 1 << 24
 DOCUMENT_BYTES_MAX: Final = 1 << 28
-"""The size limits for a line and a document. Longer input is split."""
+"""The most content to buffer for one line and for one document."""
 
 Split = Callable[[bytes, Headers, bool, bool], tuple[list[Record], int]]
 """A function `(content, headers, takes_line, takes_record)` that returns records and the bytes consumed.
@@ -63,8 +63,8 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
         if not takes_record or size < len(content):
             size -= sum(len(line) + 1 for line in found[starts[-2] :])
             del starts[-1]
-        texts = [b"\n".join(found[start:end]) for start, end in pairwise(starts)]
-        return [Record(value=text, headers=headers) for text in texts], size
+        contents = [b"\n".join(found[start:end]) for start, end in pairwise(starts)]
+        return [Record(value=text, headers=headers) for text in contents], size
 
     return split
 
@@ -89,16 +89,16 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
         whole, size = split_lines(content, takes_line)
         left = content[size:]
         splitter = Documents()
-        texts = splitter.take(Entries(range(len(whole)), whole)).texts
+        contents = splitter.take(Entries(range(len(whole)), whole)).contents
         size -= sum(len(line) + 1 for line in splitter.unfinished)
         if takes_line:
-            texts, size = texts + splitter.end().texts, len(content)
+            contents, size = contents + splitter.end().contents, len(content)
         elif left.rstrip().endswith((b"}", b"]")):  # a complete document need not wait for its newline
-            last = splitter.take(Entries([0], [left])).texts
+            last = splitter.take(Entries([0], [left])).contents
             if last and not splitter.unfinished and all(map(_is_json, last)):
-                texts, size = texts + last, len(content)
+                contents, size = contents + last, len(content)
         warn_of_envelope = partial(warn_once, "envelope", headers)
-        return [to_record(text, headers, warn_of_envelope) for text in texts], size
+        return [to_record(text, headers, warn_of_envelope) for text in contents], size
 
     def to_record(text: bytes, headers: Headers, warn_of_envelope: Callable[[str], None]) -> Record:
         try:

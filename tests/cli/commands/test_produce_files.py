@@ -43,6 +43,15 @@ def test_produce_and_connect_read_csv_alike(
     assert records(cli, "a")[1] == ('{"id":"2","price":"3","day":null,"city":"Köln"}', types)
 
 
+def test_connect_reports_that_new_options_do_not_change_copied_rows(cli: Any, tmp_path: Path) -> None:
+    path = tmp_path / "days.csv"
+    path.write_text("id,day\n1,01/02/2024\n")
+    command = ("connect", str(path), "days", "--format", "csv")
+    assert "--date-order" in cli(*command).err
+    assert cli(*command).err == ""
+    assert "copy it to a new topic" in cli(*command, "--date-order", "dmy").err
+
+
 def test_csv_errors_name_the_line(cli: Any) -> None:
     content = b'a,b\n1,"x\ny"\n2,' + b"z" * 2000 + b"\n"
     flags = ("--create", "--config", "max.message.bytes=1000", "--format", "csv")
