@@ -72,14 +72,15 @@ class Statement(NeedsAsyncFor, NeedsAwait):
             return
         thread = thread_pool("streamlog-aio-sql", 1)
         loop = asyncio.get_running_loop()
-        iterator = iter(rows)
+        iterator, cancellation = iter(rows), Cancellation()
         try:
             while True:
-                row = await loop.run_in_executor(thread, next, iterator, None)
+                row = await loop.run_in_executor(thread, cancellation.run, lambda: next(iterator, None))
                 if row is None:
                     break
                 yield row
         finally:
+            cancellation.is_set = True
             rows.close()
             thread.submit(iterator.close)
             thread.shutdown(wait=False)

@@ -1,6 +1,6 @@
-"""Cooperative cancellation of a blocking call that runs in a thread on behalf of an asyncio task.
+"""Cooperative cancellation of a blocking call that runs in another thread.
 
-Ctrl-C interrupts only the main thread. In an event loop it cancels the task, which then cancels the call.
+Ctrl-C interrupts only the main thread, or cancels an asyncio task. That thread or task then cancels the call.
 """
 
 from __future__ import annotations

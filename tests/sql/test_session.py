@@ -1,4 +1,4 @@
-"""Streams, tables and the queries that keep them: what they hold, across restarts, and what is refused."""
+"""Streams, tables and persistent queries: their contents, restarts and invalid statements."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def rows(cluster, query, *parameters):
 
 
 @pytest.mark.parametrize("ids", [[5, 7, "5", "x", 5.0], ["5", "x", 7, 5, "5"], [7, 5, "5", "5", "x"]])
-def test_a_text_and_a_number_that_are_written_alike_are_one_group(ids):
-    """The table is made when only the first of them is there."""
+def test_string_and_number_with_the_same_digits_form_one_group(ids):
+    """The table is created when only the first record exists."""
     with streamlog.open(":memory:", config={"log.retention.ms": -1}) as cluster:
         cluster.create_topic("orders")
         with cluster.producer(value_serializer="json") as producer:
@@ -57,7 +57,7 @@ def test_a_text_and_a_number_that_are_written_alike_are_one_group(ids):
             assert sorted(number for (number,) in cluster.sql(query)) == found, query
 
 
-def test_a_stream_has_the_columns_it_was_declared_with(cluster):
+def test_stream_has_its_declared_columns(cluster):
     found = cluster.sql("SELECT * FROM Clicks WHERE id = 'bob'")
     assert found.columns == ("id", "PAGE", "ms"), "names keep their spelling"
     assert [tuple(row) for row in found] == [("bob", "/", 5)]
@@ -69,7 +69,7 @@ def test_a_stream_has_the_columns_it_was_declared_with(cluster):
 
 
 @pytest.mark.parametrize("format", ["'JSON'", "'DELIMITED', value_delimiter='|'"])
-def test_values_come_back_in_each_format(format):
+def test_values_round_trip_in_each_format(format):
     with streamlog.open(":memory:") as cluster:
         columns = "id BIGINT KEY, a STRING, b DOUBLE, c BOOLEAN, d DATE, e ARRAY<INT>"
         cluster.sql(f"CREATE STREAM s ({columns}) WITH (value_format={format})")
@@ -80,7 +80,7 @@ def test_values_come_back_in_each_format(format):
         assert found == [(1, 'x|"y', 0.5, False, "2026-01-05"), (2, None, None, None, None)]
 
 
-def test_numbers_as_kafka_writes_them():
+def test_kafka_format_uses_binary_numbers():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (id BIGINT KEY, n INT) WITH (format='KAFKA', key_format='KAFKA')")
         cluster.sql("INSERT INTO s VALUES (7, -2)")
@@ -90,7 +90,7 @@ def test_numbers_as_kafka_writes_them():
 
 
 @pytest.mark.parametrize("number", [808464432, 825373492, -1])
-def test_bytes_that_look_like_digits_are_no_digits(number):
+def test_binary_numbers_are_not_parsed_as_text(number):
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (id INT KEY, n INT) WITH (format='KAFKA', key_format='KAFKA')")
         cluster.sql("INSERT INTO s VALUES (?, ?)", number, number)
@@ -98,7 +98,7 @@ def test_bytes_that_look_like_digits_are_no_digits(number):
 
 
 @pytest.mark.parametrize("format", ["JSON", "DELIMITED", "KAFKA"])
-def test_bytes_come_back_in_each_format(format):
+def test_bytes_round_trip_in_each_format(format):
     with streamlog.open(":memory:") as cluster:
         cluster.sql(f"CREATE STREAM s (id INT KEY, data BYTES) WITH (value_format='{format}')")
         cluster.sql("INSERT INTO s VALUES (1, ?)", b"\xff\x00abc")
@@ -107,7 +107,7 @@ def test_bytes_come_back_in_each_format(format):
             assert rows(cluster, f"SELECT data FROM {stream}") == [(b"\xff\x00abc",)]
 
 
-def test_a_line_that_is_none_is_a_row_of_nulls():
+def test_malformed_line_is_a_row_of_nulls():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (a INT, b STRING) WITH (value_format='DELIMITED')")
         with cluster.producer() as producer:
@@ -115,14 +115,14 @@ def test_a_line_that_is_none_is_a_row_of_nulls():
         assert rows(cluster, "SELECT * FROM s") == [(1, "x"), (4, "y\nz"), (None, None)]
 
 
-def test_keys_alone_are_a_stream_too():
+def test_stream_can_consist_of_keys_only():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (a STRING KEY) WITH (value_format='DELIMITED')")
         cluster.sql("INSERT INTO s (a, rowtime) VALUES ('x', TIMESTAMP '2026-01-05 10:00:00')")
         assert rows(cluster, "SELECT a, rowtime FROM s") == [("x", 1_767_607_200_000)]
 
 
-def test_a_table_has_the_newest_row_of_each_key():
+def test_table_has_the_latest_row_of_each_key():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE TABLE users (id STRING PRIMARY KEY, city STRING)")
         cluster.sql("INSERT INTO users VALUES ('ann', 'Oulu'), ('bob', 'Turku'), ('ann', 'Espoo')")
@@ -132,7 +132,7 @@ def test_a_table_has_the_newest_row_of_each_key():
         assert cluster.topic("users").config["cleanup.policy"] == "compact"
 
 
-def test_a_count_stays_up_to_date(cluster):
+def test_count_stays_up_to_date(cluster):
     cluster.sql(
         "CREATE TABLE per_page AS SELECT page, COUNT(*) AS n, COUNT(ms) AS m, AVG(ms) FROM clicks GROUP BY page"
     )
@@ -141,7 +141,7 @@ def test_a_count_stays_up_to_date(cluster):
     assert rows(cluster, "SELECT n, avg FROM per_page WHERE page = ?", "/cart") == [(3, 40.0)]
 
 
-def test_windows_are_those_of_streams(cluster):
+def test_windows_match_the_streams_api(cluster):
     window = "WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY page"
     cluster.sql(f"CREATE TABLE minutes AS SELECT page, SUM(ms) AS ms FROM clicks {window}")
     expected = [
@@ -159,7 +159,7 @@ def test_windows_are_those_of_streams(cluster):
     assert rows(cluster, "SELECT page, ms FROM ended") == [("/", 5), ("/cart", 12)]
 
 
-def test_a_record_meets_the_row_of_its_time_whatever_the_partitions():
+def test_stream_table_join_is_temporal_across_partitions():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("""
             CREATE TABLE customers (id STRING PRIMARY KEY, city STRING) WITH (partitions=4);
@@ -182,7 +182,7 @@ def test_session_ends_at_its_last_record(cluster):
     ]
 
 
-def test_having_lets_rows_go_again(cluster):
+def test_having_deletes_rows_that_no_longer_match(cluster):
     cluster.sql(
         "CREATE TABLE calm AS SELECT page, MAX(ms) AS most FROM clicks GROUP BY page HAVING MAX(ms) < 50"
     )
@@ -191,7 +191,7 @@ def test_having_lets_rows_go_again(cluster):
     assert rows(cluster, "SELECT page FROM calm") == [("/",)]
 
 
-def test_queries_follow_each_other(cluster):
+def test_queries_can_be_chained(cluster):
     cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     cluster.sql("CREATE TABLE busy AS SELECT * FROM per_page WHERE n > 2")
     assert rows(cluster, "SELECT * FROM busy") == []
@@ -209,7 +209,7 @@ def test_streams_are_filtered_keyed_and_joined_into_others(cluster):
     assert rows(cluster, "SELECT * FROM all_pages") == [("ann", "/CART"), ("bob", "/")]
 
 
-def test_streams_meet_rows_of_tables(cluster):
+def test_stream_table_join(cluster):
     cluster.sql("CREATE TABLE users (id STRING PRIMARY KEY, city STRING)")
     cluster.sql("INSERT INTO users (id, city, rowtime) VALUES ('ann', 'Oulu', 1)")
     select = "SELECT c.page, u.id AS who, city FROM clicks c {} users u ON c.id = u.id"
@@ -226,7 +226,7 @@ def test_streams_meet_rows_of_tables(cluster):
     assert rows(cluster, "SELECT * FROM by_city") == [("Oulu", 20)]
 
 
-def test_streams_meet_within_a_time(cluster):
+def test_stream_stream_join(cluster):
     cluster.sql("CREATE STREAM paid (click STRING, cents INT)")
     cluster.sql(
         "INSERT INTO paid (click, cents, rowtime) VALUES ('ann', 100, 5000), ('ann', 200, 63000), ('bob', 1, 99000)"
@@ -249,7 +249,7 @@ def test_functions_may_return_arrays(cluster):
         cluster.sql.function(str.split, name="words", returns="TXT")
 
 
-def test_functions_of_your_own(cluster):
+def test_user_defined_functions(cluster):
 
     @cluster.sql.function(returns="DOUBLE")
     def in_seconds(ms):
@@ -271,7 +271,7 @@ def test_bytes_are_base64(cluster, format, value):
 
 
 @pytest.mark.parametrize("source", ["clicks", "newest", "(SELECT * FROM clicks ORDER BY ms LIMIT ?)"])
-def test_limit_and_offset_take_values(cluster, source):
+def test_limit_and_offset_accept_parameters(cluster, source):
     cluster.sql("CREATE TABLE newest AS SELECT ms, COUNT(*) AS n FROM clicks GROUP BY ms")
     inner = [3] * source.count("?")
     everything = [row.ms for row in cluster.sql("SELECT ms FROM clicks ORDER BY ms")]
@@ -280,37 +280,37 @@ def test_limit_and_offset_take_values(cluster, source):
         assert [row.ms for row in found] == everything[offset : offset + limit]
 
 
-def test_limits_of_what_comes_take_values(cluster):
+def test_push_query_limits_accept_parameters(cluster):
     assert len(list(cluster.sql("SELECT ms FROM clicks WHERE ms > ? EMIT CHANGES LIMIT ?", 0, 2))) == 2
     assert len(cluster.sql("PRINT clicks LIMIT ?", 1)) == 1
 
 
 @pytest.mark.parametrize(
-    ("values", "told"),
+    ("values", "message"),
     [
         ((), "there is no value for this ?"),
         ((-1,), "non-negative integer, not -1"),
         (("x",), "LIMIT takes a non-negative integer"),
     ],
 )
-def test_a_limit_is_a_number(cluster, values, told):
+def test_limit_must_be_a_non_negative_integer(cluster, values, message):
     with pytest.raises(SqlError) as raised:
         cluster.sql("SELECT ms FROM clicks LIMIT ?", *values)
-    assert told in str(raised.value) and raised.value.column == 29
+    assert message in str(raised.value) and raised.value.column == 29
 
 
-def test_changes_come_as_they_happen(cluster):
+def test_push_query_yields_changes_as_they_occur(cluster):
     cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     assert rows(cluster, "SELECT ms FROM clicks WHERE ms > 5 EMIT CHANGES LIMIT 2") == [(12,), (8,)]
     changes = iter(cluster.sql("SELECT page, n FROM per_page WHERE page = '/cart' EMIT CHANGES"))
     assert tuple(next(changes)) == ("/cart", 2)
     cluster.sql("INSERT INTO clicks VALUES ('eve', '/cart', 100)")
     assert tuple(next(changes)) == ("/cart", 3)
-    assert len(cluster.sql("SELECT * FROM per_page")) == 2, "while somebody follows it"
+    assert len(cluster.sql("SELECT * FROM per_page")) == 2, "while a push query follows it"
     changes.close()
 
 
-def test_changes_are_grouped_by_headers_too(cluster):
+def test_push_query_can_group_by_headers(cluster):
     query = "SELECT headers['host'] AS host, COUNT(*) AS n FROM clicks GROUP BY headers['host'] EMIT CHANGES"
     with cluster.producer() as producer, closing(iter(cluster.sql(query))) as changes:
         for host, count in ("a", 1), ("b", 1), ("a", 2):  # one at a time, because a batch combines updates
@@ -318,7 +318,7 @@ def test_changes_are_grouped_by_headers_too(cluster):
             assert tuple(next(changes)) == (host, count)
 
 
-def test_queries_go_on_after_reopening(tmp_path):
+def test_queries_resume_after_reopening(tmp_path):
     with streamlog.open(tmp_path, config={"log.retention.ms": -1}) as cluster:
         cluster.sql(CLICKS + ";" + FIRST)
         cluster.sql(
@@ -327,11 +327,11 @@ def test_queries_go_on_after_reopening(tmp_path):
         cluster.sql.run(stop_at_end=True)
     with streamlog.open(tmp_path) as cluster:
         cluster.sql("INSERT INTO clicks VALUES ('eve', '/cart', 100)")
-        with streamlog.open(tmp_path, mode="r") as beside:
-            assert rows(beside, "SELECT * FROM per_page") == [("/cart", 2)], "as of the last run"
+        with streamlog.open(tmp_path, mode="r") as reader:
+            assert rows(reader, "SELECT * FROM per_page") == [("/cart", 2)], "as of the last run"
         cluster.sql.run(stop_at_end=True)
-        with streamlog.open(tmp_path, mode="r") as beside:
-            assert rows(beside, "SELECT * FROM per_page") == [("/cart", 3)]
+        with streamlog.open(tmp_path, mode="r") as reader:
+            assert rows(reader, "SELECT * FROM per_page") == [("/cart", 3)]
 
 
 @pytest.mark.parametrize(
@@ -358,7 +358,7 @@ def test_parameters_of_queries_are_the_same_after_reopening(tmp_path, condition,
             assert rows(cluster, "SELECT * FROM counts") == [(1, count)]
 
 
-def test_queries_run_beside_the_program(cluster):
+def test_run_works_in_another_thread(cluster):
     cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     cluster.sql("CREATE TABLE busy AS SELECT page, n FROM per_page WHERE n > 2")
     thread = Thread(target=cluster.sql.run)
@@ -372,10 +372,10 @@ def test_queries_run_beside_the_program(cluster):
         cluster.sql.stop()
         thread.join()
     cluster.sql("INSERT INTO clicks VALUES ('eve', '/cart', 100)")
-    assert rows(cluster, "SELECT * FROM busy") == [("/cart", 4)], "the next query computes what has come"
+    assert rows(cluster, "SELECT * FROM busy") == [("/cart", 4)], "the next SELECT processes the new record"
 
 
-def test_queries_are_paused_ended_and_dropped(cluster):
+def test_pause_terminate_and_drop(cluster):
     cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     plan = [row.plan for row in cluster.sql("EXPLAIN per_page")]
     assert "application 'per_page'" in plan[0] and any("aggregate('groups'" in line for line in plan)
@@ -398,7 +398,7 @@ def test_queries_are_paused_ended_and_dropped(cluster):
         cluster.sql.run()
 
 
-def test_looking_around(cluster):
+def test_show_describe_explain_and_print(cluster):
     assert rows(cluster, "SHOW STREAMS") == [("clicks", "clicks", "JSON")]
     cluster.sql("CREATE TABLE n AS SELECT COUNT(*) AS n FROM clicks; SELECT * FROM n")
     assert rows(cluster, "LIST TOPICS") == [("clicks", 2), ("n", 2)]
@@ -413,7 +413,7 @@ def test_looking_around(cluster):
 
 
 @pytest.mark.parametrize(
-    ("statement", "told"),
+    ("statement", "message"),
     [
         (CLICKS, "clicks already exists; DROP it first"),
         ("CREATE STREAM s (a INT, A INT)", "A appears twice"),
@@ -444,8 +444,8 @@ def test_looking_around(cluster):
         ("TERMINATE nothing", "there is no query 'nothing'"),
     ],
 )
-def test_what_is_refused(cluster, statement, told):
+def test_invalid_statements_are_rejected(cluster, statement, message):
     with pytest.raises(SqlError) as raised:
         cluster.sql(statement)
-    assert told in str(raised.value)
-    assert len(cluster.sql("SHOW STREAMS")) == 1 and not cluster.sql("SHOW TABLES"), "nothing was made"
+    assert message in str(raised.value)
+    assert len(cluster.sql("SHOW STREAMS")) == 1 and not cluster.sql("SHOW TABLES"), "nothing was created"

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidTopicError, SerializationError, StreamProcessingError
@@ -86,10 +87,14 @@ def dead_letters_of(entry: Entry) -> str | None:
 
 
 def marking_errors(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a user-defined function, so that its exceptions can be distinguished from those of SQL."""
+    """Wrap a user-defined function, so that its exceptions can be distinguished from those of SQL.
+
+    The function may be slow, so a query can also be cancelled between two calls.
+    """
 
     @wraps(function)
     def call(*values: Any) -> Any:
+        check_cancelled()
         try:
             return function(*values)
         except Exception as error:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.workers import Workers
 
 STALLED_MS_MAX: Final = 60_000
-"""How long to wait for other processes that commit nothing."""
+"""The time limit for other processes that commit nothing."""
 READ_ONLY_STALLED_MS_MAX: Final = 10_000
 RELEASE_MS_MAX: Final = 6_000
 """Longer than the idle timeout, after which results are emitted without a request."""

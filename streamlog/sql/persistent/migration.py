@@ -73,8 +73,8 @@ def _selects_window(entry: Entry, names: Sequence[str]) -> bool:
     ]
     if missing:
         text, source = entry.query or "", query_of(entry).source
-        behind = text.upper().rindex("FROM", 0, source.at)
-        entry.query = f"{text[:behind].rstrip()}, {', '.join(missing)} {text[behind:]}"
+        end = text.upper().rindex("FROM", 0, source.at)
+        entry.query = f"{text[:end].rstrip()}, {', '.join(missing)} {text[end:]}"
     return bool(missing)
 
 

@@ -87,11 +87,11 @@ class Planner:
     def _unknown(self, text: str, source: syntax.Source) -> SqlError:
         declared = [one.name for one in self._catalogue.entries().values() if one.create]
         names = list(dict.fromkeys([*declared, *self.topics]))
-        near = closest(source.name.upper(), [one.upper() for one in names])
-        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
-        there = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "") or "none"
-        told = f"there is no stream, table or topic {source.name!r}{hint}; there are {there}"
-        return error_at(text, source.at, source.width, told)
+        similar = closest(source.name.upper(), [one.upper() for one in names])
+        hint = f"; did you mean {next(one for one in names if one.upper() == similar)}?" if similar else ""
+        existing = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "") or "none"
+        message = f"there is no stream, table or topic {source.name!r}{hint}; there are {existing}"
+        return error_at(text, source.at, source.width, message)
 
     # -- persistent and push queries -------------------------------------------------------------------------
 
@@ -115,14 +115,16 @@ class Planner:
             query = with_semantics(query, before.semantics)
         sides = [side_of(one, *self._found(text, one, before), query) for one in sources_of(query)]
         try:
-            made = _checked(text, query, sides, parameters)
+            persistent = _checked(text, query, sides, parameters)
         except SqlError:
             grown = [side.source.look_at_all() for side in sides]
             if not any(grown):
                 raise
-            made = _checked(text, query, sides, parameters)
-        made.found = {side.source.name: as_text(found) for side in sides if (found := side.source.found)}
-        return made
+            persistent = _checked(text, query, sides, parameters)
+        persistent.found = {
+            side.source.name: as_text(found) for side in sides if (found := side.source.found)
+        }
+        return persistent
 
     def query(self, entry: Entry) -> PersistentQuery:
         """Plan the query of a catalogue entry, which must have one.
@@ -187,15 +189,15 @@ class Planner:
         found: dict[str, Entry] = {}
         entries = [(key, entry) for key, entry in self._catalogue.entries().items() if entry.query]
 
-        def look(wanted: str, way: tuple[str, ...]) -> None:
+        def visit(wanted: str, path: tuple[str, ...]) -> None:
             for key, entry in entries:
-                if (entry.into or entry.name).upper() == wanted.upper() and key not in way:
+                if (entry.into or entry.name).upper() == wanted.upper() and key not in path:
                     for source in sources_of(query_of(entry)):
-                        look(source.name, (*way, key))
+                        visit(source.name, (*path, key))
                     found.setdefault(key, entry)
 
         for name in names:
-            look(name, ())
+            visit(name, ())
         return list(found.values())
 
 
@@ -226,13 +228,16 @@ def check_flat(text: str, query: syntax.Query) -> None:
     """Raise SqlError if the query uses a pull-only feature: subqueries, OVER or SELECT without FROM."""
     for part in parts_of(query):
         if isinstance(part, syntax.Over):
-            told = "what is OVER a row's neighbours changes with each that comes: GROUP BY, or ask what is there now"
-            raise error_at(text, part.at, part.width, told)
+            message = "OVER is not supported in a persistent or push query; use GROUP BY, or a pull query"
+            raise error_at(text, part.at, part.width, message)
         if isinstance(part, syntax.Subquery) or (
             isinstance(part, syntax.Source) and (part.query is not None or not part.name)
         ):
-            told = "a query that goes on reads streams and tables: CREATE one AS the inner query, and JOIN it here"
-            raise error_at(text, part.at, part.width, told)
+            message = (
+                "a persistent or push query must read streams and tables; create one from the subquery with "
+                "CREATE ... AS SELECT, and use it here"
+            )
+            raise error_at(text, part.at, part.width, message)
 
 
 def sources_of(query: syntax.Query) -> list[syntax.Source]:

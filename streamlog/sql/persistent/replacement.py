@@ -20,31 +20,35 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue import Entry
 
 
-def check_upgrade(context: Context, text: str, made: syntax.CreateAs, before: Entry, after: Entry) -> None:
+def check_upgrade(
+    context: Context, text: str, statement: syntax.CreateAs, before: Entry, after: Entry
+) -> None:
     """Raise SqlError, suggesting an alternative, if the query of `after` cannot replace that of `before`."""
 
-    def refuse(told: str) -> None:
-        instead = f"DROP {made.kind} {made.name}, and CREATE it anew; or give the new one another name"
-        raise error_at(text, made.at, made.width, f"{told}. {instead}")
+    def reject(message: str) -> None:
+        advice = f"Run DROP {statement.kind} {statement.name} and create it again, or give the new query another name"
+        raise error_at(text, statement.at, statement.width, f"{message}. {advice}")
 
-    was, is_now = before.declared, after.declared
-    if was.kind != is_now.kind:
-        refuse(f"{made.name} is a {was.kind.lower()}")
+    old_target, new_target = before.declared, after.declared
+    if old_target.kind != new_target.kind:
+        reject(f"{statement.name} is a {old_target.kind.lower()}")
     if not before.query:
-        refuse(f"{made.name} is a {was.kind.lower()} that no query fills")
-    if (was.topic, was.value_format) != (is_now.topic, is_now.value_format):
-        refuse(f"{made.name} is kept in the topic {was.topic}, as {was.value_format}")
-    columns = {name.upper(): type for name, type in (is_now.columns or {}).items()}
-    for name, type in (was.columns or {}).items():
+        reject(f"{statement.name} is a {old_target.kind.lower()} that no query fills")
+    if (old_target.topic, old_target.value_format) != (new_target.topic, new_target.value_format):
+        reject(f"{statement.name} is stored in the topic {old_target.topic}, as {old_target.value_format}")
+    columns = {name.upper(): type for name, type in (new_target.columns or {}).items()}
+    for name, type in (old_target.columns or {}).items():
         found = columns.get(name.upper())
         if found not in (type, UNKNOWN):
             now = "is missing in the new query" if found is None else f"would be {found}"
-            refuse(f"the rows that are there have a column {name} {type}, which {now}")
+            reject(f"the existing rows have a column {name} {type}, which {now}")
     old, new = context.planner.application(before), context.planner.application(after)
     if topics_read(old.program) != topics_read(new.program):
-        refuse(f"{made.name} is made of {', '.join(sorted(topics_read(old.program)))}")
+        reject(
+            f"the query of {statement.name} must keep reading {', '.join(sorted(topics_read(old.program)))}"
+        )
     if meanings_of(old.program) != meanings_of(new.program):
-        refuse(
-            "what was counted or joined so far does not fit to other groups, windows, aggregates or joins, nor to "
-            "another WHERE before them"
+        reject(
+            "the existing state is incompatible with different groups, windows, aggregates or joins, and with "
+            "a different WHERE before them"
         )

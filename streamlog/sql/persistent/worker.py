@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cancellation import Cancellation, Cancelled, check_cancelled
 from streamlog.client.cluster.derived_topics import MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, readable_config
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogError
@@ -36,6 +36,7 @@ CHECK_MS: Final = 200
 """The interval at which a waiting thread checks whether a worker has exited or is too busy to respond."""
 SHARING_SECONDS: Final = 0.02
 """The poll timeout of a SELECT's worker while it joins the group or waits for other members."""
+STOP_GRACE_MS: Final = 1_000
 PUBLISH_MS: Final = 5_000
 """The interval at which the counts of a recurring problem are written to the status."""
 ERROR_CHARS_MAX: Final = 2_000
@@ -69,6 +70,7 @@ class Worker:
         self.assignments = 0
         self._task: Task | None = None
         self._thread: int | None = None
+        self._cancellation = Cancellation()
         self._asking: dict[Waiter, None] = {}
         """The callers that wait until the worker is idle."""
         self._released = self._requested = statuses.get(entry.name).requested
@@ -89,7 +91,7 @@ class Worker:
 
         def main() -> None:
             try:
-                self._run(self._follow)
+                self._cancellation.run(lambda: self._run(self._follow))
             except BaseException as error:
                 Logger().log(ERROR, "query %s has failed: %s", self.name, error)
             finally:
@@ -117,7 +119,7 @@ class Worker:
             pass
         except BaseException as error:
             self.is_complete = False
-            if self.is_inline and not isinstance(error, Exception):
+            if isinstance(error, Cancelled) or (self.is_inline and not isinstance(error, Exception)):
                 raise  # An interrupt is not a failure of the query.
             if not self._is_superseded():  # Otherwise its topics may just have been deleted.
                 self.failure = error
@@ -196,13 +198,17 @@ class Worker:
         self.app.program.stop()
 
     def join(self) -> None:
-        """Wait until the worker has exited, unless this is its own thread."""
-        waiter = self._runtime.waiter()
+        """Wait until the worker has exited, unless this is its own thread.
+
+        A batch that is held up by a slow user-defined function is abandoned before the function's next call.
+        """
+        waiter, waited_ms = self._runtime.waiter(), 0
         while not self.has_exited and self._thread != self._runtime.caller():
             self.stop()  # The engine may not have existed when it was first stopped.
             self._asking[waiter] = None
-            if not self.has_exited:
-                waiter.wait(CHECK_MS)
+            if not self.has_exited and not waiter.wait(CHECK_MS):
+                waited_ms += CHECK_MS
+                self._cancellation.is_set = waited_ms >= STOP_GRACE_MS
         if self._task is not None:
             self._task.join()
 

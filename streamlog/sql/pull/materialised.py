@@ -204,10 +204,10 @@ class Stores:
             return None
         end = context.catalogue.end
         if self._tables.get(entry.name, (-1, None))[0] != end:
-            self._tables[entry.name] = end, self._made(entry)
+            self._tables[entry.name] = end, self._build(entry)
         return self._tables[entry.name][1]
 
-    def _made(self, entry: Entry) -> Materialised | None:
+    def _build(self, entry: Entry) -> Materialised | None:
         context = self._context
         try:
             persistent = context.planner.query(entry)

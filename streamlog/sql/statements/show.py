@@ -175,14 +175,14 @@ def _function(text: str, statement: syntax.Describe) -> Rows:
 
 def print_topic(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
     """Execute PRINT, which returns the existing records of a topic, or one in every INTERVAL."""
-    made = part.statement
-    assert isinstance(made, syntax.Print)
+    statement = part.statement
+    assert isinstance(statement, syntax.Print)
     columns = {"rowtime": "rowtime", "key": "rowkey", "value": "rowvalue"}
     names = [syntax.Selected(syntax.Name(column), alias) for alias, column in columns.items()]
-    topic = spelled(made.topic, context.cluster.topics)
+    topic = spelled(statement.topic, context.cluster.topics)
     if topic is None:
-        raise error_at(text, made.at, made.width, f"there is no topic {made.topic!r}")
-    limit = None if made.limit is None else made.limit * made.interval
+        raise error_at(text, statement.at, statement.width, f"there is no topic {statement.topic!r}")
+    limit = None if statement.limit is None else statement.limit * statement.interval
     query = syntax.Query(tuple(names), syntax.Source(topic), limit=limit)
     rows = answer(text, query, context.planner.topic(topic), (), names[0].expression).rows
-    return rows[:: made.interval]
+    return rows[:: statement.interval]

@@ -117,3 +117,12 @@ def test_push_query_counts_a_growing_log(process: Any, cli: Any) -> None:
     counting.send_signal(signal.SIGINT)
     _, err = counting.communicate(timeout=30)
     assert counting.returncode == 130 and b"Traceback" not in err
+
+
+@pytest.mark.parametrize("flags", [["--quiet"], ["--json"], ["--format", "csv"]])
+@pytest.mark.parametrize("emit", ["", "EMIT CHANGES LIMIT 3"])
+def test_warnings_go_to_stderr_in_every_format(logs: Any, flags: list[str], emit: str) -> None:
+    done = logs("sql", f"SELECT CAST(message AS INT) AS n FROM logs {emit}", *flags)
+    assert done.code == 0 and "NULL" not in done.text
+    (line,) = done.err.splitlines()
+    assert line.startswith("warning: 3 values became NULL") and "offset 0 of logs" in line

@@ -1,4 +1,4 @@
-"""Queries over topics that nobody has declared stay what they were made as."""
+"""Queries over undeclared topics keep the schema that was inferred when they were created."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def add(cluster, *values):
             producer.send("x", value).result()
 
 
-def test_other_values_change_no_query(tmp_path):
+def test_later_records_do_not_change_the_inferred_schema(tmp_path):
     with streamlog.open(tmp_path) as cluster:
         cluster.create_topic("x")
         add(cluster, {"a": 1, "b": "one"})
@@ -28,7 +28,7 @@ def test_other_values_change_no_query(tmp_path):
 
 
 @pytest.mark.parametrize("line", ['{"level": "INFO"}', "2026-01-05 10:00:01 INFO up"])
-def test_a_query_goes_on_when_all_records_are_expired(tmp_path, line):
+def test_query_resumes_after_all_records_have_expired(tmp_path, line):
     query = "SELECT level, COUNT(*) AS n FROM x GROUP BY level"
     for round_number in (1, 2):
         with streamlog.open(tmp_path) as cluster:

@@ -1,7 +1,8 @@
-"""Queries at work: from their CREATE on, across restarts, and in programs that end, fork or fail."""
+"""The life cycle of persistent queries, including restarts and programs that exit, fork or fail."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -12,6 +13,8 @@ from pathlib import Path
 import pytest
 
 import streamlog
+import streamlog.aio
+from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import InvalidRecordError, StreamProcessingError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
@@ -33,17 +36,17 @@ def written(cluster, topic="per_page"):
 
 
 def workers():
-    return [thread for thread in threading.enumerate() if thread.name.startswith("streamlog-sql-")]
+    return [thread for thread in threading.enumerate() if thread.name.startswith("streamlog-sql")]
 
 
-def test_a_query_computes_without_anybody_asking(cluster):
+def test_query_runs_in_the_background(cluster):
     cluster.sql(COUNT)
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     until(lambda: written(cluster) == [(b"/", b'{"n":1}')])
     assert [row.state for row in cluster.sql("SHOW QUERIES")] == ["running"]
 
 
-def test_closing_ends_all_queries():
+def test_closing_the_cluster_stops_all_threads():
     before = workers()
     with streamlog.open(":memory:", config=KEEP) as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING)")
@@ -52,7 +55,7 @@ def test_closing_ends_all_queries():
     assert workers() == before
 
 
-def test_a_query_sleeps_while_there_is_no_news(cluster):
+def test_idle_query_blocks_until_records_arrive(cluster):
     cluster.sql(COUNT)
     cluster.sql.run(stop_at_end=True)
     (worker,) = cluster.sql._context.workers._workers.values()
@@ -60,17 +63,17 @@ def test_a_query_sleeps_while_there_is_no_news(cluster):
     worker.app.program.engine.step = lambda timeout: steps.append(timeout) or step(timeout)
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     cluster.sql.run(stop_at_end=True)
-    assert steps and min(steps) > 30, "it waits for records, and does not look for them"
+    assert steps and min(steps) > 30, "it blocks instead of polling"
 
 
-def test_time_that_stands_still_holds_up_nobody():
+def test_queries_work_with_a_stopped_clock():
     with streamlog.open(":memory:", runtime=ThreadedRuntime(ManualClock(1_000_000)), config=KEEP) as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/')")
         cluster.sql(COUNT)
         assert [tuple(row) for row in cluster.sql("SELECT * FROM per_page")] == [("/", 1)]
 
 
-def test_who_fails_is_told_about_and_begins_again(cluster, caplog):
+def test_failed_query_is_reported_and_restarted_by_select(cluster, caplog):
     broken = True
 
     @cluster.sql.function
@@ -87,7 +90,7 @@ def test_who_fails_is_told_about_and_begins_again(cluster, caplog):
         cluster.sql("SELECT * FROM checked")
     broken = False
     assert [tuple(row) for row in cluster.sql("SELECT page FROM checked")] == [("/",)]
-    assert [row.state for row in cluster.sql("SHOW QUERIES")] == ["running"], "it goes on from there"
+    assert [row.state for row in cluster.sql("SHOW QUERIES")] == ["running"], "it resumes"
     broken = True
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     with pytest.raises(StreamProcessingError, match="not yet"):
@@ -97,7 +100,7 @@ def test_who_fails_is_told_about_and_begins_again(cluster, caplog):
 @pytest.mark.parametrize(
     "statement", ["DROP TABLE per_page DELETE TOPIC", "TERMINATE per_page", "PAUSE per_page"]
 )
-def test_who_waits_for_a_query_that_is_ended_does_not_begin_it_again(cluster, statement):
+def test_waiting_select_does_not_restart_a_stopped_query(cluster, statement):
     cluster.sql(COUNT)
     cluster.sql.run(stop_at_end=True)
     context = cluster.sql._context
@@ -110,7 +113,7 @@ def test_who_waits_for_a_query_that_is_ended_does_not_begin_it_again(cluster, st
     assert "per_page" not in cluster.topics or written(cluster) == []
 
 
-def test_a_topic_that_does_not_take_the_results_is_told(cluster):
+def test_rejection_by_the_output_topic_is_raised(cluster):
     cluster.create_topic("compacted", config={"cleanup.policy": "compact"})
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     cluster.sql("CREATE STREAM copy WITH (kafka_topic='compacted') AS SELECT page FROM clicks")
@@ -118,7 +121,7 @@ def test_a_topic_that_does_not_take_the_results_is_told(cluster):
         cluster.sql("SELECT * FROM copy")
 
 
-def test_an_interrupt_is_for_who_asks(tmp_path):
+def test_ctrl_c_interrupts_the_select_that_runs_a_query(tmp_path):
     with streamlog.open(tmp_path, config=KEEP) as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING)")
         cluster.sql("CREATE STREAM checked AS SELECT UCASE(page) AS page FROM clicks")
@@ -136,7 +139,7 @@ def test_an_interrupt_is_for_who_asks(tmp_path):
         cluster.sql._context.workers._application = interrupted
         with pytest.raises(KeyboardInterrupt):
             cluster.sql("SELECT * FROM checked")
-        assert [row.page for row in cluster.sql("SELECT page FROM checked")] == ["/"], "asked again"
+        assert [row.page for row in cluster.sql("SELECT page FROM checked")] == ["/"], "the next SELECT works"
 
 
 ENDS_AT_ONCE = """
@@ -158,7 +161,7 @@ with streamlog.open({path!r}, config={{"log.retention.ms": -1}}) as cluster:
 
 
 @pytest.mark.parametrize("program", [ENDS_AT_ONCE, FORKS])
-def test_programs_that_end_or_fork_leave_all_in_order(tmp_path, program):
+def test_results_are_written_once_if_a_program_exits_or_forks(tmp_path, program):
     path = str(tmp_path / "data")
     fork_warning = "ignore:This process:DeprecationWarning"  # Python 3.12 warns about fork() with threads.
     command = [sys.executable, "-W", fork_warning, "-c", program.format(path=path, count=COUNT)]
@@ -172,7 +175,7 @@ def test_programs_that_end_or_fork_leave_all_in_order(tmp_path, program):
 
 
 @pytest.mark.parametrize("sign", [signal.SIGINT, signal.SIGTERM])
-def test_the_command_keeps_queries_running(tmp_path: Path, sign) -> None:
+def test_run_flag_keeps_queries_running_until_a_signal(tmp_path: Path, sign) -> None:
     path = tmp_path / "data"
     with streamlog.open(path, config=KEEP) as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/')")
@@ -182,16 +185,16 @@ def test_the_command_keeps_queries_running(tmp_path: Path, sign) -> None:
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=dict(os.environ)) as owner:
         # RESUME can write the result before the command starts to run the queries, so wait for its note.
         assert any("running per_page; press Ctrl-C to stop" in line for line in owner.stderr)
-        with streamlog.open(path, mode="r") as beside:
-            until(lambda: "per_page" in beside.topics and written(beside) == [(b"/", b'{"n":1}')], seconds=60)
+        with streamlog.open(path, mode="r") as reader:
+            until(lambda: "per_page" in reader.topics and written(reader) == [(b"/", b'{"n":1}')], seconds=60)
         owner.send_signal(sign)
-        said = owner.communicate()[1]
-    assert "Traceback" not in said
+        stderr = owner.communicate()[1]
+    assert "Traceback" not in stderr
     with streamlog.open(path) as cluster:
         assert [row.n for row in cluster.sql("SELECT n FROM per_page")] == [1]
 
 
-MEANINGS = """
+SIGNATURES = """
 import streamlog
 from streamlog.streams.tasks.store_signatures import meanings_of
 
@@ -209,11 +212,11 @@ with streamlog.open(":memory:") as cluster:
 """
 
 
-def test_a_query_means_the_same_in_every_process():
-    """Sets come in another order in each: what a store holds would seem to have changed."""
-    told = {
+def test_store_signatures_do_not_depend_on_the_hash_seed():
+    """The order of a set differs between processes, which would look like a changed topology."""
+    signatures = {
         subprocess.run(
-            [sys.executable, "-c", MEANINGS],
+            [sys.executable, "-c", SIGNATURES],
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},
             capture_output=True,
             text=True,
@@ -221,7 +224,7 @@ def test_a_query_means_the_same_in_every_process():
         ).stdout
         for seed in "123"
     }
-    assert len(told) == 1
+    assert len(signatures) == 1
 
 
 def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(cluster):
@@ -241,3 +244,44 @@ def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(clu
 
     worker._rest(Engine())
     assert (early.wait(0), late.wait(0)) == (True, False)
+
+
+def test_stopping_abandons_a_batch_that_a_function_holds_up(cluster, monkeypatch):
+    monkeypatch.setattr("streamlog.sql.persistent.worker.STOP_GRACE_MS", 0)
+    calls = []
+
+    @cluster.sql.function
+    def held_up(page):
+        calls.append(page)
+        until(lambda: cluster.sql._context.workers.get("held")._cancellation.is_set, seconds=60)
+        return page
+
+    cluster.sql("INSERT INTO clicks VALUES ('/'), ('/cart')")
+    cluster.sql("CREATE STREAM held AS SELECT HELD_UP(page) AS page FROM clicks")
+    until(lambda: calls, seconds=60)
+    cluster.sql("PAUSE held")
+    assert (calls, written(cluster, "held")) == (["/"], [])
+    assert cluster.sql("SHOW QUERIES EXTENDED")[0].error is None
+
+
+def test_cancelling_a_task_stops_its_statement():
+    started, stopped = threading.Event(), threading.Event()
+
+    def endless(page):
+        started.set()
+        try:
+            until(check_cancelled, seconds=60)
+        finally:
+            stopped.set()
+
+    async def main(cluster):
+        async with streamlog.aio.open(":memory:cancelled") as client:
+            task = asyncio.ensure_future(client.sql("SELECT ENDLESS(page) FROM clicks"))
+            await asyncio.to_thread(started.wait)
+            task.cancel()
+            assert await asyncio.to_thread(stopped.wait, 50)
+
+    with streamlog.open(":memory:cancelled") as cluster:
+        cluster.sql.function(endless)
+        cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/')")
+        asyncio.run(main(cluster))

@@ -1,4 +1,4 @@
-"""Tables read from the stores of their queries: the same rows as in their topics, and only what is asked for."""
+"""Tables that are read from state stores return the same rows as their topics."""
 
 from __future__ import annotations
 
@@ -68,17 +68,17 @@ def cluster():
 
 def from_topic(query, *parameters):
     """A reader has no stores."""
-    with streamlog.open(":memory:kept", mode="r") as beside:
-        return sorted(map(tuple, beside.sql(query, *parameters)), key=str)
+    with streamlog.open(":memory:kept", mode="r") as reader:
+        return sorted(map(tuple, reader.sql(query, *parameters)), key=str)
 
 
 @pytest.mark.parametrize("query", QUERIES, ids=[f"{query[0]} {query[1:]}" for query in QUERIES])
-def test_store_and_topic_say_the_same(cluster, query):
+def test_store_and_topic_return_the_same_rows(cluster, query):
     first, again = (sorted(map(tuple, cluster.sql(*query)), key=str) for _ in range(2))
-    assert first == again == from_topic(*query), "the topic last: who asks the owner has it written"
+    assert first == again == from_topic(*query), "the topic is read last, after SELECT has updated it"
 
 
-def test_other_values_give_other_rows(cluster):
+def test_cached_query_uses_new_parameters(cluster):
     for page in ("/1", "/2", "/1", None, "/9"):
         found = [
             row.page for row in cluster.sql("SELECT page FROM per_page WHERE page = ? AND n > ?", page, 0)
@@ -93,7 +93,7 @@ def tables_of(cluster):
     cluster.sql("INSERT INTO s VALUES ('a', 1), ('b', 2)")
 
 
-def test_the_topic_is_not_read(cluster):
+def test_lookup_does_not_read_the_topic(cluster):
     tables_of(cluster)
     assert len(cluster.sql("SELECT * FROM t")) == 2
     with cluster.producer() as producer:
@@ -103,19 +103,19 @@ def test_the_topic_is_not_read(cluster):
     assert cluster.sql("SELECT n FROM t WHERE k = 'b'")[0].n == 2
 
 
-def test_new_records_count_also_where_nothing_runs(tmp_path):
+def test_select_processes_new_records_without_a_running_query(tmp_path):
     with streamlog.open(tmp_path) as cluster:
         tables_of(cluster)
     with streamlog.open(tmp_path) as cluster:
         for expected in (1, 2, 3):
             assert cluster.sql("SELECT n FROM t WHERE k = ?", "a")[0].n == expected
             assert cluster.sql("SELECT n FROM t WHERE k = ?", "a")[0].n == expected
-            with streamlog.open(tmp_path, mode="r") as beside:
-                assert beside.sql("SELECT n FROM t WHERE k = ?", "a")[0].n == expected
+            with streamlog.open(tmp_path, mode="r") as reader:
+                assert reader.sql("SELECT n FROM t WHERE k = ?", "a")[0].n == expected
             cluster.sql("INSERT INTO s VALUES ('a', 1)")
 
 
-def test_a_table_that_is_made_anew_is_another_one():
+def test_recreated_table_invalidates_the_cache():
     with streamlog.open(":memory:") as cluster:
         tables_of(cluster)
         question = "SELECT * FROM t WHERE k = ?"
@@ -130,7 +130,7 @@ def test_a_table_that_is_made_anew_is_another_one():
         assert cluster.sql(question, "a")[0].m == 20
 
 
-def test_a_function_that_is_made_anew_is_called():
+def test_redefined_function_invalidates_the_cache():
     with streamlog.open(":memory:") as cluster:
         tables_of(cluster)
         for factor in (2, 3):
@@ -138,14 +138,14 @@ def test_a_function_that_is_made_anew_is_called():
             assert cluster.sql("SELECT TIMES(n) AS x FROM t WHERE k = 'b'")[0].x == 2 * factor
 
 
-def test_nobody_else_writes_to_it():
+def test_insert_into_a_materialized_table_is_rejected():
     with streamlog.open(":memory:") as cluster:
         tables_of(cluster)
         with pytest.raises(SqlError, match="t is maintained by a query"):
             cluster.sql("INSERT INTO t VALUES ('c', 5)")
 
 
-def test_a_query_that_has_not_begun_is_read_from_its_topic():
+def test_table_is_read_from_its_topic_before_its_query_starts():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM clicks (page STRING); INSERT INTO clicks VALUES ('/')")
         cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
@@ -156,8 +156,8 @@ def test_a_query_that_has_not_begun_is_read_from_its_topic():
         assert list(table.blocks(["page", "n"])) == [(1, {"page": ["/"], "n": [1]})]
 
 
-def test_many_ask_the_same_at_once():
-    """Each gets its own answer, also while the table grows."""
+def test_concurrent_lookups():
+    """Each thread gets its own result, even while the table grows."""
     with streamlog.open(":memory:") as cluster:
         tables_of(cluster)
         wrong = []
