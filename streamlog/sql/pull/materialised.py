@@ -21,7 +21,7 @@ import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
-from streamlog.errors import IllegalStateError, SqlError
+from streamlog.errors import IllegalStateError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, Block, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
@@ -194,10 +194,10 @@ class Stores:
     def table(self, name: str) -> Materialised | None:
         """Return the named materialized table, or None if it must be read from its topic.
 
-        All tables are read from their topics if the cluster is remote or another process owns it.
+        A table is read from its topic if the cluster is remote, or unless this process has computed all of it.
         """
         context = self._context
-        if type(context.cluster) is not Cluster:
+        if type(context.cluster) is not Cluster or context.workers.app(name) is None:
             return None
         entry = context.catalogue.find(name)
         if entry is None or not entry.query or entry.is_paused:
@@ -209,10 +209,7 @@ class Stores:
 
     def _build(self, entry: Entry) -> Materialised | None:
         context = self._context
-        try:
-            persistent = context.planner.query(entry)
-        except SqlError:  # Another process runs the query, with functions that this one lacks.
-            return None
+        persistent = context.planner.query(entry)
         if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
             return None
         declared = entry.declared
