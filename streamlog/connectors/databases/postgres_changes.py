@@ -109,8 +109,10 @@ def key_of(relation: Relation, values: tuple[Any, ...]) -> bytes | None:
     """Return the record key of a row, or `None` if the table has no key."""
     if not relation.keys:
         return None
-    names = relation.columns
-    return msgspec.json.encode({**relation.key_prefix, **{names[at]: values[at] for at in relation.keys}})
+    key: dict[str, Any] = relation.key_prefix.copy()
+    for index in relation.keys:
+        key[relation.columns[index]] = values[index]
+    return msgspec.json.encode(key)
 
 
 def truncation_key(relation: Relation) -> bytes | None:
@@ -321,7 +323,7 @@ def _row(message: bytes, at: int) -> tuple[Values, list[int], int]:
         at += 1
         if kind == _VALUE:
             start = at + 4
-            at = start + int.from_bytes(message[at:start], "big")
+            at = start + _NUMBER.unpack_from(message, at)[0]
             fields.append(message[start:at])
             continue
         if kind == _UNCHANGED:
