@@ -15,13 +15,14 @@ from streamlog.sql.execution import collecting_warnings
 from streamlog.sql.functions.functions import register
 from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
-from streamlog.sql.parsing.parser import Part, parse_parts, parse_type
+from streamlog.sql.parsing.parser import Part, parse_type
 from streamlog.sql.parsing.rewriting import with_counts
 from streamlog.sql.persistent.bad_records import marking_errors
 from streamlog.sql.persistent.catalogue import ConcurrentChangeError
 from streamlog.sql.persistent.push_query import push
 from streamlog.sql.pull.prepared import Prepared
-from streamlog.sql.statements import assertions, definitions, inserts, queries, show
+from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
+from streamlog.sql.statements.scripts import Scripts
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -39,6 +40,7 @@ class Sql:
     def __init__(self, cluster: Cluster) -> None:
         self._context = Context(cluster)
         self._prepared = Prepared(self._context)
+        self._scripts = Scripts(self._context, self._rows)
 
     def __call__(self, text: str, *parameters: Any) -> Rows:
         """Execute one or more SQL statements.
@@ -53,13 +55,9 @@ class Sql:
         Raises:
             SqlError: A statement is invalid. The message shows the position of the error.
         """
-        parts = parse_parts(text)
-        if not parts:
-            raise SqlError("the text contains no SQL statement", line=1, column=1)
         parameters = tuple(map(in_utc, parameters))
         with collecting() as nulls, collecting_warnings() as warnings:
-            for part in parts:
-                rows = self._rows(text, part, parameters)
+            rows = self._scripts.run(text, parameters)
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
@@ -145,11 +143,23 @@ class Sql:
         self._context.workers.close()
 
 
-_CHANGES: Final = (syntax.Create, syntax.CreateAs, syntax.Drop, syntax.InsertQuery, syntax.Control)
+_CHANGES: Final = (
+    syntax.Create,
+    syntax.CreateAs,
+    syntax.Drop,
+    syntax.InsertQuery,
+    syntax.Control,
+    syntax.Alter,
+    syntax.CreateType,
+    syntax.DropType,
+)
 _STATEMENTS: Final[dict[type, Callable[[Context, str, Part, Sequence[Any]], Rows]]] = {
     syntax.Create: definitions.create,
     syntax.CreateAs: definitions.create_as,
     syntax.Drop: definitions.drop,
+    syntax.Alter: alter.alter,
+    syntax.CreateType: type_aliases.create_type,
+    syntax.DropType: type_aliases.drop_type,
     syntax.InsertQuery: inserts.insert_query,
     syntax.InsertValues: inserts.insert_values,
     syntax.Show: show.show,

@@ -317,8 +317,45 @@ class Drop(Node, frozen=True):
     deletes_topic: bool = False
 
 
+class Alter(Node, frozen=True):
+    """An ALTER STREAM or ALTER TABLE statement that adds columns."""
+
+    kind: str
+    name: str
+    columns: tuple[str, ...]
+    """The SQL text of each new column: its name and type."""
+    types: tuple[Type, ...]
+
+
+class CreateType(Node, frozen=True):
+    name: str
+    type: Type
+    text: str
+    """The SQL text of the type."""
+    if_not_exists: bool = False
+
+
+class DropType(Node, frozen=True):
+    name: str
+    if_exists: bool = False
+
+
+class Define(Node, frozen=True):
+    """A DEFINE statement, or UNDEFINE if `value` is None."""
+
+    name: str
+    value: str | None
+
+
+class SetProperty(Node, frozen=True):
+    """A SET statement, or UNSET if `value` is None."""
+
+    name: str
+    value: str | None
+
+
 class Show(Node, frozen=True):
-    """A SHOW statement for STREAMS, TABLES, TOPICS, QUERIES, FUNCTIONS or PROPERTIES."""
+    """A SHOW statement for STREAMS, TABLES, TOPICS, QUERIES, FUNCTIONS, TYPES, VARIABLES or PROPERTIES."""
 
     what: str
     is_extended: bool = False
@@ -371,6 +408,11 @@ Statement = Union[  # noqa: UP007
     InsertQuery,
     InsertValues,
     Drop,
+    Alter,
+    CreateType,
+    DropType,
+    Define,
+    SetProperty,
     Show,
     Describe,
     Explain,

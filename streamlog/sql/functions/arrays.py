@@ -179,8 +179,17 @@ NULL_AWARE: Final[Definitions] = {
 }
 FOR_EACH: Final = "FOR EACH"
 CUBE: Final = "CUBE OF"
+
+
+def _for_each_type(types: Sequence[SqlType]) -> SqlType:
+    for type in types[1:]:
+        if type.name not in ("ARRAY", UNKNOWN.name):
+            raise SqlError(f"EXPLODE takes an array, not {type}")
+    return SqlType("ARRAY", types[0])
+
+
 INTERNAL: Final[Definitions] = {
-    FOR_EACH: (_for_each, lambda types: SqlType("ARRAY", types[0])),
+    FOR_EACH: (_for_each, _for_each_type),
     CUBE: (
         lambda array: cube(array) if isinstance(array, list) else None,
         lambda types: SqlType("ARRAY", types[0]),

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeGuard
 import msgspec
 
 from streamlog.sql import syntax
+from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.arrays import CUBE, FOR_EACH, cube
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
@@ -95,6 +96,13 @@ def exploded(text: str, query: syntax.Query) -> Exploded:
     for number, one in enumerate(query.select, 1):
         if any(map(_is_call, parts_of(one))):
             item = one.expression
+            if isinstance(item, syntax.Field) and item.name == "*":
+                message = f"->* cannot be applied to EXPLODE; name the fields, or {_HINT}"
+                raise error_at(text, item.at, item.width, message)
+            for part in parts_of(item):
+                if isinstance(part, syntax.Call) and part.name in AGGREGATES:
+                    message = f"EXPLODE cannot be combined with the aggregate {part.name}; {_HINT}"
+                    raise error_at(text, part.at, part.width, message)
             array = item.arguments[0] if _is_call(item) else _for_each(item, calls)
             cubes[id(array)] = _is_call(item) and item.name == "CUBE_EXPLODE"
             one = syntax.Selected(array, one.alias or name_of(item, number), at=one.at, width=one.width)

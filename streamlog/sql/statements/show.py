@@ -16,6 +16,7 @@ from streamlog.sql.persistent.bad_records import dead_letters_of
 from streamlog.sql.persistent.explode import NAMES as TABLE_FUNCTIONS
 from streamlog.sql.persistent.planner import query_of, sources_of, spelled
 from streamlog.sql.pull.pull_query import answer
+from streamlog.sql.statements.type_aliases import show_types
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -33,6 +34,8 @@ def show(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> 
     if what == "FUNCTIONS":
         kinds = {"scalar": FUNCTIONS, "aggregate": AGGREGATES, "table": TABLE_FUNCTIONS}
         return Rows(["function", "kind"], sorted((name, kind) for kind in kinds for name in kinds[kind]))
+    if what == "TYPES":
+        return show_types(context)
     if what == "PROPERTIES":
         return Rows(["property", "value"], sorted(context.cluster.config.items()))
     if what in ("TOPICS", "ALL TOPICS"):

@@ -1,0 +1,120 @@
+"""Run the statements of a script in order, substituting variables and type aliases in each.
+
+Both are replaced in the text before a statement runs, so the catalogue never refers to them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.rows import Rows
+from streamlog.errors import SqlError
+from streamlog.sql import syntax
+from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
+from streamlog.sql.parsing.parser import Part, parse_parts
+from streamlog.sql.statements.definitions import done
+from streamlog.sql.statements.type_aliases import definition_of
+
+if TYPE_CHECKING:
+    from streamlog.sql.context import Context
+
+Execute = Callable[[str, Part, Sequence[Any]], Rows]
+_VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
+_PROPERTIES: Final = {
+    "auto.offset.reset": ("earliest",),
+    "processing.guarantee": ("exactly_once_v2", "exactly_once", "at_least_once"),
+    "ksql.query.pull.table.scan.enabled": ("true",),
+}
+"""The ksqlDB properties that SET accepts, with the values that always hold here."""
+
+
+class Scripts:
+    """The script runner of one `cluster.sql`, which holds the variables from DEFINE."""
+
+    def __init__(self, context: Context, execute: Execute) -> None:
+        """Run statements with `execute`, which takes the SQL text, one statement in it and the parameters."""
+        self._context, self._execute = context, execute
+        self._variables: dict[str, str] = {}
+
+    def run(self, text: str, parameters: Sequence[Any]) -> Rows:
+        """Run all statements, and return the rows of the last.
+
+        Raises:
+            SqlError: A statement is invalid, or there is none.
+        """
+        rows = None
+        for piece in self._pieces(text):
+            parts = parse_parts(piece)
+            for part in parts:
+                rows = self._run_part(piece, part, parameters)
+            parameters = parameters[parts[-1].parameters.stop :] if parts else parameters
+        if rows is None:
+            raise SqlError("the text contains no SQL statement", line=1, column=1)
+        return rows
+
+    def _pieces(self, text: str) -> Iterator[str]:
+        """Yield the whole text or, if it can use variables, each statement once the previous one has run."""
+        words = words_of(text) if "${" in text else []
+        if not words or not (self._variables or any(word.upper == "DEFINE" for word in words)):
+            yield text
+            return
+        start = 0
+        for word in words:
+            if word.upper == ";" or word.kind == "end":
+                found = _VARIABLE.finditer(text, start, word.at)
+                values = [(*one.span(), self._variables.get(one[1].upper(), one[0])) for one in found]
+                yield _substituted(text, start, word.at, values)
+                start = word.at + 1
+
+    def _run_part(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+        statement = part.statement
+        if isinstance(statement, syntax.Define):
+            return self._define(text, statement)
+        if isinstance(statement, syntax.SetProperty):
+            return _set_property(text, statement)
+        if isinstance(statement, syntax.Show) and statement.what == "VARIABLES":
+            return Rows(["name", "value"], sorted(self._variables.items()))
+        aliases = [
+            (type.at, type.at + type.width, definition)
+            for type in part.unknown_types
+            if (definition := definition_of(self._context, type.name)) is not None
+        ]
+        if aliases:
+            text = _substituted(text, statement.at, statement.at + len(part.text), sorted(aliases))
+            parameters = parameters[part.parameters]
+            (part,) = parse_parts(text)
+        return self._execute(text, part, parameters)
+
+    def _define(self, text: str, statement: syntax.Define) -> Rows:
+        name = statement.name.upper()
+        if statement.value is not None:
+            self._variables[name] = statement.value
+            return done(f"defined {statement.name}")
+        if self._variables.pop(name, None) is None:
+            raise error_at(text, statement.at, statement.width, f"there is no variable {statement.name!r}")
+        return done(f"removed {statement.name}")
+
+
+def _substituted(text: str, start: int, end: int, replacements: Sequence[tuple[int, int, str]]) -> str:
+    """Return `text[start:end]` with ranges replaced, and padded so that errors keep their line numbers."""
+    if sum(len(new) for _, _, new in replacements) > TEXT_CHARS_MAX:
+        raise error_at(text, start, 1, f"substitution exceeds the limit of {TEXT_CHARS_MAX:,} characters")
+    pieces = ["\n" * text.count("\n", 0, start), " " * (start - text.rfind("\n", 0, start) - 1)]
+    for low, high, new in replacements:
+        pieces += text[start:low], new
+        start = high
+    return "".join([*pieces, text[start:end]])
+
+
+def _set_property(text: str, statement: syntax.SetProperty) -> Rows:
+    """Accept SET or UNSET if it asks for the existing behavior, so that scripts written for ksqlDB run."""
+    values = _PROPERTIES.get(statement.name.lower().removeprefix("ksql.streams."))
+    if values is None:
+        message = f"the property {statement.name!r} is not supported; supported: {', '.join(_PROPERTIES)}"
+    elif statement.value is not None and statement.value.lower() not in values:
+        message = f"{statement.name} cannot be changed; it is always {values[0]!r}"
+    else:
+        return done(f"{statement.name} is always {values[0]!r}")
+    raise error_at(text, statement.at, statement.width, message)
