@@ -88,8 +88,19 @@ class Budget:
         elif isinstance(value, (list, dict)):
             self._elements += len(value)
             check_elements(self._function, self._elements, len(value))
-            for element in value if isinstance(value, list) else (*value, *value.values()):
-                self.add(element)
+            self._add_all(value if isinstance(value, list) else [*value, *value.values()])
         elif isinstance(value, int) and value.bit_length() > _INTEGER_BITS_MAX:
             raise SqlError(f"{self._function} computed an integer of more than {_INTEGER_BITS_MAX:,} bits")
         return value
+
+    def _add_all(self, values: list[Any]) -> None:
+        kinds = set(map(type, values))
+        if kinds == {str}:
+            length = sum(map(len, values))
+            self._characters += length
+            check_length(self._function, self._characters, length)
+        elif kinds == {int}:
+            self.add(max(map(abs, values)))
+        else:
+            for value in values:
+                self.add(value)

@@ -102,7 +102,9 @@ def _mask_part(is_left: bool, keeps: bool) -> Implementation:
 
 
 def _split(text: Any, delimiter: Any) -> list[Any]:
-    return list(text.split(delimiter)) if delimiter else [text[at : at + 1] for at in range(len(text))]
+    if delimiter:
+        return list(text.split(delimiter))
+    return [bytes([one]) for one in text] if isinstance(text, bytes) else list(text)
 
 
 def _split_part(text: str, delimiter: str, number: int) -> Any:
