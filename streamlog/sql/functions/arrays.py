@@ -89,8 +89,7 @@ def _entries_type(types: Sequence[SqlType]) -> SqlType:
 
 
 def _series(start: int, end: int, step: int | None = None) -> list[int]:
-    if step is None:
-        step = 1 if end >= start else -1
+    step = step or (1 if end >= start else -1)
     check_elements("GENERATE_SERIES", (end - start) // step + 1)
     return list(range(start, end + (1 if step > 0 else -1), step))
 
@@ -120,7 +119,9 @@ def _reduce(collection: Any, state: Any, function: Implementation) -> Any:
     if collection is None or state is None:
         return state
     for item in collection.items() if isinstance(collection, dict) else zip(collection):
-        state = Budget("REDUCE").add(function(state, *item))
+        state = function(state, *item)
+        if type(state) is not int or abs(state) >> 64:
+            Budget("REDUCE").add(state)
     return state
 
 

@@ -30,7 +30,7 @@ def parse_path(path: str) -> tuple[str | int, ...]:
     Raises:
         ValueError: The path is malformed, or can select several values.
     """
-    rest = path[1:] if path[:2] in ("$", "$.", "$[") else path if path[:1] in (".", "[") else f".{path}"
+    rest = path[1:] if path[:2] in ("$", "$.", "$[") else path if path[:1] in ("", ".", "[") else f".{path}"
     steps: list[str | int] = []
     at = 0
     while at < len(rest):

@@ -18,10 +18,14 @@ CHARACTERS_MAX: Final = 50_000_000
 """The maximum length to which a function grows a string or BYTES value."""
 WINDOWS_PER_RECORD_MAX: Final = 100_000
 """The maximum number of hopping windows that contain one record."""
-STEPS_MAX: Final = 20_000_000
-"""The maximum number of elements that a call with a lambda visits or creates, including nested calls."""
-_INTEGER_BITS_MAX: Final = 4096
+STEPS_MAX: Final = 5_000_000
+"""The maximum number of elements that a call with a lambda visits, including nested calls.
+
+Creating elements and characters counts as well, at the following rates.
+"""
+_ELEMENTS_PER_STEP: Final = 20
 _CHARACTERS_PER_STEP: Final = 1000
+_INTEGER_BITS_MAX: Final = 4096
 
 _steps: Final[ContextVar[list[int] | None]] = ContextVar("streamlog.sql.steps", default=None)
 """The steps taken so far by the outermost call with a lambda."""
@@ -57,7 +61,7 @@ def check_elements(function: str, count: int, new: int | None = None) -> None:
         raise SqlError(
             f"{function} would create more than the limit of {ELEMENTS_MAX:,} elements for one row"
         )
-    _spend(count if new is None else new)
+    _spend((count if new is None else new) // _ELEMENTS_PER_STEP)
 
 
 def check_length(function: str, length: int, new: int | None = None) -> None:

@@ -12,7 +12,7 @@ from functools import lru_cache, wraps
 from typing import Any, Final, NamedTuple
 
 from streamlog.errors import SqlError
-from streamlog.sql.functions.limits import check_length
+from streamlog.sql.functions.limits import check_elements, check_length
 from streamlog.sql.functions.signatures import STRING_ARRAY, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, STRING
 
@@ -33,8 +33,9 @@ class _Pattern(NamedTuple):
     untimed_length: float
     """The length up to which matching a string is certain to be quick. A timeout triples the cost of a call."""
 
-    def timeout(self, text: str) -> float | None:
-        return None if len(text) < self.untimed_length else TIMEOUT_S
+    def options(self, text: str) -> dict[str, Any]:
+        # Keep the GIL: taking it back after every row would wait for each busy thread's time slice.
+        return {"concurrent": False, "timeout": None if len(text) < self.untimed_length else TIMEOUT_S}
 
 
 @lru_cache(256)
@@ -97,13 +98,13 @@ def _time_limited(function: Implementation) -> Implementation:
 
 def _extract(pattern: str, text: str, group: int = 0) -> Any:
     found = compile_pattern(pattern)
-    match = found.compiled.search(text, timeout=found.timeout(text))
+    match = found.compiled.search(text, **found.options(text))
     return None if match is None else match[group]
 
 
 def _matches(pattern: str, text: str) -> Iterator[Any]:
     found = compile_pattern(pattern)
-    return iter(found.compiled.finditer(text, timeout=found.timeout(text)))
+    return iter(found.compiled.finditer(text, **found.options(text)))
 
 
 def _extract_all(pattern: str, text: str, group: int = 0) -> list[str | None]:
@@ -111,6 +112,7 @@ def _extract_all(pattern: str, text: str, group: int = 0) -> list[str | None]:
     for match in _matches(pattern, text):
         parts.append(match[group])
         length += len(parts[-1] or "")
+        check_elements("REGEXP_EXTRACT_ALL", len(parts), 0)
         check_length("REGEXP_EXTRACT_ALL", length, 0)  # Groups in a lookahead can overlap.
     return parts
 
@@ -122,6 +124,7 @@ def _split(text: str, pattern: str) -> list[str]:
         if match.end() > 0 and match.start() < len(text):
             parts.append(text[start : match.start()])
             start = match.end()
+            check_elements("REGEXP_SPLIT_TO_ARRAY", len(parts) + 1, 0)
     return [*parts, text[start:]]
 
 
@@ -141,7 +144,7 @@ def _replace(text: str, pattern: str, replacement: str, flags: str = "") -> Any:
 
     is_small = len(text) * len(template) < 10_000
     try:
-        return found.compiled.sub(template if is_small else checked, text, timeout=found.timeout(text))
+        return found.compiled.sub(template if is_small else checked, text, **found.options(text))
     except regex.error as error:
         raise ValueError(f"invalid replacement: {error}") from None
 

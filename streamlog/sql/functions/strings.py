@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from streamlog.sql.functions.limits import check_length
+from streamlog.sql.functions.limits import ELEMENTS_MAX, check_elements, check_length
 from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, BYTES, INTEGER, STRING, SqlType, text_of
 
@@ -102,6 +102,8 @@ def _mask_part(is_left: bool, keeps: bool) -> Implementation:
 
 
 def _split(text: Any, delimiter: Any) -> list[Any]:
+    if len(text) >= ELEMENTS_MAX:
+        check_elements("SPLIT", text.count(delimiter) + 1 if delimiter else len(text))
     if delimiter:
         return list(text.split(delimiter))
     return [bytes([one]) for one in text] if isinstance(text, bytes) else list(text)
@@ -117,7 +119,7 @@ def _split_to_map(splits_max: int) -> Implementation:
     def split_to_map(text: str, between_entries: str, after_key: str) -> dict[str, str] | None:
         if not between_entries or not after_key:
             return None
-        entries = (entry.split(after_key, splits_max) for entry in text.split(between_entries))
+        entries = (entry.split(after_key, splits_max) for entry in _split(text, between_entries))
         return {entry[0]: entry[1] for entry in entries if len(entry) > 1}
 
     return split_to_map

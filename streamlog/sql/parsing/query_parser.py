@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from streamlog.sql.lexer import Word, error_at
 from streamlog.sql.parsing import phrases
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, NO_ALIAS, ExpressionParser
+from streamlog.sql.parsing.rewriting import parts_of
 from streamlog.sql.syntax import (
     Expression,
     Join,
@@ -21,6 +23,8 @@ from streamlog.sql.syntax import (
     Window,
 )
 
+SOURCES_MAX: Final = 1_000
+"""The maximum number of sources in a WITH query, after the names of other WITH queries are expanded."""
 SET_OPERATORS: Final = ("UNION", "EXCEPT", "INTERSECT")
 
 
@@ -134,7 +138,12 @@ class QueryParser(ExpressionParser):
         name = self._name()
         self._need("AS")
         self._need("(")
-        self._named[name.upper()] = self._subquery(word).query
+        query = self._named[name.upper()] = self._subquery(word).query
+        # Each reference is a copy of the query, so a chain of names can double in size at every step.
+        sources = (part for part in parts_of(query) if isinstance(part, Source))
+        if next(islice(sources, SOURCES_MAX, None), None) is not None:
+            message = f"{name} expands to more than the limit of {SOURCES_MAX:,} sources"
+            raise error_at(self._text, word.at, word.width, message)
 
     def _selected(self) -> Selected:
         word, expression = self._word, self._expression()

@@ -24,7 +24,9 @@ def both(sql, columns, source="t"):
 
 
 def test_sums_of_decimals_keep_all_38_digits(sql):
-    sql("CREATE STREAM t (k STRING KEY, x DECIMAL(38, 18)); INSERT INTO t VALUES ('a', ?), ('a', ?)", BIG, BIG)
+    sql(
+        "CREATE STREAM t (k STRING KEY, x DECIMAL(38, 18)); INSERT INTO t VALUES ('a', ?), ('a', ?)", BIG, BIG
+    )
     total = Decimal("24691357802469135780.246913578024691356")
     assert both(sql, ["SUM(x)", "SUM(DISTINCT x)"]) == [(total, BIG)]
     assert sql("SELECT AVG(x) FROM t") == [(BIG,)]
@@ -63,11 +65,15 @@ def test_nulls_are_kept_across_restarts(tmp_path, window):
     )
     with streamlog.open(tmp_path, sync="off") as cluster:
         cluster.sql(f"CREATE STREAM t (k STRING, x DECIMAL(4, 2)); CREATE TABLE result AS {query}")
-        cluster.sql("INSERT INTO t (rowtime, k, x) VALUES (1, 'a', NULL), (2, 'a', 1.5); SELECT * FROM result")
+        cluster.sql(
+            "INSERT INTO t (rowtime, k, x) VALUES (1, 'a', NULL), (2, 'a', 1.5); SELECT * FROM result"
+        )
     with streamlog.open(tmp_path, sync="off") as cluster:
         cluster.sql("INSERT INTO t (rowtime, k, x) VALUES (3, 'a', NULL)")
         for rows in (cluster.sql(query), cluster.sql("SELECT * FROM result")):
-            assert [tuple(row)[:5] for row in rows] == [("a", None, None, [Decimal("1.5"), None], Decimal("1.5"))]
+            assert [tuple(row)[:5] for row in rows] == [
+                ("a", None, None, [Decimal("1.5"), None], Decimal("1.5"))
+            ]
 
 
 def test_window_function_keeps_nulls(sql):

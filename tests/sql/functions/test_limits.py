@@ -29,6 +29,7 @@ SERIES = "GENERATE_SERIES(1, 2000)"
         f"TRANSFORM({SERIES}, x => SPLIT({LONG}, ''))",
         f"REDUCE({SERIES}, 'a', (s, x) => s || s)",
         f"REDUCE({SERIES}, ARRAY[1], (s, x) => ARRAY_CONCAT(s, s))",
+        "SPLIT(REPEAT('a,', 1000000), ',')",
         "EXPLODE(GENERATE_SERIES(1, 1000000000))",
         "CUBE_EXPLODE(GENERATE_SERIES(1, 17))",
     ],
@@ -40,6 +41,12 @@ def test_oversized_value_is_rejected(sql, expression):
 
 def test_values_at_the_limit_are_allowed(sql):
     assert sql("SELECT ARRAY_LENGTH(GENERATE_SERIES(1, 1000000))") == [(1_000_000,)]
+
+
+def test_with_queries_that_double_are_rejected(sql):
+    doubled = "".join(f", q{n + 1} AS (SELECT * FROM q{n} UNION ALL SELECT * FROM q{n})" for n in range(40))
+    with pytest.raises(SqlError, match="the limit of 1,000 sources"):
+        sql(f"WITH q0 AS (SELECT 1){doubled} SELECT * FROM q40")
 
 
 def test_repeated_squaring_is_rejected(sql):

@@ -39,7 +39,9 @@ def test_foreign_key_join(sql):
     create_fares(sql)
     sql("CREATE TABLE trips (id INT PRIMARY KEY, zone INT, kind STRING)")
     sql(f"CREATE TABLE priced AS SELECT id, cents FROM trips t JOIN fares f {ON}")
-    sql("INSERT INTO trips VALUES (1, 1, 'adult'), (2, 2, 'child'); INSERT INTO fares VALUES (1, 'adult', 400)")
+    sql(
+        "INSERT INTO trips VALUES (1, 1, 'adult'), (2, 2, 'child'); INSERT INTO fares VALUES (1, 'adult', 400)"
+    )
     assert sql("SELECT * FROM priced") == [(1, 400)]
 
 

@@ -36,7 +36,9 @@ def test_type_aliases_are_stored_and_outlived_by_their_streams(tmp_path):
             ("item", "STRUCT<price DECIMAL(6, 2)>"),
         ]
         cluster.sql("CREATE STREAM orders (n INT, items ARRAY<item>); INSERT INTO orders (n) VALUES (2)")
-        cluster.sql("SELECT ?; CREATE STREAM totals AS SELECT CAST(n * ? AS Money) AS total FROM orders", 0, 3)
+        cluster.sql(
+            "SELECT ?; CREATE STREAM totals AS SELECT CAST(n * ? AS Money) AS total FROM orders", 0, 3
+        )
         cluster.sql("DROP TYPE money; DROP TYPE item; DROP TYPE IF EXISTS item")
     with streamlog.open(tmp_path) as cluster:
         assert str(cluster.sql("SELECT total FROM totals")[0][0]) == "6.00"
