@@ -1,4 +1,4 @@
-"""Moments and spans of time: how they are written, and what is done with them."""
+"""Parsing and arithmetic of timestamps and intervals."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ from streamlog.sql.functions.timestamps import (
         (1_767_607_201_500, datetime(2026, 1, 5, 10, 0, 1, 500_000)),
     ],
 )  # fmt: skip
-def test_moments_are_written_so(text, moment):
+def test_timestamp_formats(text, moment):
     assert to_moment(text) == moment and type(to_moment(text)) is type(moment)
 
 
 @pytest.mark.parametrize(
     "text", ["", "today", "2026-W01-1", "20260105", "2026-13-01", "2026-01-05 25:00", "2026-01-05 10"]
 )
-def test_other_texts_are_none(text):
+def test_invalid_timestamp_strings(text):
     with pytest.raises(ValueError):
         to_moment(text)
 
@@ -51,13 +51,13 @@ def test_other_texts_are_none(text):
         ("quarter", "2026-04-01 00:00:00"), ("YEAR", "2026-01-01 00:00:00"), ("decade", "2020-01-01 00:00:00"),
     ],
 )  # fmt: skip
-def test_units_begin(unit, start):
+def test_truncation_to_units(unit, start):
     moment = "2026-05-20 10:11:12.5"
     assert str(truncated(unit, moment)) == str(truncated(unit, to_ms(moment))) == start
     assert str(truncated(unit, "2026-05-20")) == start[:10]
 
 
-def test_before_the_epoch_time_goes_on():
+def test_timestamps_before_the_epoch():
     assert (
         str(truncated("hour", "1969-12-31 23:30:00"))
         == str(truncated("hour", -1_800_000))
@@ -74,12 +74,12 @@ def test_before_the_epoch_time_goes_on():
         ("1.5 years", Months(18)), ("2 quarters", Months(6)),
     ],
 )  # fmt: skip
-def test_spans_are_written_so(text, span):
+def test_interval_formats(text, span):
     assert interval_of(text) == span
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("2 hors", "did you mean hour"),
         ("1.5 months", "months must be an integer"),
@@ -87,19 +87,19 @@ def test_spans_are_written_so(text, span):
         ("1 month 1 day", "mixes months"),
     ],
 )
-def test_what_is_no_span_is_told(text, told):
-    with pytest.raises(ValueError, match=told):
+def test_invalid_interval_is_rejected(text, message):
+    with pytest.raises(ValueError, match=message):
         interval_of(text)
 
 
-def test_months_are_those_of_calendars():
+def test_months_follow_the_calendar():
     assert moved("2024-01-31", Months(1)) == date(2024, 2, 29)
     assert moved("2024-03-31", Months(13), -1) == date(2023, 2, 28)
     assert moved("2024-01-31", timedelta(days=1)) == date(2024, 2, 1)
     assert moved("2024-01-31", timedelta(hours=1)) == datetime(2024, 1, 31, 1)
 
 
-def test_parts_and_distances():
+def test_fields_and_differences():
     moment = "2026-01-04 23:59:58.25"  # a Sunday
     found = {
         part: part_of(part, moment) for part in ("dow", "isodow", "week", "doy", "isoyear", "millisecond")

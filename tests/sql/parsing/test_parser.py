@@ -1,4 +1,4 @@
-"""Statements in the shape of ksqlDB's, and what is told where one is wrong."""
+"""Parsing statements, and the positions and messages of syntax errors."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def test_a_query_has_its_clauses():
     assert (query.emit, query.limit) == ("CHANGES", 5)
 
 
-def test_joins_say_how_close():
+def test_join_time_range():
     query = one("SELECT * FROM a LEFT JOIN b WITHIN (5 SECONDS, 1 MINUTE) GRACE PERIOD 1 HOUR ON a.id = b.id")
     (join,) = query.joins
     assert (join.kind, join.before_ms, join.after_ms, join.grace_ms) == ("LEFT", 5_000, 60_000, 3_600_000)
 
 
-def test_statements_that_make_and_fill():
+def test_create_and_insert_statements():
     made = one(
         "CREATE OR REPLACE TABLE IF NOT EXISTS u (id BIGINT PRIMARY KEY, tags ARRAY<STRING>) WITH (kafka_topic='u')"
     )
@@ -66,7 +66,7 @@ def test_statements_that_make_and_fill():
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         (
             "SELECT 1 FROM t WINDOW TUMBLING (SIZE 1 MINUTE, ADVANCE BY 1 SECOND) GROUP BY a",
@@ -82,8 +82,8 @@ def test_statements_that_make_and_fill():
         ("SELECT 1 FROM t ORDER BY a EMIT CHANGES", "ORDER BY is not supported"),
     ],
 )
-def test_clauses_that_would_say_nothing_are_refused(text, told):
-    with pytest.raises(SqlError, match=told):
+def test_clause_without_effect_is_rejected(text, message):
+    with pytest.raises(SqlError, match=message):
         parse_parts(text)
 
 
@@ -91,12 +91,12 @@ def test_clauses_that_would_say_nothing_are_refused(text, told):
     "clauses",
     ["OFFSET 5 ROWS FETCH FIRST 2 ROWS ONLY", "FETCH NEXT 2 ROWS ONLY OFFSET 5", "OFFSET 5 LIMIT 2"],
 )
-def test_rows_are_counted_as_the_standard_says_too(clauses):
+def test_standard_offset_and_fetch(clauses):
     assert shape(one(f"SELECT a FROM t {clauses}")) == shape(one("SELECT a FROM t LIMIT 2 OFFSET 5"))
     assert one("SELECT a FROM t FETCH FIRST ROW ONLY").limit == 1
 
 
-def test_operators_bind_as_everywhere():
+def test_operator_precedence():
     (part,) = one("SELECT a + b * 2 > 3 AND NOT c IS NULL OR d FROM t").select
     assert part.expression.operator == "OR"
     assert part.expression.left.left.left.right.operator == "*"
@@ -114,7 +114,7 @@ def test_names_keep_their_spelling_and_may_be_quoted():
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "column", "told"),
+    ("text", "line", "column", "message"),
     [
         ("SELECT a FROM t WINDOW TUMBLNG (SIZE 1 MINUTE)", 1, 24, "did you mean TUMBLING?"),
         ("CREATE STREAM p (a INT,\n  b INT,\n)", 3, 1, "another item after the comma"),
@@ -128,10 +128,10 @@ def test_names_keep_their_spelling_and_may_be_quoted():
         ("SELECT 1" + " " * 1_000_000, 1, 1, "the limit is 500,000"),
     ],
 )
-def test_errors_point_at_the_word(text, line, column, told):
+def test_error_points_at_the_token(text, line, column, message):
     with pytest.raises(SqlError) as raised:
         parse(text)
-    assert told in str(raised.value)
+    assert message in str(raised.value)
     assert raised.value.line == line
     assert column is None or raised.value.column == column
 
@@ -146,14 +146,14 @@ def test_errors_point_at_the_word(text, line, column, told):
     ],
     ids=lambda nested: nested[0][:20] + nested[2],
 )  # fmt: skip
-def test_nothing_is_nested_a_thousand_deep(nested):
+def test_deep_nesting_is_rejected(nested):
     begin, inner, end = nested
     first = "CAST(a AS " if begin == "ARRAY<" else ""
     with pytest.raises(SqlError, match=r"nested too deep|too many chained operators"):
         parse("SELECT " + first + begin * (1_000 if inner else 1) + inner + end * 1_000)
 
 
-def test_phrases_are_functions():
+def test_special_syntax_becomes_function_calls():
     for phrase, plain in (
         ("EXTRACT(YEAR FROM t)", "EXTRACT('YEAR', t)"),
         ("SUBSTRING(s FROM 2 FOR 3)", "SUBSTRING(s, 2, 3)"),
@@ -175,5 +175,5 @@ def test_topics_may_have_hyphens_and_dots():
     assert query.select[0].expression.operator == query.where.left.operator == "-"
 
 
-def test_equal_is_also_written_twice():
+def test_double_equals_sign():
     assert shape(one("SELECT a FROM t WHERE a == 1")) == shape(one("SELECT a FROM t WHERE a = 1"))
