@@ -68,7 +68,8 @@ class Groups:
         )
         self._encode = target.encoder()
         by_name = dict(zip(plan.names, plan.selected, strict=True))
-        self._values = [by_name[name].expression for name in target.value_names]
+        # A legacy entry selects its window bounds only once it has been migrated.
+        self._values = [by_name[name].expression for name in target.value_names if name in by_name]
         self._drops_null_keys = target.drops_null_keys
         having = [] if plan.having is None else [plan.having]
         self._used = plan.results.used([*self._values, *having])

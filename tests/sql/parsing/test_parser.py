@@ -123,7 +123,7 @@ def test_names_keep_their_spelling_and_may_be_quoted():
         ("SELECT 'a FROM t", 1, 8, "never closed"),
         ("SELECT a FROM t WHERE", 1, 22, "expected an expression"),
         ("SELECT a ~ b FROM t", 1, 10, "unexpected character '~'"),
-        ("UPDATE t SET a = 1", 1, 1, "INSERT INTO it"),
+        ("UPDATE t SET a = 1", 1, 1, "INSERT a row"),
         ("SELECT " + "(" * 1000 + "1" + ")" * 1000, 1, None, "nested too deeply; the limit is 100"),
         ("SELECT 1" + " " * 1_000_000, 1, 1, "the limit is 500,000"),
     ],
