@@ -95,7 +95,7 @@ def parse_timestamp(cell: str, order: str) -> datetime | None:
     found = _TIMESTAMP.fullmatch(" ".join(cell.split()))
     if found is None:
         day = parse_date(cell, order)
-        return day and datetime(day.year, day.month, day.day)
+        return None if day is None else datetime(day.year, day.month, day.day)
     day_text, hour, minute, second, fraction, half, utc, sign, hours, minutes = found.groups("")
     day, clock = parse_date(day_text, order), _time(hour, minute, second, fraction, half)
     if day is None or clock is None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.cli.arguments import (
     Commands,
@@ -33,7 +33,9 @@ from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.topic import Topic
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
-from streamlog.files.csv_options import CsvOptions, csv_options
+
+if TYPE_CHECKING:
+    from streamlog.files.csv_options import CsvOptions
 
 DESCRIPTION: Final = """\
 Reads stdin if FILE is omitted or is -. Each line is written as a record as soon as it is complete.
@@ -174,6 +176,8 @@ def _check_topic(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> N
 
 
 def _csv_options(arguments: argparse.Namespace) -> CsvOptions:
+    from streamlog.files.csv_options import csv_options  # too slow to import for every command
+
     options = file_options(arguments)
     if options.pop("envelopes", None) is not None and arguments.format != "json":
         raise UsageError("--no-envelopes requires --format json")

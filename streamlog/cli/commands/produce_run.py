@@ -12,7 +12,7 @@ import argparse
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
@@ -25,12 +25,13 @@ from streamlog.client.producing.outgoing import headers_bytes
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.files import line_ending_warning
-from streamlog.files.column_types import HEADER
-from streamlog.files.csv_options import CsvOptions
 from streamlog.files.documents import Documents, Entries
 from streamlog.files.json_records import BadLine
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
+
+if TYPE_CHECKING:
+    from streamlog.files.csv_options import CsvOptions
 
 GROUP_RECORDS_MAX: Final = 4096
 GROUP_BYTES_MAX: Final = 1 << 20
@@ -115,8 +116,8 @@ class Production:
         from streamlog.cli.records.csv_input import csv_entries
 
         runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
-        for entries, types in runs:
-            self._maker.column_types = types
+        for entries, headers in runs:
+            self._maker.row_headers = headers
             self.bytes += sum(map(len, entries.contents))
             yield entries
 
@@ -155,8 +156,7 @@ class Production:
         """Split the entries into groups. An entry that exceeds the size limit gets its own group."""
         locations, contents, is_unterminated = entries
         added_bytes = RECORD_OVERHEAD_BYTES + len(self._maker.key or b"") + headers_bytes(self._maker.headers)
-        if self._maker.column_types is not None:
-            added_bytes += headers_bytes(((HEADER, self._maker.column_types),))
+        added_bytes += headers_bytes(self._maker.row_headers)
         ends = [0, *accumulate([len(text) + added_bytes for text in contents])]
         start = 0
         while start < len(contents):

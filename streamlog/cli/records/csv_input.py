@@ -9,10 +9,12 @@ from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.records.input_lines import Source
 from streamlog.errors import UnsupportedOperationError
+from streamlog.files.column_types import HEADER
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import BATCH_BYTES, CsvBatch, CsvReader
 from streamlog.files.csv_rows import ROW_BYTES_MAX
 from streamlog.files.documents import Entries
+from streamlog.record import Headers
 
 
 def csv_entries(
@@ -21,7 +23,7 @@ def csv_entries(
     options: CsvOptions,
     interrupts: Interrupts,
     warn: Callable[[str], object],
-) -> Iterator[tuple[Entries, bytes | None]]:
+) -> Iterator[tuple[Entries, Headers]]:
     """Yield runs of rows as JSON, each with its column types header. Raise CommandError if it is not CSV."""
     reader = CsvReader({}, options, lambda message: warn(f"streamlog: {source.title} {message}"))
     rest = pending = b""
@@ -40,9 +42,9 @@ def csv_entries(
         raise CommandError(f"{source.title} {error}") from error
 
 
-def _runs(batch: CsvBatch) -> Iterator[tuple[Entries, bytes | None]]:
+def _runs(batch: CsvBatch) -> Iterator[tuple[Entries, Headers]]:
     start = 0
     for types, run in groupby(batch.types):
         end = start + len(list(run))
-        yield Entries(batch.lines[start:end], batch.values[start:end]), types
+        yield Entries(batch.lines[start:end], batch.values[start:end]), ((HEADER, types),) if types else ()
         start = end

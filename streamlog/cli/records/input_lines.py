@@ -78,8 +78,8 @@ class Source:
         import select
 
         try:
-            return not select.select([self._file], [], [], SLICE_SECONDS)[0]
-        except (OSError, ValueError, TypeError):
+            return self._file is not None and not select.select([self._file], [], [], SLICE_SECONDS)[0]
+        except (OSError, ValueError):
             return False
 
     def _content(self, chunks: Iterator[bytes]) -> Iterator[bytes]:

@@ -8,7 +8,6 @@ from typing import Final
 
 from streamlog.cli.records.input_lines import UNTERMINATED
 from streamlog.cli.records.key_pattern import KeyPattern
-from streamlog.files.column_types import HEADER
 from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine, parse_json, resembles_record
 from streamlog.record import Headers, Record
@@ -25,7 +24,7 @@ class RecordMaker:
         self.is_csv = arguments.format == "csv"
         self.key = None if arguments.key is None else os.fsencode(arguments.key)
         self.headers: Headers = tuple((name, os.fsencode(value)) for name, value in arguments.header)
-        self.column_types: bytes | None = None
+        self.row_headers: Headers = ()
         """The column types header of the current CSV rows."""
         self.envelope_warning: str | None = None
         """Set if JSON documents were treated as records but look like data."""
@@ -88,9 +87,7 @@ class RecordMaker:
             )
         key, value = self.pair(text)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
-        if self.column_types is not None:
-            headers += ((HEADER, self.column_types),)
-        return Record("", self._partition, -1, -1, key, value, headers)
+        return Record("", self._partition, -1, -1, key, value, headers + self.row_headers)
 
     def _note_envelope(self, message: str) -> None:
         self.envelope_warning = message

@@ -74,7 +74,8 @@ class CsvColumns:
         if self._kinds.get(name, "string") == "string":
             return cells
         arrow, target = self._arrow, self._target(name)
-        chunks, order = [], []
+        chunks = []
+        order: list[int] = []
         for types, rows in _groups(headers):
             selected = cells.combine_chunks() if rows is None else cells.take(rows).combine_chunks()
             chunks.append(self._converted(name, selected, types, target))

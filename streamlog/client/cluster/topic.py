@@ -452,7 +452,8 @@ class Topic(TopicInfo):
         """Read the topic's committed records into an Arrow table, for use with DuckDB, Polars or pandas.
 
         The table has the columns `offset`, `partition`, `timestamp`, `key` and `headers`, followed by the
-        value columns. This method requires the `arrow` extra.
+        value columns. Records that were read from CSV get their inferred column types. This method requires
+        the `arrow` extra.
 
         Args:
             value: The format of the values. `"json"` creates a column for each field of the JSON objects.

@@ -104,7 +104,7 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
         try:
             record = parse_json(text, envelopes, warn_of_envelope)
         except BadLine as error:
-            warn_once("invalid", headers, f"has a line that became a value as it is: {error}")
+            warn_once("invalid", headers, f"has a line that was stored unchanged as a value: {error}")
             return Record(value=text, headers=headers)
         return Record("", -1, -1, record.timestamp, record.key, record.value, record.headers + headers)
 
