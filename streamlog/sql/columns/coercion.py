@@ -2,23 +2,28 @@
 
 price = 7.95           A literal with a decimal point is a DECIMAL next to a DECIMAL, and otherwise a DOUBLE.
 day > '2026-01-05'     A string constant is parsed once, as the type that it is compared with.
+rowtime > '2026-01'    A string constant is a timestamp next to the columns that hold milliseconds.
 day LIKE '2026-%'      A number, date or time read from CSV is converted where a string is expected.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import Compiled
-from streamlog.sql.functions.timestamps import to_moment, to_timestamp
+from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
+    BIGINT,
     BOOLEAN,
     DECIMAL,
     MOMENTS,
     STRING,
+    TEMPORAL,
+    TIMESTAMP,
     SqlType,
     cast,
     text_of,
@@ -39,6 +44,9 @@ STRING_FUNCTIONS: Final = frozenset(
 )  # fmt: skip
 """The functions whose first argument is a string."""
 _PARSE_TIMES: Final = ("PARSE_DATE", "PARSE_TIME", "PARSE_TIMESTAMP", "STRPTIME")
+_MILLISECONDS: Final = ("rowtime", "windowstart", "windowend")
+_PARTIAL_TIME: Final = re.compile(r"\d{4}(-\d\d(-\d\d[T ]\d\d)?)?")
+"""A timestamp that ends after its year, month or hour."""
 _COMBINE_ARGUMENTS: Final = frozenset(
     {
         "COALESCE", "IFNULL", "NULLIF", "IF", "GREATEST", "LEAST", "REMAINDER", "FIELD", "ARRAY_CONTAINS",
@@ -75,21 +83,41 @@ class Coercion:
             for node, one in zip(nodes, operands, strict=True)
         ]
 
-    def compared(self, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
-        """Compile an operand and the values that it is compared with."""
+    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[Compiled]:
+        """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
-        others = [self._parsed(node, one, first) for node, one in zip(nodes[1:], others, strict=True)]
+        others = [
+            self._as_milliseconds(node, one, nodes[0], first) or self._parsed(node, one, first, is_list)
+            for node, one in zip(nodes[1:], others, strict=True)
+        ]
         if len(others) == 1:
-            first = self._parsed(nodes[0], first, others[0])
+            time = self._as_milliseconds(nodes[0], first, nodes[1], others[0])
+            first = time or self._parsed(nodes[0], first, others[0])
         operands = [first, *others]
         if any(one.type == STRING for one in operands):
             return [one if one.type.name in MOMENTS else self.as_string(one) for one in operands]
         return operands
 
-    def _parsed(self, node: syntax.Expression, operand: Compiled, other: Compiled) -> Compiled:
+    def _as_milliseconds(
+        self, node: syntax.Expression, operand: Compiled, column: syntax.Expression, other: Compiled
+    ) -> Compiled | None:
+        """Convert a string constant that is compared with a column such as `rowtime`, or return None."""
+        is_time = isinstance(column, syntax.Name) and column.name.lower() in _MILLISECONDS
+        if not is_time or other.type.name != "BIGINT" or operand.type != STRING:
+            return None
+        text = self._compiler.constant(node)
+        time = parse_constant(text, TIMESTAMP) if isinstance(text, str) else None
+        return None if time is None else Compiled(self._compiler.value(to_ms(time)), BIGINT, False)
+
+    def _parsed(
+        self, node: syntax.Expression, operand: Compiled, other: Compiled, is_list: bool = False
+    ) -> Compiled:
         """Convert a string constant to the type of the other operand, if that type has a string form."""
         type = other.type
-        if operand.type != STRING or not (type.name in MOMENTS or type.is_from_text or type == BOOLEAN):
+        is_parsable = (
+            type.name in TEMPORAL or type.is_from_text or type == BOOLEAN or (is_list and type.is_number)
+        )
+        if operand.type != STRING or not is_parsable:
             return operand
         text = self._compiler.constant(node)
         value = parse_constant(text, type) if isinstance(text, str) else None
@@ -109,7 +137,11 @@ class Coercion:
     def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
         """Compile the arguments of a function."""
         if function in _COMBINE_ARGUMENTS:
-            return self.together(nodes)
+            arguments = self.together(nodes)
+            time = next((one for one in arguments if one.type.name in TEMPORAL), None)
+            if time is None or function not in ("GREATEST", "LEAST"):
+                return arguments
+            return [self._parsed(node, one, time) for node, one in zip(nodes, arguments, strict=True)]
         before, self.is_exact = self.is_exact, self.is_exact and function in ("ABS", "ROUND", "TRUNC")
         try:
             arguments = [self._compiler.compile(node) for node in nodes]
@@ -134,6 +166,8 @@ def _string(value: Any) -> str | None:
 def parse_constant(text: str, type: SqlType) -> Any:
     """Parse a string for comparison with the given type, or return None if it is invalid."""
     if type.name in MOMENTS:
+        if type.name == "TIMESTAMP" and _PARTIAL_TIME.fullmatch(text):
+            text += "0000-01-01T00:00"[len(text) :]
         try:
             return to_moment(text) if type.name == "DATE" else to_timestamp(text)
         except ValueError:

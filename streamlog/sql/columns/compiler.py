@@ -38,6 +38,7 @@ from streamlog.sql.functions.operators import (
     item,
     like,
     opposite,
+    without_null_key,
 )
 from streamlog.sql.functions.types import (
     ANY,
@@ -254,7 +255,7 @@ class Compiler:
         return Compiled(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
     def contained(self, node: syntax.In) -> Compiled:
-        operand, *values = self.coercion.compared((node.operand, *node.values))
+        operand, *values = self.coercion.compared((node.operand, *node.values), is_list=True)
         if not node.values:  # A subquery returned no rows.
             return Compiled(f"({node.is_not})", BOOLEAN, False)
         constants = [self.constant(value) for value in node.values]
@@ -354,6 +355,8 @@ class Compiler:
         values = self.coercion.together([value for _, value in node.entries])
         pairs = [(self.compile(key), value) for (key, _), value in zip(node.entries, values, strict=True)]
         source = "{" + ", ".join(f"{key.source}: {value.source}" for key, value in pairs) + "}"
+        if any(key.has_null for key, _ in pairs):
+            source = f"{self.value(without_null_key)}({source})"
         return Compiled(source, SqlType("MAP", common([value.type for _, value in pairs])))
 
     def struct(self, node: syntax.MakeStruct) -> Compiled:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import date, datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
@@ -23,6 +23,7 @@ from streamlog.sql.functions.types import (
     MOMENTS,
     STRING,
     TEMPORAL,
+    TIME,
     TIMESTAMP,
     UNKNOWN,
     SqlType,
@@ -51,6 +52,7 @@ _KINDS: Final = {
     list: SqlType("ARRAY"),
     datetime: TIMESTAMP,
     date: DATE,
+    time: TIME,
 }
 
 

@@ -420,8 +420,12 @@ class TopicSource:
             return app.stream(self.name)
         stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])
         assert isinstance(stream.node, Source)
-        stream.node.time_rule = ColumnTimeRule(event_time, partial(self._times, event_time))
+        stream.node.time_rule = self.time_rule(event_time)
         return stream
+
+    def time_rule(self, event_time: EventTime) -> ColumnTimeRule:
+        """Return the rule that extracts the event time from raw records."""
+        return ColumnTimeRule(event_time, partial(self._times, event_time))
 
     def with_keys(self, keys: Keys) -> TopicSource:
         """Return a copy for records whose keys have been converted to another format."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.like import like_pattern
+from streamlog.sql.functions.limits import check_length
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
 from streamlog.sql.functions.types import DIGITS_MAX, EXACT, SqlType, cast, text_of
 
@@ -67,7 +68,7 @@ def _sum(left: Any, right: Any) -> Any:
     if isinstance(left, _SPANS) and isinstance(right, (str, date)):
         left, right = right, left
     if isinstance(left, str) and isinstance(right, str):
-        return left + right
+        return _join(left, right)
     return _moved(left, right, 1)
 
 
@@ -161,9 +162,10 @@ def _numbers(left: Any, right: Any, operate: Callable[[Any, Any], Any]) -> Any:
 
 
 def _join(left: Any, right: Any) -> Any:
-    if isinstance(left, (str, bytes)) and type(left) is type(right):
-        return left + right  # type: ignore[operator]
-    return text_of(left) + text_of(right)
+    if not isinstance(left, (str, bytes)) or type(left) is not type(right):
+        left, right = text_of(left), text_of(right)
+    check_length("||", len(left) + len(right))
+    return left + right
 
 
 OPERATORS: Final[dict[str, Callable[[Any, Any], Any]]] = {
@@ -218,6 +220,12 @@ def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool)
         return None
     found = like_pattern(pattern, escape, ignores_case)
     return None if found is None else (found.fullmatch(text) is None) is is_not
+
+
+def without_null_key(entries: dict[Any, Any]) -> dict[Any, Any]:
+    """Remove the entry of a new map whose key is NULL, which JSON cannot represent."""
+    entries.pop(None, None)
+    return entries
 
 
 def item(holder: Any, index: Any) -> Any:

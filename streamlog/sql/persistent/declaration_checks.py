@@ -81,14 +81,10 @@ def _of_delimiter(options: Mapping[str, Any], part: str, format: str) -> Iterato
 def _of_keys(statement: Statement, options: Mapping[str, Any], known: Declared) -> Iterator[str]:
     keys = known.keys
     query = statement.query if isinstance(statement, syntax.CreateAs) else None
-    if "key_format" in options and not keys.columns:
-        by = () if query is None else query.partition_by
-        is_keyless = query is None or (
-            len(by) == 1 and isinstance(by[0], syntax.Literal) and by[0].value is None
-        )
-        if keys.format != "NONE" or not is_keyless:
-            fix = "write KEY after a column" if query is None else "PARTITION BY a selected column"
-            yield f"key_format needs a key column: {fix}"
+    is_keyless = keys.format == "NONE" and known.kind == "STREAM"
+    if "key_format" in options and not keys.columns and not is_keyless:
+        fix = "write KEY after a column" if query is None else "PARTITION BY a selected column"
+        yield f"key_format needs a key column: {fix}"
     is_materialized = query is not None and known.kind == "TABLE"
     if is_materialized and keys.format == "KAFKA" and {type for _, type in keys.columns} != {STRING}:
         yield "key_format='KAFKA' needs a STRING key here, because a query writes the keys of a table as text"

@@ -202,7 +202,10 @@ def _in_key_order(
 
 
 def _key_format(options: Mapping[str, Any], semantics: int) -> str:
-    format: str = options.get("key_format", EITHER if options.get("format") == "JSON" else "PLAIN")
+    default = EITHER if options.get("format") == "JSON" else "PLAIN"
+    if options.get("format") == "DELIMITED" and "key_delimiter" in options:
+        default = "DELIMITED"
+    format: str = options.get("key_format", default)
     return "PLAIN" if semantics == FIRST_SEMANTICS and format != "KAFKA" else format
 
 

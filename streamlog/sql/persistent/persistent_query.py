@@ -11,7 +11,6 @@ For a table, every change is written, and a row that WHERE or HAVING excludes is
 from __future__ import annotations
 
 from collections.abc import Sequence
-from copy import copy
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -28,8 +27,9 @@ from streamlog.sql.persistent.catalogue import quoted
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import exploded, regrouped
 from streamlog.sql.persistent.groups import Groups, check_tables
-from streamlog.sql.persistent.inputs import Flow, Single, key_converter
-from streamlog.sql.persistent.keys import EITHER, IN_KEYS
+from streamlog.sql.persistent.inputs import Flow, Single
+from streamlog.sql.persistent.keys import IN_KEYS
+from streamlog.sql.persistent.outputs import write_results
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.rows import has_none
@@ -248,7 +248,8 @@ class PersistentQuery:
             of = of.map(_or_none(where), value=flow.shape.type)
         if plan.is_grouped:
             self.groups = groups = Groups(plan, rows, target, is_by_key)
-            _write(groups.table(of).to_stream().batches(groups.results, value="bytes"), target)
+            results = groups.table(of).to_stream().batches(groups.results, value="bytes")
+            write_results(results, target, has_final_keys=False, sets_time=True)
             return app
         stream = of.to_stream() if has_changes else of
         columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
@@ -257,12 +258,15 @@ class PersistentQuery:
         encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
         if encodes_keys:
             stream = stream.rekey(self._key(rows, [columns[name] for name in target.keys.names], target))
+        elif target.keys.format == "NONE" and not target.keys.columns and not self.is_table:
+            stream = stream.rekey(Computed("NULL", lambda some: [None] * len(some)))
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
         values = [_for_type(columns[name].expression, target.types[name]) for name in target.value_names]
         selected = self._selected(rows, values, target)
         step = stream.flat_map if self._exploded.cubes else stream.map
-        _write(step(selected, value="bytes"), target, encodes_keys)
+        # The retention of an existing target would count from an old event time.
+        write_results(step(selected, value="bytes"), target, encodes_keys, sets_time=not inserts)
         return app
 
     def _key(self, rows: RowExpressions, columns: Sequence[Selected], target: Declared) -> Computed:
@@ -298,16 +302,6 @@ def _for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression
     if type.name == "DECIMAL" and isinstance(expression, syntax.Literal) and expression.digits:
         return replace(expression, value=Decimal(expression.digits), digits="")
     return expression
-
-
-def _write(results: Any, target: Declared, has_final_keys: bool = False) -> None:
-    """Write serialized rows to the target, converting their keys to its format if necessary."""
-    keys = target.keys
-    if keys.needs_conversion and keys.format != EITHER and not has_final_keys:
-        results = copy(results)
-        results.key_format = results.program.format(None, "key")  # Pass the keys as bytes.
-        results = results.process(key_converter(keys.as_plain(), keys), value="bytes")
-    results.to(target.topic)
 
 
 def _is_true(condition: Computed) -> Computed:

@@ -90,7 +90,7 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     columns = persistent.columns
     if before is not None:
         columns = _as_before(columns, before.declared.columns or {})
-    if "format" in options:  # The query writes the keys, so there are no foreign ones to read.
+    if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")
     keys = persistent.keys(context.cluster, is_strict=options.get("key_in_value") is False)
     selected = [column for column in columns if column in keys]
@@ -266,7 +266,7 @@ def _make_topic(
                 raise error_at(text, node.at, node.width, message)
     elif inputs:
         # Retention counts from a record's timestamp, so it would delete the results for old events early.
-        retention = {"retention.ms": "-1"} if _has_event_time(context, inputs) else {}
+        retention = {"retention.ms": "-1"} if known.event_time or _has_event_time(context, inputs) else {}
         options = {**EVENT_TIME, **retention, **known.topic_config}
         DerivedTopics(context.cluster, inputs).create(
             known.topic, known.partitions or partitions, options, known.replicas
