@@ -202,9 +202,12 @@ def test_replacement_keeps_aggregate_state(cluster):
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
-        (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "nor to another WHERE before them"),
-        (COUNT.replace("COUNT(*)", "SUM(ms)").replace("SUM(ms) AS n", "COUNT(ms) AS n"), "what was counted"),
-        (COUNT.replace("GROUP", "WINDOW TUMBLING (SIZE 1 MINUTE) GROUP"), "what was counted"),
+        (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "a different WHERE before them"),
+        (
+            COUNT.replace("COUNT(*)", "SUM(ms)").replace("SUM(ms) AS n", "COUNT(ms) AS n"),
+            "existing state is incompatible",
+        ),
+        (COUNT.replace("GROUP", "WINDOW TUMBLING (SIZE 1 MINUTE) GROUP"), "existing state is incompatible"),
         (
             "TABLE per_page AS SELECT page, MAX(page) AS n FROM clicks GROUP BY page",
             "n BIGINT, which would be STRING",
@@ -215,7 +218,7 @@ def test_replacement_keeps_aggregate_state(cluster):
         ),
         (
             "TABLE per_page AS SELECT name AS page, COUNT(*) AS n FROM users GROUP BY name",
-            "is made of clicks",
+            "must keep reading clicks",
         ),
         ("STREAM per_page AS SELECT page FROM clicks", "per_page is a table"),
         ("TABLE users AS SELECT id, name FROM users", "users is a table that no query fills"),
@@ -326,7 +329,10 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
             "INSERT INTO clicks SELECT page, COUNT(*), 1 FROM clicks GROUP BY page",
             "from a query without GROUP BY",
         ),
-        ("CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name", "MAX is not supported on a table"),
+        (
+            "CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name",
+            "MAX is not supported on a table",
+        ),
         (
             "CREATE TABLE t AS SELECT COUNT(*) FROM clicks GROUP BY id EMIT FINAL",
             "EMIT FINAL needs a WINDOW",
@@ -338,9 +344,9 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         ("CREATE STREAM s AS SELECT EXPLODE(page) FROM clicks", "EXPLODE takes an array, not STRING"),
         (
             "CREATE STREAM s AS SELECT ROW_NUMBER() OVER (ORDER BY ms) FROM clicks",
-            "GROUP BY, or ask what is there now",
+            "use GROUP BY, or a pull query",
         ),
-        ("CREATE STREAM s AS SELECT id FROM (SELECT id FROM clicks)", "CREATE one AS the inner query"),
+        ("CREATE STREAM s AS SELECT id FROM (SELECT id FROM clicks)", "create one from the subquery"),
         (
             "CREATE TABLE t AS SELECT id FROM clicks WINDOW TUMBLING (SIZE 1 HOUR, RETENTION 1 MINUTE) GROUP BY id",
             "RETENTION must be at least SIZE",

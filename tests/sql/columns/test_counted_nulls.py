@@ -1,0 +1,90 @@
+"""A result reports how many values a cast or a decoder turned into NULL, and where the first one is."""
+
+from __future__ import annotations
+
+import json
+from struct import pack
+
+import pytest
+
+from tests.sql.typed_records import memory_cluster, write
+
+
+@pytest.fixture
+def cluster():
+    with memory_cluster() as cluster:
+        yield cluster
+
+
+def reports(cluster, query):
+    return [(one.count, one.offset) for one in cluster.sql(query).warnings]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT SUM(CAST(s AS DOUBLE)) FROM t", [(3, 1)]),
+        ("SELECT MIN(CAST(s AS INT)), MAX(CAST(s AS INT)) FROM t", [(3, 1)]),
+        ("SELECT CAST(s AS INT) AS x FROM t WHERE CAST(s AS INT) IS NULL ORDER BY x", [(3, 1)]),
+        ("SELECT CAST(TRIM(s) AS INT) FROM t WHERE n > 1", [(2, 3)]),
+        ("SELECT CAST(ARRAY[s] AS ARRAY<INT>) FROM t", [(3, 1)]),
+        ("SELECT TRANSFORM(ARRAY[s], x => CAST(x AS INT)) FROM t", [(3, 1)]),
+        ("SELECT CAST(s AS INT) FROM (SELECT s FROM t)", [(3, 1)]),
+        ("SELECT PARSE_DATE(s, 'yyyy') FROM t", [(3, 1)]),
+        ("SELECT TRY_CAST(s AS INT) FROM t", []),
+        ("SELECT CAST(n AS STRING) FROM t", []),
+    ],
+)
+def test_casts(cluster, query, expected):
+    write(
+        cluster, "t", *[json.dumps({"n": n, "s": s}) for n, s in enumerate(["2026", "-", None, "-", "1,200"])]
+    )
+    assert reports(cluster, query) == expected
+
+
+def test_message_names_the_cast_and_the_value(cluster):
+    write(cluster, "t", '{"s":"1"}', '{"s":"one"}')
+    (warning,) = cluster.sql("SELECT CAST(s AS INT) FROM t").warnings
+    assert all(part in str(warning) for part in ("1 value", "CAST(s AS INTEGER)", "offset 1 of t", "'one'"))
+
+
+@pytest.mark.parametrize(
+    ("declaration", "good", "bad"),
+    [
+        ("(v INT)", '{"v":1}', '{"v":"x"}'),
+        ("(v INT)", '{"v":null}', "{broken"),
+        ("(v ARRAY<INT>)", '{"v":[1,null]}', '{"v":[1,"x"]}'),
+        ("(v ARRAY<INT>)", "{}", "[1]"),
+        ("(v STRUCT<a DATE>)", '{"v":{"b":1}}', '{"v":{"A":"x"}}'),
+        ("(v DECIMAL(3, 2))", '{"v":9.99}', '{"v":10}'),
+        ("(v INT) WITH (wrap_single_value=false)", "null", "x"),
+        ("(v INT) WITH (value_format='DELIMITED')", "", "x"),
+        ("(v BIGINT) WITH (value_format='KAFKA')", pack(">q", 1), b"\x01"),
+        ("(v INT KEY, n INT)", ("1", "{}"), ("x", "{}")),
+        ("(v INT KEY, w INT KEY, n INT)", ("[1,2]", "{}"), ('{"v":1,"w":2}', "{}")),
+        ("", '{"v":1}', "not JSON"),
+    ],
+)
+def test_decoding(cluster, declaration, good, bad):
+    write(cluster, "t", good, good, bad, good, bad, None)
+    cluster.sql(f"CREATE STREAM t {declaration}")
+    assert reports(cluster, "SELECT v FROM t") == [(2, 2)]
+    assert reports(cluster, "SELECT v FROM t UNION ALL SELECT v FROM t") == [(2, 2)]
+
+
+def test_counts_add_up_over_blocks_and_partitions(cluster):
+    cluster.create_topic("t", partitions=2)
+    with cluster.producer() as producer:
+        for number in range(30_000):
+            producer.send("t", b'{"s":"x"}' if number % 100 > 97 else b'{"s":"1"}', partition=number % 2)
+    cluster.sql("CREATE STREAM typed (s INT) WITH (kafka_topic='t')")
+    assert reports(cluster, "SELECT SUM(CAST(s AS INT)) FROM t") == [(600, 49)]
+    assert reports(cluster, "SELECT SUM(s) FROM typed") == [(600, 49)]
+
+
+def test_persistent_queries_report_through_their_results(cluster):
+    cluster.sql(
+        "CREATE STREAM t (n INT, s STRING); CREATE STREAM u AS SELECT CAST(s AS INT) AS x FROM t WHERE n > 0"
+    )
+    write(cluster, "t", '{"n":0,"s":"-"}', '{"n":"x","s":"1"}', '{"n":1,"s":"-"}')
+    assert sorted(reports(cluster, "SELECT * FROM u")) == [(1, 1), (1, 2)]

@@ -1,0 +1,44 @@
+"""Helpers for tests that write raw records and compare pull queries with persistent ones."""
+
+from __future__ import annotations
+
+import streamlog
+
+
+def memory_cluster():
+    return streamlog.open(":memory:", sync="off", config={"log.retention.ms": -1})
+
+
+def write(cluster, topic, *records, headers=None):
+    """Write records, each given as a value or as a pair of a key and a value."""
+    if topic not in cluster.topics:
+        cluster.create_topic(topic)
+    with cluster.producer() as producer:
+        for record in records:
+            pair = record if isinstance(record, tuple) else (None, record)
+            key, value = (one.encode() if isinstance(one, str) else one for one in pair)
+            producer.send(topic, value, key, headers=headers)
+
+
+def rows(cluster, query, *parameters):
+    return [tuple(row) for row in cluster.sql(query, *parameters)]
+
+
+def stored(cluster, topic):
+    """Run the persistent queries, and return the keys and values of a topic as strings."""
+    cluster.sql.run(stop_at_end=True)
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+        consumer.assign([(topic, 0)])
+        consumer.seek_to_beginning()
+        return [tuple(one and one.decode() for one in (record.key, record.value)) for record in consumer]
+
+
+def both_ways(cluster, query, kind="STREAM"):
+    """Return the sorted rows of a pull query, after checking that a persistent query gives the same ones."""
+    pulled = cluster.sql(query)
+    name = f"kept{len(cluster.topics)}"
+    cluster.sql(f"CREATE {kind} {name} AS {query}")
+    kept = rows(cluster, f"SELECT {', '.join(pulled.columns)} FROM {name}")
+    expected = sorted(map(tuple, pulled), key=repr)
+    assert repr(sorted(kept, key=repr)) == repr(expected)
+    return expected
