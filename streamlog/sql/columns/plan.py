@@ -23,7 +23,7 @@ from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler
 from streamlog.sql.columns.ordering import representatives
 from streamlog.sql.columns.topic_source import Block
-from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate, numbers_only
+from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
 from streamlog.sql.functions.functions import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
@@ -484,19 +484,6 @@ def filtered(
 def is_repeatable(condition: syntax.Expression) -> bool:
     """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
     return not any(isinstance(part, (syntax.Call, syntax.Cast)) for part in parts_of(condition))
-
-
-def argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequence[Any]:
-    """Evaluate the arguments of an aggregate for each row."""
-    given = [rows.compute(one, block, count) for one in fold.arguments]
-    for number, column in enumerate(given) if fold.takes_numbers else ():
-        # An aggregate that returns one of its inputs needs TRUE converted to 1, unless arithmetic has done so.
-        is_arithmetic = fold.about.takes_numbers or isinstance(fold.arguments[number], syntax.Binary)
-        if not is_arithmetic or representatives(column) is column or isinstance(column[0], str):
-            given[number] = numbers_only(column, fold.types[number])
-    if len(given) == 1:
-        return given[0]
-    return [None if None in row else row for row in zip(*given, strict=True)]
 
 
 def _unique_names(names: list[str]) -> list[str]:

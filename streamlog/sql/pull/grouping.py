@@ -14,10 +14,10 @@ from typing import Any, Final
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
 from streamlog.sql.columns.event_time import milliseconds
-from streamlog.sql.columns.ordering import GroupKeys
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, Folded, Plan, argument
+from streamlog.sql.columns.ordering import GroupKeys, representatives
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, Expressions, Folded, Plan
 from streamlog.sql.columns.topic_source import Block
-from streamlog.sql.functions.aggregates import COUNT_ROWS
+from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import shape
 from streamlog.streams.rows.rows import has_none
@@ -26,11 +26,13 @@ from streamlog.streams.steps.aggregates import Aggregate, Aggregates, sum_
 from streamlog.streams.steps.sessions import session
 
 _NEVER_LATE_MS: Final = 1 << 62
+_BUFFERED_BLOCKS: Final = 16
 _SMALL_PARTIAL: Final = 64
 _ROWS_PER_GROUP_MIN: Final = 4
-"""With fewer rows per group in a block, sums and counts are faster to update row by row."""
+"""With fewer rows per group in the buffer, sums are faster to update row by row."""
 _WINDOWED_ROWS_MAX: Final = 500_000
 """The number of pairs of a row and a hopping window that are in memory at a time."""
+_EXTREMES: Final = ("MIN", "MAX")
 _SUM: Final = type(sum_())
 
 
@@ -54,17 +56,19 @@ def grouped(
     folding = _Folding(plan.folds)
     try:
         for count, block in blocks:
-            columns = [argument(plan.rows, fold, block, count) for fold in folding.arguments]
+            columns = [_argument(plan.rows, one.fold, block, count) for one in folding.arguments]
             if is_single:
-                folding.add_to_one_group(count, columns)
+                folding.add(count, None, columns)
                 continue
             keys = groups.of([plan.rows.compute(one, block, count) for one in plan.groups], count, is_plain)
             if windows is None:
-                folding.add(keys, columns)
+                folding.add(count, keys, columns)
             else:
-                for share in _in_windows(windows, plan.rows.compute(time, block, count), keys, columns):
+                for some, values in _in_windows(
+                    windows, plan.rows.compute(time, block, count), keys, columns
+                ):
                     check_cancelled()
-                    folding.add(*share)
+                    folding.add(len(some), some, values)
         keys, partials = folding.end()
     except TypeError as error:
         message = f"cannot aggregate values of different types: {error}. Use CAST to convert them to one type"
@@ -81,6 +85,23 @@ def grouped(
     return len(keys), _results(plan, [keys] if is_plain else list(zip(*keys, strict=True)), states, groups)
 
 
+def _argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequence[Any]:
+    """Evaluate the arguments of an aggregate for each row."""
+    given = [rows.compute(one, block, count) for one in fold.arguments]
+    for number, column in enumerate(given) if fold.takes_numbers else ():
+        is_numeric = representatives(column) is not column and not isinstance(column[0], str)
+        if not is_numeric or _needs_conversion(fold):
+            given[number] = numbers_only(column, fold.types[number])
+    if len(given) == 1:
+        return given[0]
+    return [None if None in row else row for row in zip(*given, strict=True)]
+
+
+def _needs_conversion(fold: Folded) -> bool:
+    """Return whether a TRUE among numbers could reach the result. `_results` converts that of MIN and MAX."""
+    return not fold.about.takes_numbers and fold.about.name not in _EXTREMES
+
+
 def _results(
     plan: Plan, keys: Sequence[Sequence[Any]], states: Sequence[Sequence[Any]], groups: GroupKeys
 ) -> Block:
@@ -92,7 +113,10 @@ def _results(
         block[f"group {number}"] = groups.values(number, block[f"group {number}"])
     for number, (fold, column) in enumerate(zip(plan.folds, states, strict=True)):
         empty, result = fold.about.of_nothing, fold.aggregate.result
-        block[f"aggregate {number}"] = [empty if state is None else result(state) for state in column]
+        results = [empty if state is None else result(state) for state in column]
+        if fold.takes_numbers and fold.about.name in _EXTREMES:
+            results = numbers_only(results, fold.type)
+        block[f"aggregate {number}"] = results
     return block
 
 
@@ -134,65 +158,87 @@ def _size(partial: Any) -> int:
     return len(partial) if isinstance(partial, (list, dict)) else 0
 
 
+class _Argument:
+    """The values of one expression by group, which are buffered for all the aggregates that take it."""
+
+    def __init__(self, fold: Folded) -> None:
+        self.fold = fold
+        self.users: list[_Partials] = []
+        self.by_key: dict[Any, list[Any]] = defaultdict(list)
+        self._has_nulls = False
+        self._has_large_groups = True
+
+    def _gathers(self, user: _Partials) -> bool:
+        """Return whether to pass an aggregate lists of values. One with its own `add_to` may need the NULLs."""
+        kind = type(user.aggregate)
+        return kind.add_to is Aggregate.add_to or (kind is _SUM and self._has_large_groups)
+
+    @property
+    def is_buffered(self) -> bool:
+        return any(map(self._gathers, self.users))
+
+    def add(self, keys: Sequence[Any] | None, column: Sequence[Any]) -> None:
+        """Add rows. `keys` is None if the query has a single group."""
+        for user in self.users:
+            if not self._gathers(user):
+                user.aggregate.add_to(user.latest, [()] * len(column) if keys is None else keys, column)
+        if not self.is_buffered:
+            return
+        self._has_nulls = self._has_nulls or has_none(column)
+        if keys is None:
+            self.by_key[()] += column
+        else:
+            deque(map(list.append, map(self.by_key.__getitem__, keys), column), 0)
+
+    def flush(self) -> None:
+        """Fold the buffered values into the partials."""
+        by_key = _without_nulls(self.by_key) if self._has_nulls else self.by_key
+        for user in filter(self._gathers, self.users):
+            user.add(by_key)
+        if self.by_key:
+            rows = sum(map(len, self.by_key.values()))
+            self._has_large_groups = len(self.by_key) * _ROWS_PER_GROUP_MIN <= rows
+        self.by_key, self._has_nulls = defaultdict(list), False
+
+
 class _Folding:
-    """The aggregates of a query. Each distinct argument is evaluated and split by group once per block."""
+    """The aggregates of a query. Each distinct argument is evaluated and split by group once."""
 
     def __init__(self, folds: Sequence[Folded]) -> None:
         self._counts: Counter[Any] = Counter()
         self._partials = [_Partials(fold.aggregate) if fold.arguments else None for fold in folds]
-        self.arguments: list[Folded] = []
-        """One aggregate call for each column that `add` takes."""
-        users: dict[Any, list[_Partials]] = {}
+        arguments: dict[Any, _Argument] = {}
         for fold, partials in zip(folds, self._partials, strict=True):
-            key = shape(fold.arguments), fold.takes_numbers, fold.about.takes_numbers
             if partials is not None:
-                self.arguments += [] if key in users else [fold]
-                users.setdefault(key, []).append(partials)
-        self._users = list(users.values())
-        self._has_large_groups = True
+                key = shape(fold.arguments), fold.takes_numbers, _needs_conversion(fold)
+                arguments.setdefault(key, _Argument(fold)).users.append(partials)
+        self.arguments = list(arguments.values())
+        self._blocks = 0
 
-    def add(self, keys: Sequence[Any], columns: Sequence[Sequence[Any]]) -> None:
-        """Add rows, given their group keys and arguments."""
-        is_counted = False
-        for column, users in zip(columns, self._users, strict=True):
-            gathering = [one for one in users if self._gathers(one.aggregate)]
-            for one in users:
-                if one not in gathering:
-                    one.aggregate.add_to(one.latest, keys, column)
-            if not gathering:
-                continue
-            by_key: dict[Any, list[Any]] = defaultdict(list)
-            deque(map(list.append, map(by_key.__getitem__, keys), column), 0)
-            if not is_counted:
-                self._counts.update(dict(zip(by_key, map(len, by_key.values()), strict=True)))
-                is_counted = True
-            self._has_large_groups = len(by_key) * _ROWS_PER_GROUP_MIN <= len(keys)
-            if has_none(column):
-                by_key = _without_nulls(by_key)
-            for one in gathering:
-                one.add(by_key)
-        if not is_counted:
-            self._counts.update(keys)
+    @property
+    def _counted(self) -> _Argument | None:
+        """The argument whose buffer also provides the row counts, if any."""
+        return next((one for one in self.arguments if one.is_buffered), None)
 
-    def add_to_one_group(self, count: int, columns: Sequence[Sequence[Any]]) -> None:
-        """Add rows to the only group of a query without GROUP BY."""
-        self._counts[()] += count
-        for column, users in zip(columns, self._users, strict=True):
-            by_key: dict[Any, list[Any]] = {(): list(column)}
-            by_key = _without_nulls(by_key) if has_none(column) else by_key
-            for one in users:
-                if self._gathers(one.aggregate):
-                    one.add(by_key)
-                else:
-                    one.aggregate.add_to(one.latest, [()] * count, column)
+    def add(self, count: int, keys: Sequence[Any] | None, columns: Sequence[Sequence[Any]]) -> None:
+        """Add rows, given their group keys and a column for each argument. See `_Argument.add`."""
+        if self._counted is None:
+            self._counts.update({(): count} if keys is None else keys)
+        for one, column in zip(self.arguments, columns, strict=True):
+            one.add(keys, column)
+        self._blocks += 1
+        if self._blocks % _BUFFERED_BLOCKS == 0:
+            self._flush()
 
-    def _gathers(self, aggregate: Aggregate) -> bool:
-        """Return whether to pass an aggregate lists of values. One with its own `add_to` may need the NULLs."""
-        kind = type(aggregate)
-        return kind.add_to is Aggregate.add_to or (kind is _SUM and self._has_large_groups)
+    def _flush(self) -> None:
+        if (counted := self._counted) is not None:
+            self._counts.update({key: len(values) for key, values in counted.by_key.items()})
+        for one in self.arguments:
+            one.flush()
 
     def end(self) -> tuple[list[Any], list[list[Any]]]:
         """Return the keys in order of appearance, and columns of the row counts and each aggregate's partials."""
+        self._flush()
         keys, counts = list(self._counts), list(self._counts.values())
         return keys, [counts, *(counts if one is None else one.end(keys) for one in self._partials)]
 

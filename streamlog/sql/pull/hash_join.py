@@ -115,7 +115,7 @@ class _Index:
 
     def __init__(self, columns: Sequence[Sequence[Any]], count: int) -> None:
         self._columns, self._count = columns, count
-        self._types = [set(map(type, column)) for column in columns]
+        self._types = [set(map(type, representatives(column))) for column in columns]
         self._tables: dict[tuple[str, ...], tuple[dict[Any, Any], bool]] = {}
 
     def pairs(

@@ -10,7 +10,6 @@ ORDER BY without LIMIT hold all rows.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from itertools import compress
 from typing import Any, Final
 
@@ -128,8 +127,26 @@ class PullQuery:
             self._results = plan.results.with_more(types)
         if query.where is not None and isinstance(table, Seekable):
             table.restrict(ranges_of(query.where, plan.rows))
-        if query.where is not None and isinstance(table, Scan) and is_repeatable(query.where):
-            table.prefilter(plan.rows.used([query.where]), partial(plan.rows.mask, query.where))
+        self._prefilter(None, None)
+
+    def _prefilter(self, key: syntax.Expression | None, top: TopRows | None) -> None:
+        """Let a scan drop the rows that fail WHERE, or whose sort `key` is past the top rows, before decoding all."""
+        rows, where = self._plan.rows, self._query.where
+        expressions = [one for one in (where, key) if one is not None]
+        if not isinstance(self._table, Scan) or not expressions or not all(map(is_repeatable, expressions)):
+            return
+
+        def select(block: Block, count: int) -> Sequence[int]:
+            kept: Sequence[int] = range(count)
+            if where is not None:
+                kept = list(compress(kept, rows.mask(where, block, count)))
+            if key is None or top is None or not kept:
+                return kept
+            if len(kept) < count:
+                block = {name: [column[row] for row in kept] for name, column in block.items()}
+            return [kept[row] for row in top.candidates(rows.compute(key, block, len(kept)))]
+
+        self._table.prefilter(rows.used(expressions), select)
 
     def _column_of(self, node: syntax.Node) -> syntax.Node | None:
         """Replace a window function call with a reference to the column that will hold its results."""
@@ -195,6 +212,8 @@ class PullQuery:
             for _, columns in self._evaluated(expressions):
                 top.add(columns)
         else:
+            if not self._plan.is_grouped and not self._overs:
+                self._prefilter(expressions[first_key], top)
             for count, block in self._inputs(expressions):
                 keys = self._results.compute(expressions[first_key], block, count)
                 rows = top.candidates(keys)

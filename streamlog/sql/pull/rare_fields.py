@@ -102,7 +102,9 @@ def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:
         if b"\\" in data and _ESCAPED_ASCII.search(data):
             yield part
         elif needle in data.lower():
-            yield selected(part, [value is not None and needle in value.lower() for value in values])
+            yield selected(
+                part, [row for row, value in enumerate(values) if value and needle in value.lower()]
+            )
 
 
 class NewFields:

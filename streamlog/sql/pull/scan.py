@@ -15,7 +15,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import check_cancelled
@@ -29,12 +28,14 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.pull.rare_fields import NewFields
 
-BLOCK_RECORDS: Final = 20_000
+BLOCK_RECORDS: Final = 2_000
+"""The size of a block. Its decoded values should fit in the CPU's cache, since a query passes over them repeatedly."""
 _SEEK_GAP: Final = 2_000
 """Ranges of offsets that are closer than this are read as one, because a seek discards the fetched records."""
 _SELECTIVE: Final = 0.15
 """The fraction of matching records up to which it pays to decode the columns of a condition separately."""
-Mask = Callable[[Block, int], Sequence[Any]]
+Select = Callable[[Block, int], Sequence[int]]
+"""Takes a block and its size, and returns the indexes of the rows to keep."""
 
 
 class Scan:
@@ -51,7 +52,7 @@ class Scan:
         """
         self._topic, self._new_fields = topic, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
-        self._condition: tuple[Sequence[str], Mask] | None = None
+        self._condition: tuple[Sequence[str], Select] | None = None
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -67,10 +68,10 @@ class Scan:
             if position is not None:
                 self._ranges[position] = intersection(self._ranges[position], some)
 
-    def prefilter(self, names: Sequence[str], mask: Mask) -> None:
+    def prefilter(self, names: Sequence[str], select: Select) -> None:
         """Allow the scan to omit the rows that fail a condition on the named columns, before decoding the others."""
         if not self._topic.is_table and self._topic.event_time is None:
-            self._condition = names, mask
+            self._condition = names, select
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         new_fields = self._new_fields if set(self.shown) <= set(names) else None
@@ -86,15 +87,17 @@ class Scan:
 
         return self._topic.blocks(names, read=read)
 
-    def _prefiltered(self, parts: Iterator[Columns], names: Sequence[str], mask: Mask) -> Iterator[Columns]:
+    def _prefiltered(
+        self, parts: Iterator[Columns], names: Sequence[str], select: Select
+    ) -> Iterator[Columns]:
         """Yield the records that satisfy a condition, or all records once it has proved to match many."""
         seen = kept = 0
         for part in parts:
-            matches = selected(part, mask(self._topic.block(part, names), len(part)))
+            matches = selected(part, select(self._topic.block(part, names), len(part)))
             seen, kept = seen + len(part), kept + len(matches)
             if len(matches):
                 yield matches
-            if kept > _SELECTIVE * seen:
+            if kept > _SELECTIVE * (seen + BLOCK_RECORDS):
                 break
         yield from parts
 
@@ -150,14 +153,14 @@ def read_ranges(
             _advance(consumer, partition, remaining[partition.partition], consumer.position(partition))
     while not consumer.at_end:
         check_cancelled()
-        for part in consumer.poll_columns(max_records=BLOCK_RECORDS, fields=fields):
+        for part in consumer.poll_columns(fields=fields):
             queue, offsets = remaining[part.partition], part.offsets
             for start, end in queue:
                 if start > offsets[-1]:
                     break
                 low, high = bisect_left(offsets, start), bisect_right(offsets, end - 1)
-                if low < high:
-                    yield part if high - low == len(part) else part.between(low, high)
+                for first in range(low, high, BLOCK_RECORDS):
+                    yield part.between(first, min(high, first + BLOCK_RECORDS))
             _advance(consumer, TopicPartition(part.topic, part.partition), queue, offsets[-1] + 1)
 
 
@@ -183,12 +186,11 @@ def _between_times(part: Columns, start_ms: int, end_ms: int) -> Columns:
         return part
     if highest < start_ms or lowest >= end_ms:
         return Columns(part.topic, part.partition, ())
-    return selected(part, [start_ms <= time < end_ms for time in times])
+    return selected(part, [row for row, time in enumerate(times) if start_ms <= time < end_ms])
 
 
-def selected(part: Columns, mask: Sequence[Any]) -> Columns:
-    """Return the records for which `mask` is true."""
-    rows = list(compress(range(len(part)), mask))
+def selected(part: Columns, rows: Sequence[int]) -> Columns:
+    """Return the records with the given indexes."""
     columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
     kept: list[Any] = [None if column is None else [column[row] for row in rows] for column in columns]
     return Columns(part.topic, part.partition, *kept)
