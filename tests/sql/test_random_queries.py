@@ -16,7 +16,7 @@ from decimal import Decimal
 import pytest
 
 import streamlog
-from streamlog.sql.pull import hash_join, scan
+from streamlog.sql.pull import grouping, hash_join, scan
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
 
 QUERIES = 30
@@ -139,6 +139,7 @@ def test_pull_and_persistent_queries_agree_with_duckdb(seed, monkeypatch):
     if seed % 2:  # Small blocks make these few records take the paths of large topics.
         monkeypatch.setattr(scan, "BLOCK_RECORDS", 7)
         monkeypatch.setattr(scan, "_SEEK_GAP", 1)
+        monkeypatch.setattr(grouping, "_BUFFERED_BLOCKS", 2)
         monkeypatch.setattr(hash_join, "SMALL_ROWS", 3)
         monkeypatch.setattr(hash_join, "PAIRS_MAX", 10)
     rng = random.Random(seed)

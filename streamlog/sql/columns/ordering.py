@@ -22,7 +22,7 @@ def representatives(column: Sequence[Any]) -> Sequence[Any]:
     Joining strings or adding numbers is several times faster than checking each type. A column of integers and
     floats is represented by a float, and booleans among numbers count as numbers.
     """
-    kind = type(column[0]) if column else None
+    kind = type(column[0]) if len(column) > 1 else None
     try:
         if kind is str and len(column[0]) <= _SHORT_STRING:
             return ["".join(column)]

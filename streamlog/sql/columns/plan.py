@@ -141,6 +141,13 @@ class Expressions:
             names += [self._by_variable[scope.find(column).source] for column in columns_in(expression)]
         return list(dict.fromkeys(names))
 
+    def used_by(self, expression: syntax.Expression) -> list[str]:
+        """Return the columns that one expression refers to. The result is cached."""
+        known = self._used.get(id(expression))
+        if known is None:
+            known = self._used[id(expression)] = expression, self.used([expression])
+        return known[1]
+
     def identity(self, node: syntax.Node) -> Any:
         """Return a key that is equal for expressions that differ only in how they qualify their columns."""
         scope = self.scope()
@@ -163,10 +170,7 @@ class Expressions:
         self, expression: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
     ) -> Sequence[Any]:
         """Evaluate an expression for each row of a block."""
-        known = self._used.get(id(expression))
-        if known is None:
-            known = self._used[id(expression)] = expression, self.used([expression])
-        names = known[1]
+        names = self.used_by(expression)
         if isinstance(expression, syntax.Name) and names:
             return block[names[0]]
         types = {name: exact_type(representatives(block[name]), self._columns[name]) for name in names}
@@ -338,7 +342,9 @@ class Plan:
         computed: dict[Any, str] = {}
         columns: dict[Any, str] = {}
         for name in WINDOW_COLUMNS if self.query.window is not None else ():
-            computed[shape(syntax.Name(name))], types[name] = name, BIGINT
+            types[name] = BIGINT
+            for source in (None, *(source for source, _ in self.rows.named.values())):
+                computed[shape(syntax.Name(name, source))] = name
         for number, one in enumerate(self.groups):
             computed.setdefault(shape(one), f"group {number}")
             columns.setdefault(self.rows.identity(one), f"group {number}")
@@ -471,7 +477,7 @@ def filtered(
     if condition is None:
         yield from (pair for pair in table.blocks(names, follows) if pair[0])
         return
-    for count, block in table.blocks(list(dict.fromkeys([*rows.used([condition]), *names])), follows):
+    for count, block in table.blocks(list(dict.fromkeys([*rows.used_by(condition), *names])), follows):
         mask = rows.mask(condition, block, count)
         provenance.keep(mask)
         kept = mask.count(True)

@@ -19,6 +19,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.membership import InSet, Members
 from streamlog.sql.columns.plan import Table
+from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
@@ -176,6 +177,9 @@ class _Statement:
         topics = [None if one.query or not one.name else self._sources[one.name][0] for one in sources]
         query = with_cell_text(query, topics, parameters)
         names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
+        query = with_precedence(
+            query, names, [topic or one for topic, (one, _) in zip(topics, tables, strict=True)]
+        )
         times: tuple[syntax.Expression, ...] = tuple(
             syntax.Name("rowtime", name, at=source.at, width=source.width)
             for name, source, (table, is_table) in zip(names, sources, tables, strict=True)

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import math
 import random
-import tracemalloc
 
 import pytest
 
 import streamlog
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import ordered
-from streamlog.sql.pull import hash_join, scan
+from streamlog.sql.pull import grouping, hash_join, scan
 from streamlog.sql.pull.top_rows import TopRows
 
 RECORDS = 20_000
@@ -33,39 +32,48 @@ def cluster():
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):
     monkeypatch.setattr(scan, "BLOCK_RECORDS", 500)
+    monkeypatch.setattr(grouping, "_BUFFERED_BLOCKS", 2)
     monkeypatch.setattr(hash_join, "SMALL_ROWS", 500)
 
 
-def peak_bytes(cluster, query):
-    tracemalloc.start()
-    try:
-        cluster.sql(query)
-        return tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
+class Tracked:
+    """A value that counts how many of its kind are in memory."""
 
+    alive = peak = 0
 
-@pytest.fixture(scope="module")
-def all_rows_bytes(cluster):
-    return peak_bytes(cluster, "SELECT n, host, ms FROM pings ORDER BY ms")
+    def __init__(self):
+        Tracked.alive += 1
+        Tracked.peak = max(Tracked.peak, Tracked.alive)
+
+    def __del__(self):
+        Tracked.alive -= 1
 
 
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
-        ("SELECT ms, host FROM pings ORDER BY ms DESC, n LIMIT 2 OFFSET 1", [(19_998, "h2"), (19_997, "h3")]),
-        ("SELECT n, host FROM pings ORDER BY n DESC, ms LIMIT 1", [(19_999, "h9")]),
         (
-            "SELECT MAX(a), MAX(host), MIN(ms) FROM (SELECT n + 1 AS a, host, ms FROM pings)",
-            [(20_000, "h9", 0)],
+            "SELECT ms, t IS NULL FROM p ORDER BY ms DESC, n LIMIT 2 OFFSET 1",
+            [(19_998, False), (19_997, False)],
         ),
-        ("SELECT COUNT(host) FROM (SELECT * FROM pings UNION ALL SELECT * FROM pings)", [(40_000,)]),
-        ("SELECT MAX(n), MIN(ms) FROM hosts h JOIN pings p ON h.host = p.host WHERE rack = 0", [(19_998, 0)]),
+        ("SELECT n, t IS NULL FROM p ORDER BY n DESC, ms LIMIT 1", [(19_999, False)]),
+        ("SELECT MAX(a), COUNT(t) FROM (SELECT n + 1 AS a, t FROM p)", [(20_000, 20_000)]),
+        ("SELECT COUNT(t) FROM (SELECT * FROM p UNION ALL SELECT * FROM p)", [(40_000,)]),
+        ("SELECT MAX(n), COUNT(t) FROM hosts h JOIN p ON h.host = p.host WHERE rack = 0", [(19_998, 10_000)]),
+        ("SELECT MAX(n), COUNT(t) FROM p JOIN hosts h ON h.host = p.host WHERE rack = 0", [(19_998, 10_000)]),
     ],
 )
-def test_query_holds_far_less_than_all_rows(cluster, all_rows_bytes, query, expected):
-    assert list(cluster.sql(query)) == expected
-    assert peak_bytes(cluster, query) < all_rows_bytes / 2
+def test_query_holds_only_a_few_blocks(cluster, query, expected):
+    cluster.sql.function(lambda n: Tracked(), name="tracked_value")
+    before = Tracked.peak = Tracked.alive
+    assert list(cluster.sql(f"WITH p AS (SELECT *, tracked_value(n) AS t FROM pings) {query}")) == expected
+    assert 0 < Tracked.peak - before <= 8 * scan.BLOCK_RECORDS
+
+
+def test_top_rows_of_a_filtered_topic(cluster):
+    query = "SELECT n, host FROM pings WHERE n % 2 = 0 ORDER BY ms DESC LIMIT 2"
+    expected = sorted(range(0, RECORDS, 2), key=lambda n: -(n * 7919 % RECORDS))[:2]
+    assert list(cluster.sql(query)) == [(n, f"h{n % 10}") for n in expected]
 
 
 def test_order_dependent_aggregate_sees_rows_in_the_order_of_the_first_source(cluster):

@@ -67,6 +67,7 @@ QUERIES = {
     "SELECT city, COUNT(*) FROM orders JOIN customers c ON customer = c.id WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY 1": [
         ("Turku", 1, 60_000, 120_000), ("Turku", 2, 0, 60_000),
     ],
+    "SELECT o.windowstart, o.windowend, COUNT(*) FROM orders o WINDOW TUMBLING (SIZE 1 HOUR)": [(0, 3_600_000, 5)],
     # subqueries
     "SELECT id FROM orders WHERE cents > (SELECT AVG(cents) FROM orders)": [(1,), (2,)],
     "SELECT id FROM orders WHERE id NOT IN (SELECT order_id FROM payments)": [(2,), (4,), (5,)],
