@@ -16,7 +16,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from streamlog.connectors.files.file_identity import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, Logs, open_listed
 from streamlog.connectors.files.file_listing import ListedFile
-from streamlog.connectors.files.file_records import Split
+from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports
 from streamlog.errors import StreamlogError
 from streamlog.record import Record
@@ -45,9 +45,18 @@ class Segment(NamedTuple):
     reader: FileReader
     records: list[Record]
     content: bytes
-    """The content that the records were split from."""
+    size: int
+    """The records were split from the first `size` bytes of `content`."""
     lines_before: int
     """The number of lines that the reader had consumed before them."""
+
+    def may_exceed(self, size: int) -> bool:
+        """Return False if the records are plain lines and a few samples prove that none exceeds `size`."""
+        if self.reader.splits_lines:  # a longer line would fill one of these windows
+            step = size // 2
+            starts = range(0, self.size - step + 1, step)
+            return any(self.content.find(b"\n", start, start + step) < 0 for start in starts)
+        return True
 
     def origin(self, record: Record) -> str:
         """Return the file name and line number of a record, or the range of lines that contains it."""
@@ -60,7 +69,7 @@ class Segment(NamedTuple):
         at = self.content.find(value, start)
         if at >= 0:
             return self.reader.origin(self.lines_before + self.content.count(b"\n", 0, at))
-        return self.reader.origin(self.lines_before, self.content.count(b"\n", 0, -1))
+        return self.reader.origin(self.lines_before, self.content.count(b"\n", 0, self.size - 1))
 
 
 class FileReader:
@@ -69,12 +78,16 @@ class FileReader:
     Attributes:
         start: The position at which the pass began.
         position: The number of bytes consumed, counted from the beginning of the file.
+        splits_lines: Whether each record is one unchanged line.
     """
 
     def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
         self._path, self._inode = file.path, file.inode
         self._logs, self._number = logs, number
+        self._headers = (("file", os.fsencode(file.path)),)
+        """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules
+        self.splits_lines = rules.split is lines
         self._reports = reports
         self.start = self.position = int(logs[number]["marks"][-1][0])
         self._head = b""
@@ -116,14 +129,14 @@ class FileReader:
                 if len(self._buffer) > self._rules.bytes_max:
                     has_more = self._skip_line(file, is_complete)
 
-    def origin(self, lines: int, more: int = 0) -> str:
-        """Describe the line that follows the first `lines` lines of this pass, and `more` lines after it."""
+    def origin(self, passed: int, more: int = 0) -> str:
+        """Describe the line that follows the first `passed` lines of this pass, and `more` lines after it."""
         try:
             if self._lines_before_start is None:
                 self._lines_before_start = self._count_lines(self.start)
         except (OSError, StreamlogError):
-            return f"{self._path}, line {lines + 1} after byte {self.start}"
-        first = self._lines_before_start + lines + 1
+            return f"{self._path}, line {passed + 1} after byte {self.start}"
+        first = self._lines_before_start + passed + 1
         return f"{self._path}, " + (f"one of lines {first} to {first + more}" if more else f"line {first}")
 
     def _count_lines(self, size: int) -> int:
@@ -151,11 +164,10 @@ class FileReader:
         """Consume the complete records in `content`, which is a prefix of the buffer."""
         if not content:
             return
-        headers = (("file", os.fsencode(self._path)),)
-        records, size = self._rules.split(content, headers, takes_line, takes_record)
+        records, size = self._rules.split(content, self._headers, takes_line, takes_record)
         if size:
-            segment = Segment(self, records, content[:size], self._lines)
-            self._lines += content.count(b"\n", 0, size)
+            segment = Segment(self, records, content, size, self._lines)
+            self._lines += len(records) if self.splits_lines else content.count(b"\n", 0, size)
             self._consume(size)
             self._store_position()
             yield segment

@@ -82,6 +82,9 @@ class _WholeFiles:
 class FileSink:
     """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
+    records_max = 10_000
+    """The batch size. Each batch costs three fsync calls."""
+
     def __init__(self, path: str, encode: Encode) -> None:
         self._output = OutputFile(path)
         self._encode = encode

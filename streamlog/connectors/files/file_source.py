@@ -172,6 +172,10 @@ class FileSource:
         summary = self._reports.summary()
         return {"skipped": summary} if summary else {}
 
+    def may_exceed(self, size: int) -> bool:
+        """Return False if no value in the current batch can be larger than `size` bytes."""
+        return any(segment.may_exceed(size) for segment in self._segments)
+
     def origin(self, record: Record) -> str:
         """Return the file name and line number of a record in the current batch."""
         segment = next(one for one in self._segments if any(other is record for other in one.records))
@@ -225,7 +229,7 @@ class FileSource:
                 for segment in self._read(file):
                     is_idle = False
                     self._segments.append(segment)
-                    size += len(segment.content)
+                    size += segment.size
                     if size >= CHUNK_BYTES // 2 or len(self._segments) >= BATCH_FILES_MAX:
                         yield from self._flush()
                         size = 0

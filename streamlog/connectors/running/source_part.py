@@ -37,6 +37,9 @@ REQUEST_BYTES_MAX: Final = 1 << 24
 class ReportsOversized(Protocol):
     """A source that can locate its records in the input, and that skips oversized ones by default."""
 
+    def may_exceed(self, size: int) -> bool:
+        """Return whether a value in the current batch may be larger than `size` bytes."""
+
     def origin(self, record: Record) -> str:
         """Return the location of a record of the current batch, such as a file name and line number."""
 
@@ -122,7 +125,7 @@ class SourcePart:
         if not (records or refused or changes):
             self._positions.stored(position)
             return
-        rejected = [] if self._reporter is None else self._oversized(records)
+        rejected = self._oversized(records)
         records = _without(records, rejected)
         try:
             self._commit(records, refused, rejected, changes)
@@ -138,12 +141,12 @@ class SourcePart:
     def _oversized(self, records: list[Record]) -> list[Refusal]:
         """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""
         limit = self._producer.config.max_request_size
-        if max(map(len, filter(None, [record.value for record in records])), default=0) <= limit:
+        if self._reporter is None or (self._refusals.leaves_all and not self._reporter.may_exceed(limit)):
             return []
         return [
-            self._reject(record, RecordTooLargeError(f"a record of {size} bytes is too large"))
+            self._reject(record, RecordTooLargeError("the record is too large"))
             for record in records
-            if (size := len(record.value or b"")) > limit
+            if record.value and len(record.value) > limit
         ]
 
     def _reject(self, record: Record, error: Exception) -> Refusal:
