@@ -16,7 +16,8 @@ from decimal import Decimal
 import pytest
 
 import streamlog
-from streamlog.sql.pull import grouping, hash_join, scan
+from streamlog.sql.columns import scan
+from streamlog.sql.pull import grouping, hash_join
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
 
 QUERIES = 30

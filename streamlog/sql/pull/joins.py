@@ -19,13 +19,13 @@ import msgspec
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Expressions, Named, Table, filtered, is_repeatable
+from streamlog.sql.columns.ranges import Ranges, Seekable
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.sql.pull.hash_join import Blocks, Input, Residual, hash_join
-from streamlog.sql.pull.ranges import Ranges, Seekable
 
 
 class Side(msgspec.Struct):

@@ -22,6 +22,8 @@ from streamlog.sql import syntax
 from streamlog.sql.columns import provenance
 from streamlog.sql.columns.ordering import GroupKeys, ordered
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows, is_repeatable
+from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
+from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
 from streamlog.sql.functions.types import SqlType
@@ -29,8 +31,6 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import changed, parts_of
 from streamlog.sql.persistent.explode import exploded
 from streamlog.sql.pull.grouping import grouped
-from streamlog.sql.pull.ranges import Ranges, Seekable, ranges_of
-from streamlog.sql.pull.scan import Scan
 from streamlog.sql.pull.top_rows import TopRows
 
 Chunk = tuple[int, list[Sequence[Any]]]

@@ -20,18 +20,17 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.membership import InSet, Members
 from streamlog.sql.columns.plan import Table
 from streamlog.sql.columns.precedence import with_precedence
+from streamlog.sql.columns.rare_fields import NewFields, find_unknown_column
+from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
 from streamlog.sql.functions.types import UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import changed, name_of, parts_of, shape
-from streamlog.sql.pull import rare_fields
 from streamlog.sql.pull.joins import JoinedRows, Side
 from streamlog.sql.pull.materialised import Materialised
 from streamlog.sql.pull.pull_query import Answer, PullQuery
-from streamlog.sql.pull.rare_fields import NewFields
-from streamlog.sql.pull.scan import Scan
 from streamlog.sql.pull.subqueries import SingleRow, Subquery
 
 if TYPE_CHECKING:
@@ -131,41 +130,10 @@ class _Statement:
         try:
             self._planned(self._query)
         except SqlError as remaining:
-            name = self._name_at(remaining)
-            return name is not None and self._find_field(name, remaining)
+            return find_unknown_column(self._text, self._query, remaining, self._samples)
         finally:
             self._is_dry_run = False
         return any([topic.look_at_all() for topic in self._samples])  # noqa: C419 (each call is needed)
-
-    def _name_at(self, error: SqlError) -> syntax.Name | None:
-        """Return the column reference that an error points at, if any."""
-        lines = self._text.split("\n")[: (error.line or 1) - 1]
-        at = sum(map(len, lines)) + len(lines) + (error.column or 0) - 1
-        names = (part for part in parts_of(self._query) if isinstance(part, syntax.Name))
-        return next((name for name in names if name.at == at), None)
-
-    def _find_field(self, name: syntax.Name, error: SqlError) -> bool:
-        """Search the sampled topics for a field, and return whether one has it.
-
-        Raises:
-            SqlError: The name was not found, but a topic was only spot-checked.
-        """
-        is_quoted = any(quote + name.name + quote in self._text for quote in '"`')
-        is_found = False
-        unsearched = []
-        for topic in self._samples:
-            if rare_fields.has_column(topic, name.name):
-                continue
-            is_typo = not is_quoted and rare_fields.is_misspelling(name.name, topic.columns)
-            if is_typo and rare_fields.is_absent_from_spot_checks(topic, name.name):
-                unsearched.append(topic.name)
-            elif rare_fields.find_field(topic, name.name):
-                is_found = True
-        if unsearched and not is_found:
-            message, _, excerpt = str(error).partition("\n")
-            note = f'Only a sample of {unsearched[0]} was checked; write "{name.name}" in quotes to search all records'
-            raise SqlError(f"{message}. {note}\n{excerpt}", line=error.line, column=error.column) from None
-        return is_found
 
     # -- planning --------------------------------------------------------------------------------------------
 

@@ -12,10 +12,10 @@ from itertools import chain
 from typing import Any, Final
 
 from streamlog.sql.columns.ordering import keys_of
+from streamlog.sql.columns.ranges import Ranges
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.types import SqlType, wider
 from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
-from streamlog.sql.pull.ranges import Ranges
 
 _BUFFERED_ROWS: Final = 50_000
 

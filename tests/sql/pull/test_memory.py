@@ -9,8 +9,9 @@ import pytest
 
 import streamlog
 from streamlog.sql import syntax
+from streamlog.sql.columns import scan
 from streamlog.sql.columns.ordering import ordered
-from streamlog.sql.pull import grouping, hash_join, scan
+from streamlog.sql.pull import grouping, hash_join
 from streamlog.sql.pull.top_rows import TopRows
 
 RECORDS = 20_000

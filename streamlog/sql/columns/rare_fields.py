@@ -11,20 +11,24 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from streamlog.client.rows import ResultWarning
 from streamlog.columns import Columns
+from streamlog.errors import SqlError
 from streamlog.record import TopicPartition
+from streamlog.sql import syntax
 from streamlog.sql.columns.decoding import can_be_field
+from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
+from streamlog.sql.columns.scan import read_ranges, selected
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn
-from streamlog.sql.pull.ranges import EVERYTHING, Ranges, union
-from streamlog.sql.pull.scan import read_ranges, selected
+from streamlog.sql.parsing.rewriting import parts_of
 
+T = TypeVar("T")
 SEARCHED_MAX: Final = 100_000
 """A topic with up to this many records is searched in full even for a likely misspelling."""
 NEW_FIELDS_MAX: Final = 200
@@ -35,6 +39,59 @@ _NEVER_ESCAPED: Final = re.compile(r"[A-Za-z0-9_ .@$-]+")
 _ESCAPED_ASCII: Final = re.compile(rb"\\u00[2-7]")
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError)
+
+
+def with_rare_fields(
+    text: str, query: syntax.Query, topics: Sequence[TopicSource], plan: Callable[[], T]
+) -> T:
+    """Call `plan`, and repeat that for as long as more records of the query's topics could resolve its error."""
+    while True:
+        try:
+            return plan()
+        except SqlError as error:
+            name = _name_at(text, query, error)
+            if name is not None and not any(_has_column(topic, name) for topic in topics):
+                is_changed = find_unknown_column(text, query, error, topics)
+            else:
+                is_changed = sum(topic.look_at_all() for topic in topics) > 0
+            if not is_changed:
+                raise
+
+
+def find_unknown_column(
+    text: str, query: syntax.Query, error: SqlError, topics: Sequence[TopicSource]
+) -> bool:
+    """Search sampled topics for the column that an error points at, and return whether one of them gained it.
+
+    Raises:
+        SqlError: The column was not found, but a topic was only spot-checked.
+    """
+    name = _name_at(text, query, error)
+    if name is None:
+        return False
+    is_quoted = any(quote + name + quote in text for quote in '"`')
+    is_found, unsearched = False, None
+    for topic in topics:
+        if not topic.is_sample or _has_column(topic, name):
+            continue
+        if not is_quoted and is_misspelling(name, topic.columns) and _is_absent_from_spot_checks(topic, name):
+            unsearched = topic.name
+        elif _find_field(topic, name):
+            is_found = True
+    if unsearched is not None and not is_found:
+        message, _, excerpt = str(error).partition("\n")
+        note = f'Only a sample of {unsearched} was checked; write "{name}" in quotes to search all records'
+        raise SqlError(f"{message}. {note}\n{excerpt}", line=error.line, column=error.column) from None
+    return is_found
+
+
+def _name_at(text: str, query: syntax.Query, error: SqlError) -> str | None:
+    """Return the name of the column reference that an error points at, if any."""
+    lines = text.split("\n")[: (error.line or 1) - 1]
+    at = sum(map(len, lines)) + len(lines) + (error.column or 0) - 1
+    return next(
+        (part.name for part in parts_of(query) if isinstance(part, syntax.Name) and part.at == at), None
+    )
 
 
 def is_misspelling(name: str, columns: Iterable[str]) -> bool:
@@ -54,7 +111,7 @@ def is_misspelling(name: str, columns: Iterable[str]) -> bool:
     return False
 
 
-def is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
+def _is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
     """Return whether a topic is large and has no such field at several evenly spaced offsets, including its end."""
     with topic.consumer() as consumer:
         partitions = _partitions(topic)
@@ -69,12 +126,12 @@ def is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
     return not _search(topic, name, spots)
 
 
-def find_field(topic: TopicSource, name: str) -> bool:
+def _find_field(topic: TopicSource, name: str) -> bool:
     """Search all records for a field, add it to the topic's columns, and return whether it was found."""
     return _search(topic, name, dict.fromkeys(_partitions(topic), EVERYTHING))
 
 
-def has_column(topic: TopicSource, name: str) -> bool:
+def _has_column(topic: TopicSource, name: str) -> bool:
     """Return whether a topic has a column with this name in any letter case."""
     return name.upper() in map(str.upper, topic.columns)
 
@@ -87,7 +144,7 @@ def _search(topic: TopicSource, name: str, ranges: Mapping[TopicPartition, Range
     with topic.consumer() as consumer:
         consumer.assign(list(ranges))
         topic.widen(_candidates(read_ranges(consumer, ranges, {"value", "headers"}), name))
-    return has_column(topic, name)
+    return _has_column(topic, name)
 
 
 def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
+from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.types import SqlType
-from streamlog.sql.pull.ranges import END, EVERYTHING, Ranges, intersection, union
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.pull.rare_fields import NewFields
+    from streamlog.sql.columns.rare_fields import NewFields
 
 BLOCK_RECORDS: Final = 2_000
 """The size of a block. Its decoded values should fit in the CPU's cache, since a query passes over them repeatedly."""
