@@ -4,7 +4,8 @@ A query that names an unknown column triggers a search for that name in the raw 
 records are decoded. If the name is one typing error away from a known column, a large topic is only spot-checked.
 The error message then says so, and a quoted name is always searched in full.
 
-`SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway.
+`SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway. It also notices
+fractions in a column of integers, which change the meaning of division. In both cases the query runs again.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ from streamlog.errors import SqlError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.decoding import can_be_field
+from streamlog.sql.columns.inference import WHOLE
+from streamlog.sql.columns.ordering import representatives
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges, selected
-from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.execution import warn
 from streamlog.sql.parsing.rewriting import parts_of
 
@@ -165,10 +168,18 @@ def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:
 
 
 class NewFields:
-    """A collector of the records that have fields which the topic's inferred columns lack."""
+    """A collector of the fields and fractions that a query reads but that the topic's sample lacked."""
 
-    def __init__(self, topic: TopicSource) -> None:
+    def __init__(self, topic: TopicSource, query: syntax.Query) -> None:
         self._topic = topic
+        parts = list(parts_of(query))
+        self.has_star = any(
+            isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star) for part in parts
+        )
+        divides = any(isinstance(part, syntax.Binary) and part.operator == "/" for part in parts)
+        self._integers = {name for name, type in topic.inferred_fields.items() if divides and type == WHOLE}
+        """The columns whose division truncates unless they turn out to have a fractional value."""
+        self._fractions: dict[str, float] = {}
         self._known = set(topic.inferred_fields)
         self._new: dict[tuple[str, bytes], Columns] = {}
         """An example record for each new field and each first byte of its value, which indicates the type."""
@@ -194,6 +205,12 @@ class NewFields:
                     if (kind := (name, bytes(row[name])[:1])) not in self._new:
                         self._new[kind] = part.between(index, index + 1)
 
+    def inspect_columns(self, block: Block) -> None:
+        """Collect the fractions in columns that seemed to be integers."""
+        for name in self._integers.intersection(block):
+            if float in set(map(type, representatives(block[name]))):
+                self._fractions[name] = 0.5
+
     def _has_only_known_fields(self, values: Iterable[bytes]) -> bool:
         if self._check is None:
             names = {f"f{number}": name for number, name in enumerate(filter(can_be_field, self._known))}
@@ -208,11 +225,16 @@ class NewFields:
 
     def add_to_topic(self) -> bool:
         """Add the collected fields to the topic's columns, and return whether the columns changed."""
+        examples = list(self._new.values())
         if self._exceeds_limit:
+            examples = []
             message = (
                 f"* omits fields of {self._topic.name}, such as {min(self._names)!r:.80}: more than {NEW_FIELDS_MAX} "
                 "are missing from its first records. Select them by name, or select rowvalue"
             )
             warn([ResultWarning(message, len(self._names))])
-            return False
-        return bool(self._new) and self._topic.widen(self._new.values())
+        if self._fractions:
+            examples.append(
+                Columns(self._topic.name, 0, range(1), values=[msgspec.json.encode(self._fractions)])
+            )
+        return bool(examples) and self._topic.widen(examples)

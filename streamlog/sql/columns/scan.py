@@ -48,7 +48,7 @@ class Scan:
 
         Args:
             topic: The topic and its columns.
-            new_fields: Inspects the records whenever a query reads all the columns that `*` expands to.
+            new_fields: Inspects what is read, if the topic's columns were inferred from a sample.
         """
         self._topic, self._new_fields = topic, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
@@ -74,7 +74,9 @@ class Scan:
             self._condition = names, select
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        new_fields = self._new_fields if set(self.shown) <= set(names) else None
+        new_fields = self._new_fields
+        if new_fields is not None and not (new_fields.has_star and set(self.shown) <= set(names)):
+            new_fields = None
 
         def read(fields: set[str]) -> Iterator[Columns]:
             parts = self._parts(fields if new_fields is None else fields | {"headers"})
@@ -85,7 +87,13 @@ class Scan:
                     new_fields.inspect(part)
                 yield part
 
-        return self._topic.blocks(names, read=read)
+        for count, block in self._topic.blocks(names, read=read):
+            yield count, self._inspected(block)
+
+    def _inspected(self, block: Block) -> Block:
+        if self._new_fields is not None:
+            self._new_fields.inspect_columns(block)
+        return block
 
     def _prefiltered(
         self, parts: Iterator[Columns], names: Sequence[str], select: Select
@@ -93,7 +101,7 @@ class Scan:
         """Yield the records that satisfy a condition, or all records once it has proved to match many."""
         seen = kept = 0
         for part in parts:
-            matches = selected(part, select(self._topic.block(part, names), len(part)))
+            matches = selected(part, select(self._inspected(self._topic.block(part, names)), len(part)))
             seen, kept = seen + len(part), kept + len(matches)
             if len(matches):
                 yield matches

@@ -114,7 +114,7 @@ class _Statement:
                     raise
 
     def add_new_fields(self) -> bool:
-        """Add the fields that `*` lacked in the last execution, and return whether there were any."""
+        """Add what the last execution found beyond the samples, and return whether any columns changed."""
         return any([one.add_to_topic() for one in self._new_fields])  # noqa: C419 (each call is needed)
 
     # -- sampled columns -------------------------------------------------------------------------------------
@@ -186,9 +186,7 @@ class _Statement:
             return Scan(table), is_table
         if self._is_dry_run:
             return _Untyped(table), is_table
-        if not any(isinstance(part, syntax.Selected) and _is_star(part) for part in parts_of(self._query)):
-            return Scan(table), is_table
-        self._new_fields.append(NewFields(table))
+        self._new_fields.append(NewFields(table, self._query))
         return Scan(table, self._new_fields[-1]), is_table
 
     def _subquery(self, query: syntax.Query, united: Sequence[tuple[str, syntax.Query]]) -> Subquery:
@@ -250,7 +248,3 @@ class _Statement:
             raise error_at(self._text, node.at, node.width, message)
         for _, (column,) in () if self._is_dry_run else planned.chunks([0]):
             yield from column
-
-
-def _is_star(selected: syntax.Selected) -> bool:
-    return isinstance(selected.expression, syntax.Star)

@@ -15,6 +15,7 @@ RARE = {
     1_501: b'{"host":"a","Error":"disk"}',
     1_502: b'{"host":"a","gr\\u00f6\\u00dfe":5,"\\u0065scaped":6}',
     1_503: b'{"host":7}',
+    3_500: b'{"ms":0.5}',
     RECORDS - 1: b'{"host":"a","hosts":2}',
 }
 
@@ -85,6 +86,11 @@ def test_star_includes_the_fields_of_all_records_that_are_read(cluster):
     rows = cluster.sql("SELECT * FROM pings")
     assert rows.columns == ("host", "ms", "hots", "Error", "größe", "escaped", "hosts")
     assert (len(rows), rows[-1].hosts) == (RECORDS, 2)
+
+
+def test_late_fraction_makes_division_exact_in_all_rows(cluster):
+    assert list(cluster.sql("SELECT ms / 2 FROM pings WHERE ms IN (5, 3999.5)")) == [(2.5,)]
+    assert list(cluster.sql("SELECT host FROM pings WHERE ms / 2 = 2")) == [("a",)]
 
 
 def test_star_warns_if_it_would_gain_too_many_columns(cluster, monkeypatch):
