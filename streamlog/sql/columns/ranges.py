@@ -17,10 +17,12 @@ from typing import Any, Final, Protocol, runtime_checkable
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns.coercion import parse_constant
 from streamlog.sql.columns.membership import InSet
 from streamlog.sql.columns.plan import Expressions
 from streamlog.sql.functions.functions import SYNONYMS
 from streamlog.sql.functions.timestamps import to_ms
+from streamlog.sql.functions.types import TIMESTAMP
 from streamlog.sql.parsing.rewriting import parts_of
 
 END: Final = 1 << 63
@@ -165,9 +167,10 @@ def _constant(expression: syntax.Expression, rows: Expressions) -> Any:
 
 def _span(value: Any, operand: syntax.Expression) -> tuple[int, int] | None:
     """Return the integers just below and above a bound, which are equal if it is an integer, or else None."""
-    is_time = isinstance(value, date) or (isinstance(value, str) and not isinstance(operand, syntax.Name))
+    if isinstance(value, str) and (not isinstance(operand, syntax.Name) or operand.name.lower() == "rowtime"):
+        value = parse_constant(value, TIMESTAMP)
     try:
-        if is_time:  # Timestamps are finer than the milliseconds of a record.
+        if isinstance(value, date):  # Timestamps are finer than the milliseconds of a record.
             return to_ms(value), to_ms(value) + 1
         if type(value) in (int, float, Decimal) and -END < value < END:
             return math.floor(value), math.ceil(value)

@@ -11,7 +11,7 @@ from itertools import compress
 from typing import Any
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.ordering import ordered
+from streamlog.sql.columns.ordering import ordered, representatives
 
 
 class TopRows:
@@ -29,7 +29,10 @@ class TopRows:
         rows = list(compress(range(len(keys)), self._within(keys, self._cutoff)))
         if len(rows) > 2 * self._limit:  # For example, the newest rows of input that is in time order.
             keys = keys if len(rows) == len(keys) else list(map(keys.__getitem__, rows))
-            cutoff = keys[ordered([keys], self._order[:1])[self._limit - 1]]
+            if representatives(keys) is keys:
+                cutoff = keys[ordered([keys], self._order[:1])[self._limit - 1]]
+            else:  # All are strings, or numbers other than NaN.
+                cutoff = sorted(keys)[-self._limit if self._order[0].is_descending else self._limit - 1]
             rows = list(compress(rows, self._within(keys, cutoff)))
         return rows
 

@@ -58,6 +58,7 @@ def numbers(cluster, query, *parameters):
         ("rowtime BETWEEN 500 AND 510", [50, 51]),
         ("rowtime > 499.5 AND rowtime < 500.5", [50]),
         ("rowtime >= TIMESTAMP '1970-01-01 00:01:39.98'", [9998, 9999]),
+        ("rowtime >= '1970-01-01T02:01:39.99+02:00'", [9999]),
         ("FROM_UNIXTIME(rowtime) > '1970-01-01 00:01:39.98'", [9999]),
         ("CAST(rowtime AS TIMESTAMP) > NOW() - INTERVAL 10 SECONDS", []),
         ("rowtime >= (SELECT 99990)", [9999]),
