@@ -210,8 +210,10 @@ def close_all() -> None:
     for opened in list(registry.clusters.values()):
         pending = 0
         for cluster in list(opened.handles):
-            unsent = sum(producer.pending_records for producer in list(cluster._producers))
             try:
+                if cluster._sql is not None and not opened.backend.closed and not opened.backend.is_foreign:
+                    cluster._sql.close()  # so that a query's current batch does not count as pending
+                unsent = sum(producer.pending_records for producer in list(cluster._producers))
                 cluster._close(commit=False)
                 pending += unsent
             except Exception as error:
