@@ -15,7 +15,7 @@ import msgspec
 
 from streamlog.client.rows import ResultWarning
 from streamlog.errors.wording import plural
-from streamlog.sql.columns.provenance import tracing
+from streamlog.sql.provenance import tracing
 
 VALUE_CHARS_MAX: Final = 60
 Position = tuple[str, int, int]

@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from streamlog.sql import syntax
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance, syntax
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
 from streamlog.sql.parsing.writing import written

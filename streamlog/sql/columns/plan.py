@@ -16,8 +16,7 @@ import msgspec
 from streamlog.client.rows import Row
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
-from streamlog.sql import syntax
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.compiler import Compiled, Known, Scope
 from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler

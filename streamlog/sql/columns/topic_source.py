@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance
 from streamlog.sql.columns.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.columns.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference, exact_type
 from streamlog.sql.columns.record_batches import (

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.sql import syntax
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.decoding import can_be_field, plain
 from streamlog.sql.columns.event_time import EventTime
 from streamlog.sql.columns.topic_source import Block, TopicSource

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
-from streamlog.sql import syntax
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.plan import Named, Plan, Selected, Table
 from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
 from streamlog.sql.lexer import error_at

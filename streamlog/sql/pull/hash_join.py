@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance
 from streamlog.sql.columns.ordering import GroupKeys, representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several

@@ -18,8 +18,7 @@ import msgspec
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
-from streamlog.sql import syntax
-from streamlog.sql.columns import provenance
+from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.ordering import GroupKeys, ordered
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
