@@ -8,6 +8,7 @@ again in full with a warning, and from then on the rows of that file wait for th
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final
 
 from streamlog.files.column_types import HEADER
@@ -66,7 +67,7 @@ class CsvRecords:
             self._log["open_row"] = batch.last_row.decode("latin-1") if is_short else ""
         elif open_row is not False:
             self._log.pop("open_row", None)
-        with_types = {types: (*headers, (HEADER, types)) if types else headers for types in set(batch.types)}
+        with_types = {types: _with_types(headers, types) for types in set(batch.types)}
         records = [
             Record(value=value, headers=with_types[types])
             for value, types in zip(batch.values, batch.types, strict=True)
@@ -77,3 +78,9 @@ class CsvRecords:
         """Detect the header and types of a file that was previously read as plain lines."""
         self._reader.read(head, b"\n" not in head, takes_record=True)
         self._log.pop("lines", None)
+
+
+@lru_cache(64)
+def _with_types(headers: Headers, types: bytes | None) -> Headers:
+    """Add the column types header. Records with a long-lived tuple are not tracked by the garbage collector."""
+    return (*headers, (HEADER, types)) if types else headers
