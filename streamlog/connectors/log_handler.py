@@ -34,7 +34,11 @@ if TYPE_CHECKING:
 
 FLUSH_MS_MAX: Final = 10_000
 """Maximum time to wait at exit for a send in progress."""
-OF_LOGGING: Final = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+STANDARD_ATTRIBUTES: Final = frozenset(logging.makeLogRecord({}).__dict__) | {
+    "message",
+    "asctime",
+    "taskName",
+}
 """The standard `LogRecord` attributes. Any other attribute was passed in `extra`."""
 
 Waiting = tuple[bytes, int]
@@ -65,7 +69,7 @@ class LogHandler(logging.Handler):
         self._topic = topic
         self._buffer_memory = buffer_memory
         self._waiting: deque[Waiting] = deque()
-        self._added_bytes = self._left_out = 0  # updated only by logging threads
+        self._added_bytes = self._discarded = 0  # updated only by logging threads
         self._taken_bytes = self._failed = 0  # updated only by the sender, to avoid races
         self._process = os.getpid()
         self._is_closed = False
@@ -73,12 +77,12 @@ class LogHandler(logging.Handler):
         runtime = runtime_of(cluster)
         self._sending = runtime.lock()
         self._service = Service(runtime, "streamlog-log-handler", self._step)
-        self._forget = before_closing(cluster, self.close)
+        self._unregister = before_closing(cluster, self.close)
 
     @property
     def dropped(self) -> int:
         """The number of records that were discarded or could not be delivered."""
-        return self._left_out + self._failed
+        return self._discarded + self._failed
 
     # -- called in the logging thread ------------------------------------------------------------------------
 
@@ -101,7 +105,7 @@ class LogHandler(logging.Handler):
             return
         is_full = self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory
         if is_full or self._is_closed or os.getpid() != self._process:
-            self._left_out += 1
+            self._discarded += 1
             return
         self._added_bytes += len(value)
         self._waiting.append((value, int(record.created * 1000)))
@@ -129,14 +133,16 @@ class LogHandler(logging.Handler):
             fields["error.stack_trace"] = logging.Formatter().formatException(record.exc_info)
         elif record.stack_info:
             fields["error.stack_trace"] = record.stack_info
-        extra = {name: value for name, value in record.__dict__.items() if name not in OF_LOGGING}
+        extra = {name: value for name, value in record.__dict__.items() if name not in STANDARD_ATTRIBUTES}
         try:
             return msgspec.json.encode({**extra, **fields}, enc_hook=str)
         except (TypeError, ValueError, RecursionError):  # non-string keys, lone surrogates, cycles
-            texts = {name: value if isinstance(value, int) else str(value) for name, value in fields.items()}
-            told = {str(name): repr(value) for name, value in extra.items()}
+            strings = {
+                name: value if isinstance(value, int) else str(value) for name, value in fields.items()
+            }
+            extras = {str(name): repr(value) for name, value in extra.items()}
             return msgspec.json.encode(
-                {_clean(name): _clean(value) for name, value in {**told, **texts}.items()}
+                {_clean(name): _clean(value) for name, value in {**extras, **strings}.items()}
             )
 
     # -- sending ---------------------------------------------------------------------------------------------
@@ -181,7 +187,7 @@ class LogHandler(logging.Handler):
         self.release()
         if os.getpid() == self._process and not was_closed:
             self.flush()
-            self._forget()
+            self._unregister()
             self._service.stop(FLUSH_MS_MAX)
             try:
                 self._producer.close()

@@ -36,8 +36,8 @@ from streamlog.runtime import WARNING, Logger
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-LOOK_MS: Final = 50
-SETTLE_LOOKS: Final = 100
+POLL_MS: Final = 50
+SETTLE_POLLS: Final = 100
 """Maximum number of state checks after a pause or resume. A connector finishes its current batch first."""
 
 
@@ -81,8 +81,8 @@ class Worker:
     def __init__(self, cluster: Cluster) -> None:
         if not isinstance(cluster, Cluster):
             raise ConfigError(
-                f"Worker({cluster!r:.80}): allowed: a cluster of streamlog.open or streamlog.connect. Beside one of "
-                "streamlog.aio open the same directory again",
+                f"Worker({cluster!r:.80}): expected a cluster from streamlog.open or streamlog.connect. If you use "
+                "streamlog.aio, open the same directory again with streamlog.open",
                 option="cluster",
             )
         self._cluster = cluster
@@ -94,7 +94,7 @@ class Worker:
         self._stop_answering: Callable[[], None] | None = None
         self._held: set[str] = set()
         """Connectors that another process stopped and may restart. `run` keeps waiting for them."""
-        self._is_left = False
+        self._is_detached = False
         """Whether `close` should return without waiting, after `leave` or an interrupted `close`."""
 
     def __enter__(self) -> Self:
@@ -125,14 +125,14 @@ class Worker:
             return
         if to is None:
             raise ConfigError(f"connector {name!r}: into which topic? to=...", option="to")
-        is_several = hasattr(source, "partitions")
-        self._check(name, source.partitions if is_several else source)
+        is_partitioned = hasattr(source, "partitions")
+        self._check(name, source.partitions if is_partitioned else source)
         checked = parsed(name, options)
         if to not in self._cluster.topics:
             self._cluster.create_topic(to, exist_ok=True)
         _make_dead_letters(self._cluster, checked, [to])
         check_positions_topic(self._cluster)
-        kind = SharedSourceConnector if is_several else SourceConnector
+        kind = SharedSourceConnector if is_partitioned else SourceConnector
         self._add(kind(self._cluster, name, checked, source, to))
 
     def sink(self, name: str, sink: Sink, topics: str | Iterable[str], **options: Any) -> None:
@@ -154,9 +154,9 @@ class Worker:
         names = [topics] if isinstance(topics, str) else list(topics)
         missing = [topic for topic in names if topic not in self._cluster.topics]
         if missing or not names:
+            problem = f"no such topic: {', '.join(missing)}" if missing else "no topic to read"
             raise UnknownTopicOrPartitionError(
-                f"connector {name!r} reads {', '.join(missing) or 'no topic'}; there are "
-                f"{', '.join(self._cluster.topics) or 'none yet'}",
+                f"connector {name!r}: {problem}; available topics: {', '.join(self._cluster.topics) or 'none'}",
                 topic=missing[0] if missing else "",
             )
         _make_dead_letters(self._cluster, checked, names)
@@ -215,7 +215,9 @@ class Worker:
         """
         connector = self._named(name)
         if not connector.has_ended:
-            raise IllegalStateError(f"connector {name!r} runs; stop({name!r}) before its offsets are altered")
+            raise IllegalStateError(
+                f"connector {name!r} is running; call stop({name!r}) before altering its offsets"
+            )
         connector.alter_offsets(offsets)
 
     # -- running ---------------------------------------------------------------------------------------------
@@ -268,7 +270,7 @@ class Worker:
                     one.is_ending = True
             if until_ms is not None and clock.monotonic_ms() >= until_ms:
                 return False
-            self._waiter.wait(LOOK_MS)
+            self._waiter.wait(POLL_MS)
 
     @property
     def failures(self) -> dict[str, ConnectorError]:
@@ -289,9 +291,9 @@ class Worker:
 
         If this call is interrupted, later calls return immediately.
         """
-        if self._is_left:
+        if self._is_detached:
             return
-        self._is_left = True
+        self._is_detached = True
         for connector in self._connectors.values():
             connector.ask_to_stop()
         with self._changing:
@@ -303,30 +305,30 @@ class Worker:
                 connector.ask_to_stop()
             for connector in self._connectors.values():
                 connector.stop()
-        self._is_left = False
+        self._is_detached = False
 
     def leave(self) -> None:
         """Ask all connectors to stop, without waiting for them here or when the `with` block exits."""
-        self._is_left = True
+        self._is_detached = True
         for connector in self._connectors.values():
             connector.ask_to_stop()
 
     def _check(self, name: object, function: object) -> None:
         if not isinstance(name, str) or not name or not all(one.isalnum() or one in "._-" for one in name):
             raise ConfigError(
-                f"connector {name!r}: allowed: a name of letters, digits, '.', '_' and '-'",
+                f"invalid connector name {name!r}: expected letters, digits, '.', '_' and '-'",
                 option="name",
                 value=repr(name),
                 allowed="letters, digits, '.', '_', '-'",
             )
         if name in self._connectors:
-            raise ConfigError(f"there is a connector {name!r} already", option="name", value=name)
+            raise ConfigError(f"a connector named {name!r} already exists", option="name", value=name)
         if not callable(function):
-            raise ConfigError(f"connector {name!r}: {function!r:.80} is no function", option="function")
+            raise ConfigError(f"connector {name!r}: {function!r:.80} is not callable", option="function")
         if iscoroutinefunction(function) or isasyncgenfunction(function):
             raise ConfigError(
-                f"connector {name!r}: {function!r:.80} is a coroutine, and connectors have threads. Give them a function "
-                "that calls asyncio.run_coroutine_threadsafe(..., loop).result()",
+                f"connector {name!r}: {function!r:.80} is asynchronous, but connectors run in threads. Pass a "
+                "function that calls asyncio.run_coroutine_threadsafe(..., loop).result()",
                 option="function",
             )
 
@@ -334,13 +336,15 @@ class Worker:
         self._connectors[connector.name] = connector
         if connector.name in paused_connectors(self._cluster):
             connector.is_paused = True
-            told = "connector %s is paused, and copies nothing until `streamlog connect resume %s`"
-            Logger("streamlog.connectors").log(WARNING, told, connector.name, connector.name)
+            message = (
+                "connector %s is paused and copies nothing; run `streamlog connect resume %s` to resume it"
+            )
+            Logger("streamlog.connectors").log(WARNING, message, connector.name, connector.name)
         with self._changing:
             self._start(connector)
 
     def _start(self, connector: Any) -> None:
-        self._is_left = False
+        self._is_detached = False
         self._held.discard(connector.name)
         if connector.kind == "sink":
             connector.is_ending = False  # `wait` sets it again once all sources have ended
@@ -364,8 +368,8 @@ class Worker:
         if verb in ("pause", "resume"):
             getattr(self, verb)(connector.name)
             before, waiter = (RUNNING if verb == "pause" else PAUSED), runtime_of(self._cluster).waiter()
-            for _ in range(SETTLE_LOOKS):
-                if connector.state != before or waiter.wait(LOOK_MS):
+            for _ in range(SETTLE_POLLS):
+                if connector.state != before or waiter.wait(POLL_MS):
                     break
         elif verb in ("stop", "restart"):
             with self._changing:
@@ -395,7 +399,9 @@ class Worker:
         found = self._connectors.get(name)
         if found is None:
             known = ", ".join(self._connectors) or "none"
-            raise ConfigError(f"there is no connector {name!r}; there are {known}", option="name", value=name)
+            raise ConfigError(
+                f"no connector {name!r}; available connectors: {known}", option="name", value=name
+            )
         return found
 
 

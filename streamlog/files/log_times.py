@@ -37,7 +37,7 @@ _CLOCK: Final = (
 _SHAPES: Final = tuple(
     re.compile(shape, re.ASCII)
     for shape in (
-        rf"{_YEAR}[-/.](?P<month>\d\d?|[A-Z][a-z][a-z])[-/.]{_DAY}(?:[-T_:]|,? +| - |\t){_CLOCK}",
+        rf"{_YEAR}[-/.](?P<month>\d\d?|[A-Z][a-z][a-z])[-/.]{_DAY}(?:[-T_:\u00a0]|,? +| - |\t){_CLOCK}",
         rf"{_WEEKDAY}{_DAY}[-/ ]{_MONTH}[-/ ]{_YEAR}(?::|,? +){_CLOCK}",
         rf"{_WEEKDAY}{_MONTH} +{_DAY},? {_YEAR},? +{_CLOCK}",
         rf"{_WEEKDAY}{_MONTH} +{_DAY} +{_CLOCK}(?: {_YEAR}(?![\w.:-]))?",

@@ -1,4 +1,4 @@
-"""A cluster for connectors, and what a topic holds."""
+"""Fixtures and helpers for connector tests."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ def cluster():
 
 
 def values(cluster: Any, topic: str) -> list[bytes]:
-    """What those read who read committed records only."""
+    """Return the committed values in a topic."""
     with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
         consumer.assign([(topic, partition.number) for partition in cluster.topic(topic)])
         return [record.value for record in consumer]
 
 
 def run_and_kill(program: str, *arguments: object, kills: int, may_kill: Callable[[int], object]) -> None:
-    """Run a program of `programs.py`; kill it so many times, each as soon as it may be; then tell it to end.
+    """Run a program from `programs.py`, kill it `kills` times when `may_kill` allows, then let it finish.
 
-    It may have done all there is before a later kill: then that strikes it where it waits.
+    If it has copied everything before a later kill, it is killed while idle.
     """
     words = [sys.executable, str(PROGRAMS), program, *map(str, arguments)]
     for count in range(kills + 1):

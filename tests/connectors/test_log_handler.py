@@ -1,4 +1,4 @@
-"""A program's own log in a topic."""
+"""The logging handler."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.connectors.conftest import ROOT, values
 
 @pytest.fixture
 def logger() -> Any:
-    """One that hands on nothing."""
+    """A logger that does not propagate."""
     logger = logging.Logger("shop.cart")
     yield logger
     for handler in logger.handlers:
@@ -52,7 +52,7 @@ def test_records_are_json(cluster, logger) -> None:
     assert first["@timestamp"].endswith(f"{record.timestamp % 1000:03}Z")
 
 
-def test_what_json_does_not_know(cluster, logger) -> None:
+def test_values_that_json_cannot_encode(cluster, logger) -> None:
     handler = connectors.LogHandler(cluster, "lines")
     logger.addHandler(handler)
     circle: list[Any] = []
@@ -64,7 +64,7 @@ def test_what_json_does_not_know(cluster, logger) -> None:
     assert handler.dropped == 0
 
 
-def test_a_formatter_makes_texts(cluster, logger) -> None:
+def test_formatter_produces_strings(cluster, logger) -> None:
     handler = connectors.LogHandler(cluster, "lines")
     handler.setFormatter(logging.Formatter("%(levelname)s %(message)s"))
     logger.addHandler(handler)
@@ -83,8 +83,8 @@ def test_a_record_that_cannot_be_formatted(cluster, logger, capsys) -> None:
     assert "no number" in capsys.readouterr().err
 
 
-def test_the_library_s_own_records_do_not_come_back(cluster) -> None:
-    """Neither do those of a sink that reads them: each would be the cause of the next."""
+def test_streamlog_log_records_are_ignored(cluster) -> None:
+    """So are the log records of a sink that reads the topic, each of which would cause another."""
     handler = connectors.LogHandler(cluster, "lines")
     root = logging.getLogger()
     before = root.level
@@ -112,7 +112,7 @@ def test_the_library_s_own_records_do_not_come_back(cluster) -> None:
     assert sorted(line["message"] for line in lines(cluster)) == ["one", "sent 1"]
 
 
-def test_who_logs_does_not_wait(cluster, logger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_logging_does_not_block(cluster, logger, monkeypatch: pytest.MonkeyPatch) -> None:
     handler = connectors.LogHandler(cluster, "lines", buffer_memory=10_000)
     logger.addHandler(handler)
     is_free, is_sending = threading.Event(), threading.Event()
@@ -134,7 +134,7 @@ def test_who_logs_does_not_wait(cluster, logger, monkeypatch: pytest.MonkeyPatch
     assert len(lines(cluster)) + handler.dropped == 101
 
 
-def test_what_waits_is_sent_when_the_cluster_is_closed(tmp_path: Path, logger) -> None:
+def test_queue_is_flushed_when_the_cluster_closes(tmp_path: Path, logger) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         handler = connectors.LogHandler(cluster, "lines")
         logger.addHandler(handler)
@@ -165,7 +165,7 @@ print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 
 @pytest.mark.parametrize("end", ["now", "with all hooks"])
-def test_forks_and_the_end_of_the_interpreter(tmp_path: Path, end: str) -> None:
+def test_fork_and_interpreter_exit(tmp_path: Path, end: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, tmp_path / "data", end],
         env={**os.environ, "PYTHONPATH": str(ROOT)},

@@ -1,4 +1,4 @@
-"""The worker: sources, sinks, refusals, and Kafka Connect's verbs."""
+"""The worker: sources, sinks, rejected records and the Kafka Connect operations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FAST = {"errors_retry_delay_max_ms": 1}
 
 
 def numbers(position):
-    """0 to 29, ten at a time, and then nothing."""
+    """Yield 0 to 29 in batches of ten, then empty batches."""
     for number in count(position["next"] if position else 0, 10):
         if number == 30:
             break
@@ -56,7 +56,7 @@ def test_from_a_source_to_a_sink(cluster) -> None:
     assert got == [b"%d" % number for number in range(30)]
 
 
-def test_a_source_goes_on_where_it_was(cluster) -> None:
+def test_source_resumes_from_its_position(cluster) -> None:
     for _ in range(2):
         with connectors.Worker(cluster) as worker:
             worker.source("numbers", numbers, to="numbers")
@@ -65,7 +65,7 @@ def test_a_source_goes_on_where_it_was(cluster) -> None:
     assert len(values(cluster, "numbers")) == 30
 
 
-def test_a_topic_that_is_made_anew_is_filled_anew(cluster) -> None:
+def test_recreated_topic_is_filled_from_the_beginning(cluster) -> None:
     got: list[int] = []
     for _ in range(2):
         with connectors.Worker(cluster) as worker:
@@ -76,7 +76,7 @@ def test_a_topic_that_is_made_anew_is_filled_anew(cluster) -> None:
     assert sum(got) == 60
 
 
-def test_fields_of_a_position_come_and_go(cluster) -> None:
+def test_position_fields_can_be_added_and_removed(cluster) -> None:
     def source(position):
         seen.append(position)
         yield [Record(value=b"")], {"a": 1, "b": [2]}
@@ -152,7 +152,7 @@ def test_transform_and_predicate(cluster) -> None:
     assert got == [b"%d!" % number for number in range(1, 30, 2) if number != 3]
 
 
-def test_a_refused_record_is_one_dead_letter_however_often_its_batch_comes(cluster) -> None:
+def test_retried_batch_writes_each_dead_letter_once(cluster) -> None:
     tries = count()
 
     def sink(records) -> None:
@@ -174,7 +174,7 @@ def test_a_refused_record_is_one_dead_letter_however_often_its_batch_comes(clust
     assert values(cluster, "letters") == [b"x"]
 
 
-def test_what_a_topic_does_not_take_is_refused_by_itself(cluster) -> None:
+def test_only_the_records_that_a_topic_rejects_are_refused(cluster) -> None:
     keys = [b"a", None, b"b", None]
     cluster.create_topic("t", config={"cleanup.policy": "compact"})
 
@@ -192,7 +192,7 @@ def test_what_a_topic_does_not_take_is_refused_by_itself(cluster) -> None:
             worker.run()
 
 
-def test_who_refuses_says_what(cluster) -> None:
+def test_refused_without_records_fails_the_connector(cluster) -> None:
     class Sink:
         def positions(self):
             return {}
@@ -207,7 +207,7 @@ def test_who_refuses_says_what(cluster) -> None:
             worker.run(stop_at_end=True)
 
 
-def test_a_target_that_is_away_gets_all_of_it_later(cluster, caplog) -> None:
+def test_unavailable_target_receives_all_records_after_recovery(cluster, caplog) -> None:
     got: list[bytes] = []
     away = True
 
@@ -229,7 +229,7 @@ def test_a_target_that_is_away_gets_all_of_it_later(cluster, caplog) -> None:
     assert "geh" not in caplog.text and "abc" not in caplog.text
 
 
-def test_a_source_that_is_away_for_too_long(cluster) -> None:
+def test_source_fails_after_the_retry_timeout(cluster) -> None:
     def source(position):
         raise TimeoutError("postgresql://u:secret@db/x is silent")
         yield
@@ -291,7 +291,9 @@ def test_refused_records_are_kept_before_their_offsets_are_committed(cluster) ->
         )
 
     send(cluster, "t", *(b"%d" % number for number in range(10)))
-    letters = cluster.create_topic("letters", config={"max.message.bytes": 100})  # no letter fits
+    letters = cluster.create_topic(
+        "letters", config={"max.message.bytes": 100}
+    )  # too small for any dead letter
     with connectors.Worker(cluster) as worker:
         worker.sink(
             "s", sink, "t", errors_tolerance="all", errors_deadletterqueue_topic_name="letters", **FAST
@@ -340,7 +342,7 @@ def test_without_dead_letters_a_refused_record_stops_the_connector(cluster) -> N
         assert state(worker, "tolerant") == "FINISHED"
 
 
-def test_records_that_the_topic_does_not_take(cluster) -> None:
+def test_oversized_record_becomes_a_dead_letter_without_its_value(cluster) -> None:
     cluster.create_topic("t", config={"max.message.bytes": 1000})
     cluster.create_topic("letters", config={"max.message.bytes": 1500})
 
@@ -364,14 +366,14 @@ def test_pause_and_resume(cluster) -> None:
         worker.pause("s")
         waiting.until(lambda: state(worker, "s") == "PAUSED")
         send(cluster, "t", b"2")
-        worker.source("numbers", numbers, to="numbers")  # nobody else stands still
+        worker.source("numbers", numbers, to="numbers")  # other connectors keep running
         waiting.until(lambda: len(values(cluster, "numbers")) == 30)
         assert got == [b"1"]
         worker.resume("s")
         waiting.until(lambda: got == [b"1", b"2"])
 
 
-def test_a_pause_outlasts_its_process(cluster) -> None:
+def test_pause_persists_across_workers(cluster) -> None:
     got: list[bytes] = []
 
     def run() -> list[str]:
@@ -391,7 +393,7 @@ def test_a_pause_outlasts_its_process(cluster) -> None:
     assert (run(), len(got)) == (["FINISHED", "FINISHED"], 30)
 
 
-def test_who_interrupts_the_end_does_not_wait_again(cluster, caplog) -> None:
+def test_interrupted_close_does_not_wait_again(cluster, caplog) -> None:
     writes, may_end = threading.Event(), threading.Event()
 
     def stuck(records) -> None:
@@ -400,7 +402,7 @@ def test_who_interrupts_the_end_does_not_wait_again(cluster, caplog) -> None:
 
     def interrupt() -> None:
         writes.wait()
-        waiting.until(lambda: worker._is_left, "nobody ends it")
+        waiting.until(lambda: worker._is_detached, "the worker is not closing")
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
 
     send(cluster, "t", b"1")
@@ -410,13 +412,13 @@ def test_who_interrupts_the_end_does_not_wait_again(cluster, caplog) -> None:
     writes.wait()
     with pytest.raises(KeyboardInterrupt), worker:
         worker.close()
-    assert "does not come back" not in caplog.text
+    assert "did not stop in time" not in caplog.text
     may_end.set()
     worker.stop("s")
     assert worker.offsets("s") == {TopicPartition("t", 0): 1}
 
 
-def test_the_newer_of_two_workers_goes_on(cluster) -> None:
+def test_newer_worker_fences_the_older(cluster) -> None:
     def slow(position):
         number = position["n"] if position else 0
         while True:
@@ -437,19 +439,19 @@ def test_the_newer_of_two_workers_goes_on(cluster) -> None:
     assert found == list(range(len(found)))
 
 
-def test_mistakes_are_told_at_once(cluster) -> None:
+def test_invalid_arguments_raise_immediately(cluster) -> None:
     with connectors.Worker(cluster) as worker:
         with pytest.raises(ConfigError, match="open the same directory again"):
             connectors.Worker(object())
         with pytest.raises(ConfigError, match="did you mean 'errors_tolerance'"):
             worker.source("s", numbers, to="t", error_tolerance="all")
-        with pytest.raises(ConfigError, match="allowed: 'none', 'all'"):
+        with pytest.raises(ConfigError, match="expected 'none' or 'all'"):
             worker.source("s", numbers, to="t", errors_tolerance="some")
-        with pytest.raises(ConfigError, match="a function of a record"):
+        with pytest.raises(ConfigError, match="a function that takes a record"):
             worker.source("s", numbers, to="t", transform="upper")
         with pytest.raises(ConfigError, match="letters, digits"):
             worker.source("a b", numbers, to="t")
-        with pytest.raises(ConfigError, match="is no function"):
+        with pytest.raises(ConfigError, match="is not callable"):
             worker.sink("s", "sqlite:///x", "t")
 
         async def coroutine(records):
@@ -457,13 +459,13 @@ def test_mistakes_are_told_at_once(cluster) -> None:
 
         with pytest.raises(ConfigError, match="run_coroutine_threadsafe"):
             worker.sink("s", coroutine, "t")
-        with pytest.raises(UnknownTopicOrPartitionError, match="there are none yet"):
+        with pytest.raises(UnknownTopicOrPartitionError, match="available topics: none"):
             worker.sink("s", print, "t")
-        with pytest.raises(ConfigError, match="no connector 's'; there are none"):
+        with pytest.raises(ConfigError, match="no connector 's'; available connectors: none"):
             worker.pause("s")
 
 
-def test_killed_at_any_moment_nothing_is_lost_or_there_twice(tmp_path: Path) -> None:
+def test_kills_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     log = tmp_path / "log"
 
     def lines() -> int:
@@ -526,28 +528,28 @@ def test_connector_does_not_finish_before_it_has_received_its_assignment(cluster
         assert worker.status()[0].records == 30
 
 
-def test_a_connector_that_kafka_connect_runs_too(cluster) -> None:
+def test_sink_fails_if_kafka_connect_runs_the_same_connector(cluster) -> None:
     kafka = pytest.importorskip("confluent_kafka")
     send(cluster, "t", b"1")
     with cluster.listen() as listener:
-        theirs = kafka.Consumer(
+        other = kafka.Consumer(
             {
                 "bootstrap.servers": listener.bootstrap_servers,
                 "client.id": "connector-consumer-list-0",
                 "group.id": "connect-list",
             }
         )
-        theirs.subscribe(["t"])
-        waiting.until(lambda: theirs.poll(0.01) or theirs.assignment())
+        other.subscribe(["t"])
+        waiting.until(lambda: other.poll(0.01) or other.assignment())
         with connectors.Worker(cluster) as worker:
             worker.sink("list", print, "t")
-            with pytest.raises(ConnectorError, match="Kafka Connect runs a connector 'list', too"):
+            with pytest.raises(ConnectorError, match="Kafka Connect also runs a connector named 'list'"):
                 worker.run()
-        theirs.close()
+        other.close()
 
 
-def test_positions_beside_those_of_kafka_connect(cluster) -> None:
-    """Whose topic has the same name, and several partitions."""
+def test_offsets_topic_can_be_shared_with_kafka_connect(cluster) -> None:
+    """Kafka Connect's offsets topic has the same name, and several partitions."""
     cluster.create_topic("connect-offsets", 5, config={"cleanup.policy": "compact"})
     with cluster.producer() as producer:
         producer.send("connect-offsets", b'{"position":4}', key=b'["file",{"filename":"a.txt"}]')
@@ -559,12 +561,12 @@ def test_positions_beside_those_of_kafka_connect(cluster) -> None:
     assert [len(values(cluster, name)) for name in ("one", "two", "three")] == [30, 30, 30]
 
 
-def test_a_position_without_its_topic_is_taken_over_once(streamlog_cluster):
-    """As they were stored first."""
+def test_legacy_position_is_adopted_once(streamlog_cluster):
+    """The first release stored positions without a topic ID."""
     streamlog_cluster.create_topic("connect-offsets", 1, config={"cleanup.policy": "compact"})
     with streamlog_cluster.producer() as producer:
         producer.send("connect-offsets", b"20", key=b'["numbers","next"]')
-    for first in (20, 0):  # the topic is made anew in between, and so is the position
+    for first in (20, 0):  # recreating the topic resets the position
         with connectors.Worker(streamlog_cluster) as worker:
             worker.source("numbers", numbers, to="lines")
             worker.run(stop_at_end=True)

@@ -48,7 +48,7 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
     ending = os.path.splitext(name.partition("?")[0])[1].lower()
     if ending in SPREADSHEETS and format is None:
         raise ConfigError(
-            f"{name}: a spreadsheet's own format is not written; allowed: a name that ends in .csv, which they all open",
+            f"{name}: spreadsheet files cannot be written; use a name that ends in .csv",
             option="path",
             value=name,
             allowed=".csv",

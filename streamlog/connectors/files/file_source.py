@@ -117,13 +117,13 @@ def files(
     names = [os.path.expanduser(os.fspath(path)) for path in listed]
     for name in names:
         if format == "csv" and name.lower().endswith(SPREADSHEETS):
-            message = f"{name}: a spreadsheet's own format is not read; save it as CSV"
+            message = f"{name}: spreadsheet files cannot be read; save it as CSV"
             raise ConfigError(message, option="paths", value=name)
     try:
         start = None if first_line is None else re.compile(first_line.encode())
     except re.error as error:
         raise ConfigError(
-            f"first_line={first_line!r} is no regular expression: {error}",
+            f"first_line={first_line!r} is not a valid regular expression: {error}",
             option="first_line",
             value=first_line,
         ) from error
@@ -339,5 +339,5 @@ class FileSource:
         elif is_plain and line.strip() in (b"[", b"{"):
             self._reports.warn(
                 path,
-                "has JSON over several lines, and each line became a record: format='json' takes documents",
+                "contains multi-line JSON, and each line became a record; use format='json' (--format json)",
             )

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.connectors.running.redacting import told
+from streamlog.connectors.running.redacting import describe_error
 from streamlog.connectors.running.refusals import Refusals, Refused, RefusedRecordError
 from streamlog.errors import (
     CommitFailedError,
@@ -52,21 +52,21 @@ RETRY_MS: Final = 300
 STOP_MS_MAX: Final = 30_000
 """Maximum time that `stop` waits for a source or sink function to return."""
 
-_MISTAKES: Final = (
+_PERMANENT: Final = (
     *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, MemoryError, NameError),
     *(RuntimeError, SyntaxError, TypeError, ValueError, Refused, RefusedRecordError),
 )
 """Errors that a retry cannot fix. The errors of network and database libraries are not among them."""
-_PASSING: Final = (
+_TRANSIENT: Final = (
     *(CommitFailedError, DeliveryError, DiskFullError, StreamlogTimeoutError, TransactionAbortableError),
 )
 
 
-def may_pass(error: Exception) -> bool:
+def is_retriable(error: Exception) -> bool:
     """Return whether the operation that raised `error` may succeed if it is retried."""
     if isinstance(error, StreamlogError):
-        return error.retriable or isinstance(error, _PASSING)
-    return not isinstance(error, _MISTAKES)
+        return error.retriable or isinstance(error, _TRANSIENT)
+    return not isinstance(error, _PERMANENT)
 
 
 def has_assignment(consumer: Consumer) -> bool:
@@ -107,7 +107,7 @@ class Connector:
         self.is_paused = False
         self.is_stopping = False
         self._retry_ms = 0
-        self._away_since_ms = 0
+        self._failing_since_ms = 0
 
     # -- called by the worker --------------------------------------------------------------------------------
 
@@ -119,16 +119,16 @@ class Connector:
 
     def details(self) -> dict[str, Any]:
         """Return the details that the source or sink reports, if it has a `details` method."""
-        tell = getattr(self.subject, "details", None)
+        get_details = getattr(self.subject, "details", None)
         try:
-            return dict(tell()) if callable(tell) else {}
+            return dict(get_details()) if callable(get_details) else {}
         except Exception as error:  # the external system may be unavailable
-            return {"error": told(error)}
+            return {"error": describe_error(error)}
 
     def start(self) -> None:
         """Start the connector, resuming from where the previous run stopped."""
         if not self.has_ended:
-            raise IllegalStateError(f"connector {self.name!r} still runs; stop it first")
+            raise IllegalStateError(f"connector {self.name!r} is still running; stop it first")
         self.is_stopping = False
         self.error = self.failure = None
         self._retry_ms = 0
@@ -148,7 +148,7 @@ class Connector:
         self.ask_to_stop()
         if self._thread is not None and not self._thread.join(STOP_MS_MAX):
             self._log.log(
-                WARNING, "connector %s does not come back from what it was given to call", self.name
+                WARNING, "connector %s did not stop in time: its source or sink has not returned", self.name
             )
 
     def ask_to_stop(self) -> None:
@@ -201,22 +201,22 @@ class Connector:
             self._retry_ms = 0
             self.error = None
             self.state = RUNNING
-            self._log.log(INFO, "connector %s goes on", self.name)
+            self._log.log(INFO, "connector %s has recovered", self.name)
 
     def _pause_after(self, error: Exception) -> int:
         """Return the backoff in milliseconds, or re-raise `error` if it should not be retried."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._retry_ms:
-            self._away_since_ms = now_ms
+            self._failing_since_ms = now_ms
         timeout_ms = self._options.errors_retry_timeout
         requested_ms: int = getattr(error, "retry_after_ms", 0)
-        if not may_pass(error) or 0 <= timeout_ms <= now_ms + requested_ms - self._away_since_ms:
+        if not is_retriable(error) or 0 <= timeout_ms <= now_ms + requested_ms - self._failing_since_ms:
             raise error
         if self.is_stopping:
             return 0
         self._retry_ms = min(self._retry_ms * 2 or RETRY_MS, self._options.errors_retry_delay_max_ms)
         delay_ms = max(self._retry_ms, requested_ms)
-        self.error = told(error)
+        self.error = describe_error(error)
         self.state = RETRYING
         self._log.log(
             WARNING, "connector %s tries again in %.1f s: %s", self.name, delay_ms / 1000, self.error
@@ -224,7 +224,7 @@ class Connector:
         return delay_ms
 
     def _fail(self, error: BaseException) -> None:
-        self.error = told(error)
+        self.error = describe_error(error)
         self.is_fenced = isinstance(error, (ProducerFencedError, InvalidProducerEpochError))
         # Keep only the traceback: the original error's message and causes may contain passwords.
         self.failure = ConnectorError(

@@ -51,8 +51,8 @@ class Resent(msgspec.Struct, frozen=True):
 def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
     """Return the error headers for a dead letter, without the record's original headers."""
     kind = f"{type(error).__module__}.{type(error).__qualname__}"
-    told = {**facts, "exception.class.name": kind, "exception.message": without_passwords(str(error))}
-    return tuple((PREFIX + name, str(value).encode()) for name, value in told.items())
+    fields = {**facts, "exception.class.name": kind, "exception.message": without_passwords(str(error))}
+    return tuple((PREFIX + name, str(value).encode()) for name, value in fields.items())
 
 
 def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
@@ -123,10 +123,10 @@ def resend(cluster: Cluster, topic: str, to: str | None = None, *, skip: bool = 
     topics: dict[str, int] = {}
     skipped = 0
 
-    def again(letter: Record) -> Record | None:
+    def restore(letter: Record) -> Record | None:
         nonlocal skipped
         try:
-            record = _as_it_was(cluster, letter, to)
+            record = _original(cluster, letter, to)
         except ConfigError:
             if not skip:
                 raise
@@ -136,11 +136,11 @@ def resend(cluster: Cluster, topic: str, to: str | None = None, *, skip: bool = 
         return record
 
     cluster.topic(topic)  # raises if the topic does not exist
-    cluster.process(group, again, stop_at_end=True)
+    cluster.process(group, restore, stop_at_end=True)
     return Resent(topics, skipped)
 
 
-def _as_it_was(cluster: Cluster, letter: Record, to: str | None) -> Record:
+def _original(cluster: Cluster, letter: Record, to: str | None) -> Record:
     """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
     about = {
         found[1]: (value or b"").decode("utf-8", "replace")
@@ -159,12 +159,16 @@ def _as_it_was(cluster: Cluster, letter: Record, to: str | None) -> Record:
             "Pass skip=True (--skip) to skip it",
             option="skip",
         )
-    is_there = origin in cluster.topics
-    if not is_there and to is None:
-        what = f"came from {origin!r}, which is gone" if origin else "does not say where it came from"
-        raise ConfigError(f"{where} {what}; to='topic' sends it there, skip=True leaves it out", option="to")
-    target = origin if is_there else str(to)
-    is_known = is_there and number.isdecimal() and int(number) < len(cluster.topic(target))
+    exists = origin in cluster.topics
+    if not exists and to is None:
+        what = f"came from the deleted topic {origin!r}" if origin else "has no original topic"
+        raise ConfigError(
+            f"dead letter {where} {what}; pass to='topic' (--to) to choose a destination, "
+            "or skip=True (--skip) to skip it",
+            option="to",
+        )
+    target = origin if exists else str(to)
+    is_known = exists and number.isdecimal() and int(number) < len(cluster.topic(target))
     return Record(
         topic=target,
         partition=int(number) if is_known else -1,

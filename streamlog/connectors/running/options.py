@@ -50,15 +50,15 @@ def parsed(name: str, given: dict[str, Any]) -> Options:
     for option, value in given.items():
         if option not in known:
             near = closest(option, known)
-            hint = f"did you mean {near!r}?" if near else f"there are {', '.join(known)}"
-            raise _refused(name, option, value, hint)
+            hint = f"did you mean {near!r}?" if near else f"valid options: {', '.join(known)}"
+            raise _invalid(name, option, value, hint)
     options = Options(**given)
     for option in ("transform", "predicate"):
         value = getattr(options, option)
         if value is not None and not callable(value):
-            raise _refused(name, option, value, "allowed: a function of a record")
+            raise _invalid(name, option, value, "expected a function that takes a record")
     if options.errors_tolerance not in (None, "none", "all"):
-        raise _refused(name, "errors_tolerance", options.errors_tolerance, "allowed: 'none', 'all'")
+        raise _invalid(name, "errors_tolerance", options.errors_tolerance, "expected 'none' or 'all'")
     for option, least in (
         ("errors_retry_timeout", -1),
         ("errors_retry_delay_max_ms", 1),
@@ -69,11 +69,11 @@ def parsed(name: str, given: dict[str, Any]) -> Options:
         if value is None and option == "max_poll_records":
             continue
         if not isinstance(value, int) or isinstance(value, bool) or value < least:
-            raise _refused(name, option, value, f"expected an integer of at least {least}")
+            raise _invalid(name, option, value, f"expected an integer of at least {least}")
     return options
 
 
-def _refused(name: str, option: str, value: object, hint: str) -> ConfigError:
+def _invalid(name: str, option: str, value: object, hint: str) -> ConfigError:
     return ConfigError(
         f"connector {name!r}: {option}={value!r:.80}; {hint}", option=option, value=repr(value)[:80]
     )

@@ -39,7 +39,7 @@ def without_passwords(text: str) -> str:
     return _NAMED.sub(r"\1***", _WEBHOOK.sub(r"\1***", text))
 
 
-def told(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Format an error as one redacted line, prefixed with its type unless it is a streamlog error."""
     text = " ".join(without_passwords(str(error)).split())
     if type(error).__module__.startswith("streamlog."):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.connectors.running.dead_letters import VALUE_LEFT_OUT, headers_about, own_headers
-from streamlog.connectors.running.redacting import told
+from streamlog.connectors.running.redacting import describe_error
 from streamlog.errors import RecordTooLargeError
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import WARNING, Logger
@@ -45,7 +45,7 @@ class Refused(Exception):
 
     def __init__(self, refusals: Iterable[Refusal]) -> None:
         self.refusals = list(refusals)
-        first = f"; the first: {told(self.refusals[0][1])}" if self.refusals else ""
+        first = f"; the first: {describe_error(self.refusals[0][1])}" if self.refusals else ""
         super().__init__(f"{len(self.refusals)} refused{first}")
 
 
@@ -59,7 +59,7 @@ class Refusals:
         self._log = Logger("streamlog.connectors")
 
     @property
-    def leaves_all(self) -> bool:
+    def is_passthrough(self) -> bool:
         """Whether records pass through unchanged because there is no predicate or transform."""
         return self._options.predicate is None and self._options.transform is None
 
@@ -73,7 +73,7 @@ class Refusals:
 
         If either function raises, append the record and the error to `refused`.
         """
-        if self.leaves_all:
+        if self.is_passthrough:
             yield from zip(records, records, strict=True)
             return
         predicate, transform = self._options.predicate, self._options.transform
@@ -83,7 +83,7 @@ class Refusals:
                     continue
                 made = record if transform is None else transform(record)
                 if made is not None and not isinstance(made, Record):
-                    raise TypeError(f"transform returned {made!r:.80}; allowed: a streamlog.Record, or None")
+                    raise TypeError(f"transform returned {made!r:.80}; expected a streamlog.Record or None")
             except Exception as error:
                 refused.append((record, error))
                 continue
@@ -96,7 +96,8 @@ class Refusals:
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"
             raise RefusedRecordError(
-                f"{where} was refused ({stage}): {told(error)}. With a topic for dead letters the others go on"
+                f"{where} was refused ({stage}): {describe_error(error)}. To skip such records, set a dead-letter "
+                "topic (errors_deadletterqueue_topic_name or --dead-letters)"
             ) from error
 
     def keep(self, producer: Producer | None, refused: list[Refusal], stage: str) -> None:
@@ -111,7 +112,9 @@ class Refusals:
         self, producer: Producer | None, record: Record, error: Exception, stage: str
     ) -> SendFuture | None:
         """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
-        self._log.log(WARNING, "connector %s: a record was refused (%s): %s", self._name, stage, told(error))
+        self._log.log(
+            WARNING, "connector %s: a record was refused (%s): %s", self._name, stage, describe_error(error)
+        )
         topic = self._options.errors_deadletterqueue_topic_name
         if topic is None or producer is None:
             return None

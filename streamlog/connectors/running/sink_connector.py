@@ -177,30 +177,30 @@ class SinkConnector(Connector):
                     isolation_level="read_committed",
                     auto_offset_reset="earliest",
                     max_poll_interval_ms=WRITE_MS_MAX,
-                    on_assigned=self._take_up if self._keeps_positions else self._forget,
-                    on_revoked=self._forget,
+                    on_assigned=self._seek_to_stored if self._keeps_positions else self._discard_buffered,
+                    on_revoked=self._discard_buffered,
                 )
             )
             self._copy(self._consumer, letters)
 
     def _check_members(self) -> None:
         """Raise `IllegalStateError` if a Kafka Connect connector of the same name is in the group."""
-        theirs = f"{KAFKA_CONNECT}{self.name}-"
-        if any(member.client_id.startswith(theirs) for member in self._group().members()):
+        prefix = f"{KAFKA_CONNECT}{self.name}-"
+        if any(member.client_id.startswith(prefix) for member in self._group().members()):
             raise IllegalStateError(
-                f"Kafka Connect runs a connector {self.name!r}, too, and each would get a part of the records. Stop that "
-                "one, and this goes on where it was; or give this one another name"
+                f"Kafka Connect also runs a connector named {self.name!r}, and each would receive only some of the "
+                "records. Stop that connector to resume from its offsets, or choose another name"
             )
         self._has_new_members = False
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
         self._batch = []
         while self.goes_on():
-            is_last_look = self.is_ending
+            is_last_poll = self.is_ending
             found = consumer.poll(POLL_SECONDS, max_records=self._records_max)
             if self._has_new_members:
                 self._check_members()
-            is_at_end = not found and is_last_look and self._is_at_end(consumer)
+            is_at_end = not found and is_last_poll and self._is_at_end(consumer)
             records = self._collect(found, is_at_end)
             may_wait = not is_at_end and self._may_wait(consumer, records)
             if may_wait and len(records) < 2 * self._held and not (found and self._is_at_end(consumer)):
@@ -235,7 +235,7 @@ class SinkConnector(Connector):
                 self._hold(consumer, self._pause_after(error))
                 is_interrupted = self.is_stopping or self.is_paused or isinstance(error, CommitFailedError)
                 if is_interrupted or not self._is_retryable:
-                    self._go_back(consumer)
+                    self._rewind(consumer)
                     return
         self.succeed(len(records))
         self._refused.clear()
@@ -256,19 +256,19 @@ class SinkConnector(Connector):
         if not self._batch:
             self._batch_bytes, self._batch_since_ms, self._held = 0, now_ms, 0
         self._batch += found
-        wants = self._batch_limits
+        limits = self._batch_limits
         self._batch_bytes += sum(len(record.value or b"") for record in found)
         if not (
             is_at_end
-            or len(self._batch) >= wants.records_max
-            or self._batch_bytes >= wants.bytes_max
-            or now_ms - self._batch_since_ms >= wants.ms_max
+            or len(self._batch) >= limits.records_max
+            or self._batch_bytes >= limits.bytes_max
+            or now_ms - self._batch_since_ms >= limits.ms_max
         ):
             return []
         records, self._batch = self._batch, []
         return records
 
-    def _forget(self, partitions: list[TopicPartition]) -> None:
+    def _discard_buffered(self, partitions: list[TopicPartition]) -> None:
         """Discard the buffered records of these partitions.
 
         They were not committed, so they will be redelivered to this member or another one.
@@ -293,7 +293,7 @@ class SinkConnector(Connector):
                 else:
                     self._sink(made)
             except Refused as error:
-                self._refuse(letters, _as_they_came(error, pairs), PUT)
+                self._refuse(letters, _with_originals(error, pairs), PUT)
         return True
 
     def _write_with_positions(
@@ -312,9 +312,9 @@ class SinkConnector(Connector):
                 self._sink.write([record for record, _ in pairs], positions)
                 return True
             except Refused as error:
-                refused = _as_they_came(error, pairs)
+                refused = _with_originals(error, pairs)
                 if not refused:
-                    raise ValueError("the sink has raised Refused, and names no record") from error
+                    raise ValueError("the sink raised Refused but names no record") from error
                 self._refuse(letters, refused, PUT)
                 gone = {id(record) for record, _ in refused}
                 pairs = [pair for pair in pairs if id(pair[1]) not in gone]
@@ -345,15 +345,15 @@ class SinkConnector(Connector):
         while not self.is_stopping and waits() and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             consumer.pause(*consumer.assignment)
             if consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # records from newly assigned partitions
-                self._go_back(consumer)
+                self._rewind(consumer)
         consumer.resume(*consumer.assignment)
 
-    def _go_back(self, consumer: Consumer) -> None:
+    def _rewind(self, consumer: Consumer) -> None:
         """Discard the buffer and seek to the last stored positions."""
         self._batch = []
         self._is_retryable = False
         if self._keeps_positions:
-            self._take_up(list(consumer.assignment))
+            self._seek_to_stored(list(consumer.assignment))
             return
         for tp in consumer.assignment:
             offset = consumer.committed(tp)
@@ -362,10 +362,10 @@ class SinkConnector(Connector):
             else:
                 consumer.seek(tp, offset)
 
-    def _take_up(self, partitions: list[TopicPartition]) -> None:
+    def _seek_to_stored(self, partitions: list[TopicPartition]) -> None:
         """Seek to the positions stored in the target system."""
         assert self._consumer is not None
-        self._forget(partitions)
+        self._discard_buffered(partitions)
         stored = self._sink.positions()
         for tp in partitions:
             offset = stored.get(self._place(tp))
@@ -386,17 +386,17 @@ def _place_of(record: Record) -> tuple[str, int, int]:
     return record.topic, record.partition, record.offset
 
 
-def _as_they_came(error: Refused, pairs: list[tuple[Record, Record]]) -> list[Refusal]:
+def _with_originals(error: Refused, pairs: list[tuple[Record, Record]]) -> list[Refusal]:
     """Map the records that a sink rejected to the originals, as they were before the transform.
 
     Raise `ValueError` if the sink rejected a record that it was not given.
     """
-    came = {id(made): record for made, record in pairs}
+    originals = {id(made): record for made, record in pairs}
     by_place = {_place_of(record): record for _, record in pairs}
     refused = []
     for record, why in error.refusals:
-        found = came.get(id(record)) or by_place.get(_place_of(record))
+        found = originals.get(id(record)) or by_place.get(_place_of(record))
         if found is None:
-            raise ValueError(f"the sink has refused {record!r}, which it was not given") from error
+            raise ValueError(f"the sink rejected {record!r}, which was not in its batch") from error
         refused.append((found, why))
     return refused

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.options import Options
 
-LOOK_MS: Final = 100
+POLL_MS: Final = 100
 """The minimum delay after an empty poll. It grows so that slow polls take at most a tenth of the time.
 
 A source that sets `has_own_schedule` decides itself when to do any work, and always gets the minimum.
@@ -77,19 +77,19 @@ class SourceConnector(Connector):
     def _copy(self, parts: list[SourcePart]) -> None:
         clock = self._runtime.clock
         while parts and self.goes_on():
-            is_last_look = self.is_ending  # read before polling, or newly arrived data could be missed
+            is_last_poll = self.is_ending  # read before polling, or newly arrived data could be missed
             began_ms = clock.monotonic_ms()
-            is_news = False
+            has_records = False
             for part in [*parts]:
                 count = None if self.is_stopping else part.copy()
                 if count is None:
                     parts.remove(part)
                 else:
                     self.succeed(count - part.skipped)
-                    is_news = is_news or count > 0
-            if parts and not is_news:
-                if is_last_look:
+                    has_records = has_records or count > 0
+            if parts and not has_records:
+                if is_last_poll:
                     return
                 has_own_schedule = getattr(self.subject, "has_own_schedule", False)
                 poll_ms = 0 if has_own_schedule else clock.monotonic_ms() - began_ms
-                self._sleep(max(LOOK_MS, 9 * poll_ms))
+                self._sleep(max(POLL_MS, 9 * poll_ms))

@@ -116,7 +116,7 @@ class SourcePart:
         """Write records and store the position in one transaction."""
         self.skipped = 0
         refused: list[Refusal] = []
-        if not self._refusals.leaves_all:
+        if not self._refusals.is_passthrough:
             pairs = list(self._refusals.changed(records, refused))
             records = [record for record, _ in pairs]
             self._originals = {id(record): original for record, original in pairs}
@@ -141,7 +141,7 @@ class SourcePart:
     def _oversized(self, records: list[Record]) -> list[Refusal]:
         """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""
         limit = self._producer.config.max_request_size
-        if self._reporter is None or (self._refusals.leaves_all and not self._reporter.may_exceed(limit)):
+        if self._reporter is None or (self._refusals.is_passthrough and not self._reporter.may_exceed(limit)):
             return []
         return [
             self._reject(record, RecordTooLargeError("the record is too large"))

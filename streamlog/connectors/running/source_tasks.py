@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from streamlog.connectors.running.options import Options
 
 POLL_SECONDS: Final = 0.25
-PARTITIONS_LOOK_MS: Final = 60_000
+PARTITIONS_CHECK_MS: Final = 60_000
 """The interval at which a source is checked for changed partitions."""
 
 
@@ -55,7 +55,7 @@ class SharedSourceConnector(Connector):
         super().__init__(cluster, name, options, source, [topic])
         self._tasks_topic = f"{PREFIX}{name}-tasks"
         self._tasks: dict[int, SourceConnector] = {}
-        self._looked_ms = 0
+        self._checked_ms = 0
         self._ended_records = 0
         self._ended_refusals = 0
 
@@ -91,7 +91,7 @@ class SharedSourceConnector(Connector):
                 while not self.is_stopping:
                     consumer.poll(POLL_SECONDS)
                     self._begin(consumer)
-                    if self._look_after() and has_assignment(consumer) and group.state == "Stable":
+                    if self._supervise() and has_assignment(consumer) and group.state == "Stable":
                         return
         finally:
             self._end([TopicPartition(self._tasks_topic, number) for number in self._tasks])
@@ -113,9 +113,9 @@ class SharedSourceConnector(Connector):
         """Start newly assigned tasks, and restart tasks whose source partitions have changed."""
         numbers = {tp.partition for tp in consumer.assignment}
         now_ms = self._runtime.clock.monotonic_ms()
-        if numbers == self._tasks.keys() and now_ms - self._looked_ms < PARTITIONS_LOOK_MS:
+        if numbers == self._tasks.keys() and now_ms - self._checked_ms < PARTITIONS_CHECK_MS:
             return
-        self._looked_ms = now_ms
+        self._checked_ms = now_ms
         sources = self.subject.partitions()
         count = len(self.cluster.topic(self._tasks_topic))
         for number in numbers:
@@ -145,7 +145,7 @@ class SharedSourceConnector(Connector):
         refused = sum(task.refusals.count for task in self._tasks.values())
         self.refusals.count = self._ended_refusals + refused
 
-    def _look_after(self) -> bool:
+    def _supervise(self) -> bool:
         """Pass pause and end requests to the tasks and collect their states. Return whether all are done."""
         tasks = list(self._tasks.values())
         for task in tasks:
@@ -162,8 +162,8 @@ class SharedSourceConnector(Connector):
             if failed.is_fenced:
                 raise CommitFailedError(f"another worker has taken over partitions of {self.name!r}")
             raise TaskFailedError(failed.error)
-        troubled = next((task for task in tasks if task.state == RETRYING), None)
-        self.error = troubled.error if troubled else None
+        retrying = next((task for task in tasks if task.state == RETRYING), None)
+        self.error = retrying.error if retrying else None
         self._retry_ms = 0
-        self.state = RETRYING if troubled else PAUSED if self.is_paused and RUNNING not in states else RUNNING
+        self.state = RETRYING if retrying else PAUSED if self.is_paused and RUNNING not in states else RUNNING
         return have_ended if tasks else self.is_ending

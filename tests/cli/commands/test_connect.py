@@ -155,7 +155,7 @@ def test_second_signal_exits_without_waiting(cli: Any, process: Any, folder: Pat
             assert running.wait(120) == 130
         finally:
             may_respond.set()
-    assert b"does not come back" not in running.stderr.read()
+    assert b"did not stop in time" not in running.stderr.read()
 
 
 def test_failed_connector_can_be_restarted_while_another_keeps_running(
@@ -183,11 +183,11 @@ def test_invalid_arguments_are_reported(cli: Any, store: str) -> None:
     cli("connect", "a", "b").failed(2, "both topics", "./NAME")
     cli("connect", "./a", "./b").failed(1, "no such file: ./a")
     cli("connect", "logs/a.log", "./b").failed(2, "both external")
-    cli("connect", "logs/a.log", "lines", "--first-line", "(").failed(2, "no regular expression")
+    cli("connect", "logs/a.log", "lines", "--first-line", "(").failed(2, "not a valid regular expression")
     assert not os.path.exists(store)
     cli("connect", "lines", "./b").failed(1, "does not exist; create it with")
     cli("connect", "logs/a.log", "lines")
-    cli("connect", "line", "./b").failed(1, "reads line; there are", "lines")
+    cli("connect", "line", "./b").failed(1, "no such topic: line; available topics:", "lines")
     cli("connect", "lines", "redis://ann:geheim@127.0.0.1/x").failed(2, "ann:***@127.0.0.1")
 
 

@@ -166,7 +166,7 @@ def test_dead_letters_are_resent(cli: Any, process: Any, store: str, tmp_path: P
     (tmp_path / "a.log").write_text("x\n")
     running = process("connect", str(tmp_path / "a.log"), "lines", "--follow")
     assert b"waiting for new data" in running.stderr.readline()  # the control socket is ready by then
-    cli("connect", "resend", "letters").failed(1, "letters-0@1 does not say where it came from")
+    cli("connect", "resend", "letters").failed(1, "letters-0@1 has no original topic")
     assert cli("connect", "resend", "letters", "--to", "t").text == "sent 1 record to t\n"
     running.terminate()
     assert running.wait(30) == 143

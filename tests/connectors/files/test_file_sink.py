@@ -1,4 +1,4 @@
-"""Topics into files."""
+"""The file sink."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def test_json_lines(export) -> None:
     assert export("a.jsonl", b"7") == written + "7\n"
 
 
-def test_a_spreadsheets_own_format_is_refused() -> None:
-    with pytest.raises(ConfigError, match="own format is not written"):
+def test_spreadsheet_path_is_rejected() -> None:
+    with pytest.raises(ConfigError, match="cannot be written"):
         connectors.file("report.xlsx")
     assert isinstance(connectors.file("report.xlsx", format="csv"), FileSink)
 
 
-def test_csv_shows_texts_and_no_formulas(export) -> None:
+def test_csv_escapes_formulas(export) -> None:
     rows = [
         {"name": '=HYPERLINK("http://x")', "n": -5, "more": None},
         {"name": "@SUM(1)", "n": 1.5, "more": {"a": [1]}},
@@ -71,7 +71,7 @@ def test_csv_has_columns_once_there_are_fields(export) -> None:
     ] == 'a\r\n1\r\n""\r\n2\r\n'
 
 
-def test_csv_refuses_what_has_no_column(export, cluster) -> None:
+def test_csv_rejects_fields_without_a_column(export, cluster) -> None:
     assert export("a.csv", b'{"a":1}') == "a\r\n1\r\n"
     with pytest.raises(ConnectorError, match="has no column 'b'; it has a"):
         export("a.csv", b'{"a":2}', b'{"a":3,"b":4}', b'{"a":5}')
@@ -79,20 +79,20 @@ def test_csv_refuses_what_has_no_column(export, cluster) -> None:
     assert [letter.value for letter in cluster.topic("letters")[0].read()] == [b'{"a":3,"b":4}']
 
 
-def test_the_first_records_make_the_columns(export) -> None:
+def test_first_records_determine_the_columns(export) -> None:
     assert export("a.csv", b'{"a":1}', b'{"b":2}') == "a,b\r\n1,\r\n,2\r\n"
 
 
-def test_a_file_that_is_gone_is_written_anew(export, tmp_path: Path) -> None:
+def test_deleted_file_is_written_from_the_beginning(export, tmp_path: Path) -> None:
     export("a.jsonl", b"1")
     (tmp_path / "a.jsonl").unlink()
     assert export("a.jsonl", b"2") == "1\n2\n"
 
 
-def test_what_was_not_finished_is_written_again(export, tmp_path: Path) -> None:
+def test_uncommitted_records_are_not_duplicated(export, tmp_path: Path) -> None:
     export("a.jsonl", b"1")
     with (tmp_path / "a.jsonl").open("a") as file:
-        file.write("2\n3")  # and then the power went
+        file.write("2\n3")  # an interrupted write
     assert export("a.jsonl", b"2", b"3") == "1\n2\n3\n"
 
 
@@ -217,12 +217,12 @@ def test_two_sinks_share_a_file(tmp_path: Path) -> None:
     assert sinks["a"].positions() == {"a": 2, "b": 3}
 
 
-def test_formats_there_are() -> None:
+def test_unknown_format_is_rejected() -> None:
     with pytest.raises(ConfigError, match="allowed: 'jsonl', 'csv'"):
         connectors.file("x", format="xml")
 
 
-def test_killed_again_and_again(tmp_path: Path) -> None:
+def test_repeated_kills_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         cluster.create_topic("t", partitions=3)
         with cluster.producer() as producer:

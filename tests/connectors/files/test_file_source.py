@@ -1,4 +1,4 @@
-"""Log files: rotated, truncated, packed, half written."""
+"""The file source with rotated, truncated, compressed and partially written logs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def logs(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def copy(cluster, logs: Path):
-    """Copy what is there, by a worker of its own each time, and return the lines that are new."""
+    """Return a function that runs a new worker to the end and returns the lines that it added."""
 
     def copy(pattern: str = "*", **options) -> list[bytes]:
         before = len(values(cluster, "lines")) if "lines" in cluster.topics else 0
@@ -73,8 +73,8 @@ def test_each_record_names_its_file(cluster, logs: Path, copy) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 500])
-def test_renamed_packed_and_begun_anew(logs: Path, copy, count: int) -> None:
-    """One line, and more than 256 bytes: what is short is known, too."""
+def test_renamed_compressed_and_recreated(logs: Path, copy, count: int) -> None:
+    """Logs are recognized whether they are shorter or longer than a mark."""
     log = logs / "app.log"
     append(log, HEADER + text(0, count))
     assert copy() == [HEADER[:-1], *lines(0, count)]
@@ -84,8 +84,8 @@ def test_renamed_packed_and_begun_anew(logs: Path, copy, count: int) -> None:
     assert copy() == [*lines(count, count + 2), HEADER[:-1]]
     append(log, text(0, 1))
     assert copy() == lines(0, 1)
-    packed = logs / "app.log.2.gz"
-    packed.write_bytes(gzip.compress((logs / "app.log.1").read_bytes() + text(7, 9)))
+    compressed = logs / "app.log.2.gz"
+    compressed.write_bytes(gzip.compress((logs / "app.log.1").read_bytes() + text(7, 9)))
     (logs / "app.log.1").unlink()
     log.rename(logs / "app.log.1")
     assert copy() == lines(7, 9)
@@ -98,7 +98,7 @@ def test_copied_and_truncated(logs: Path, copy) -> None:
     assert len(copy()) == 501
     append(log, text(500, 600))
     shutil.copyfile(log, logs / "app.log.1")
-    assert copy() == lines(500, 600)  # the copy is no log of its own
+    assert copy() == lines(500, 600)  # the copy is not a separate log
     append(log, text(600, 601))
     shutil.copyfile(log, logs / "app.log.1")
     log.write_bytes(HEADER)
@@ -118,7 +118,7 @@ def test_truncated_and_grown_past_the_old_position(logs: Path, copy) -> None:
     assert copy() == [HEADER[:-1], *lines(100, 300)]
 
 
-def test_files_that_begin_alike_and_one_that_takes_the_place_of_another(logs: Path, copy) -> None:
+def test_files_with_the_same_header_are_separate_logs(logs: Path, copy) -> None:
     append(logs / "a.log", HEADER + text(0, 1))
     append(logs / "b.log", HEADER + text(1, 2))
     assert sorted(copy()) == sorted([HEADER[:-1], *lines(0, 1), HEADER[:-1], *lines(1, 2)])
@@ -127,7 +127,7 @@ def test_files_that_begin_alike_and_one_that_takes_the_place_of_another(logs: Pa
     assert copy() == [HEADER[:-1], *lines(2, 3)]
 
 
-def test_each_disk_counts_its_files(logs: Path, copy, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_equal_inodes_on_different_devices(logs: Path, copy, monkeypatch: pytest.MonkeyPatch) -> None:
     disks = {name: logs / name / "app.log" for name in "ab"}
     for name, log in disks.items():
         log.parent.mkdir()
@@ -153,8 +153,8 @@ def test_each_disk_counts_its_files(logs: Path, copy, monkeypatch: pytest.Monkey
     assert copy("*/app.log") == [b"more"]
 
 
-def test_replaced_by_itself_grown(logs: Path, copy) -> None:
-    """As rsync does, and editors."""
+def test_replaced_by_a_longer_version(logs: Path, copy) -> None:
+    """rsync and editors update files in this way."""
     append(logs / "a.log", text(0, 100))
     copy()
     (logs / "new").write_bytes(text(0, 101))
@@ -162,13 +162,13 @@ def test_replaced_by_itself_grown(logs: Path, copy) -> None:
     assert copy() == lines(100, 101)
 
 
-def test_records_of_several_lines(logs: Path, copy) -> None:
+def test_multiline_records(logs: Path, copy) -> None:
     trace = b"2026 failed\nTraceback:\n  File x\n"
     append(logs / "a.log", trace + b"2027 fine\n")
-    assert copy(first_line=r"^\d{4}") == [trace[:-1]]  # more may come of the last one
+    assert copy(first_line=r"^\d{4}") == [trace[:-1]]  # the last record may still continue
     os.utime(logs / "a.log", (1, 1))
     assert copy(first_line=r"^\d{4}") == [b"2027 fine"]
-    with pytest.raises(ConfigError, match="no regular expression"):
+    with pytest.raises(ConfigError, match="not a valid regular expression"):
         connectors.files("x", first_line="(")
 
 
@@ -188,7 +188,7 @@ def test_replaced_while_it_is_read(logs: Path) -> None:
 
 
 def test_truncated_while_it_is_read(logs: Path) -> None:
-    """And already longer than what was read."""
+    """The new content is already longer than the position."""
     log = logs / "app.log"
     append(log, text(0, 60_000))
     batches = iter(connectors.files(logs)(None))
@@ -214,7 +214,7 @@ def test_json_documents(cluster, logs: Path, copy) -> None:
         connectors.files("x", format="xml")
 
 
-def test_rows_of_csv_by_their_names(logs: Path, copy) -> None:
+def test_csv_rows_are_keyed_by_the_header(logs: Path, copy) -> None:
     """The header is remembered, through restarts and renames."""
     orders = logs / "orders.csv"
     append(orders, b"id;city\n")
@@ -227,20 +227,20 @@ def test_rows_of_csv_by_their_names(logs: Path, copy) -> None:
     assert sorted(copy(format="csv")) == [b'{"city":"Espoo","id":"1"}', b'{"id":"2","city":"Turku"}']
 
 
-def test_rows_of_csv_behind_those_that_were_lines(logs: Path, copy) -> None:
+def test_csv_resumes_a_file_that_was_read_as_lines(logs: Path, copy) -> None:
     append(logs / "orders.csv", b"Orders\n\nid,city\n1,Oulu\n")
     assert len(copy()) == 4
     append(logs / "orders.csv", b"2,Turku\n")
     assert copy(format="csv") == [b'{"id":"2","city":"Turku"}']
 
 
-def test_what_readers_may_wonder_about_is_told_once(logs: Path, copy, caplog) -> None:
+def test_line_ending_warning_is_logged_once(logs: Path, copy, caplog) -> None:
     append(logs / "a.log", b"1\r\n2\r\n")
     append(logs / "b.log", b"1\r\n2\r\n")
     copy()
-    [told] = caplog.messages
+    [message] = caplog.messages
     assert (
-        told
+        message
         == f"{logs / 'a.log'} has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
     )
     append(logs / "c.log", b'{"a": 1,}\n')
@@ -248,16 +248,16 @@ def test_what_readers_may_wonder_about_is_told_once(logs: Path, copy, caplog) ->
     assert "c.log" in caplog.messages[-1] and "invalid JSON" in caplog.messages[-1]
 
 
-def test_json_over_several_lines_is_told(logs: Path, copy, caplog) -> None:
+def test_multiline_json_causes_a_warning(logs: Path, copy, caplog) -> None:
     append(logs / "a.json", b'[\n  {"a": 1}\n]\n')
     assert len(copy()) == 3
-    [told] = caplog.messages
-    assert "a.json has JSON over several lines" in told and "format='json' takes documents" in told
+    [message] = caplog.messages
+    assert "a.json contains multi-line JSON" in message and "format='json'" in message
 
 
-def test_other_encodings_and_damage(logs: Path, copy) -> None:
+def test_utf_16_and_truncated_gzip(logs: Path, copy) -> None:
     (logs / "a.txt").write_bytes("ä\r\nb\n".encode("utf-16"))
-    (logs / "b.gz").write_bytes(gzip.compress(text(0, 9))[:-9])  # somebody still packs it
+    (logs / "b.gz").write_bytes(gzip.compress(text(0, 9))[:-9])  # still being compressed
     (logs / "c.gz").write_bytes(gzip.compress(b"no newline"))
     found = copy()
     assert {"ä\r".encode(), b"b", b"no newline"} <= {*found}
@@ -267,8 +267,8 @@ def test_other_encodings_and_damage(logs: Path, copy) -> None:
 
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.storm) for seed in range(4, 10))])
 def test_killed_while_logs_are_rotated(logs: Path, tmp_path: Path, seed: int) -> None:
-    """Two logs that begin alike, one renamed and one copied and truncated, again and again."""
-    chance = random.Random(seed)
+    """Two logs with the same header are rotated repeatedly, one by renaming and one by copytruncate."""
+    generator = random.Random(seed)
     heads = number = 0
     files = {}
 
@@ -279,21 +279,21 @@ def test_killed_while_logs_are_rotated(logs: Path, tmp_path: Path, seed: int) ->
         files[name].write(HEADER)
 
     def write(count: int) -> bool:
-        """Some lines more; every seventh time a log is rotated. Whether the reader may be killed."""
+        """Append lines and sometimes rotate. Return whether to kill the reader."""
         nonlocal number
-        for _ in range(chance.randrange(200)):
+        for _ in range(generator.randrange(200)):
             files["ab"[number % 3 == 0]].write(text(number, number + 1))
             number += 1
-        if chance.randrange(7) == 0:
+        if generator.randrange(7) == 0:
             log = logs / "a.log"
             log.rename(logs / f"a.log.{number}")
             files["a"].close()
             begin("a")
-        if chance.randrange(7) == 0:
+        if generator.randrange(7) == 0:
             shutil.copyfile(logs / "b.log", logs / f"b.log.{number}")
             files["b"].truncate(0)
             begin("b")
-        return chance.randrange(50) == 0
+        return generator.randrange(50) == 0
 
     begin("a")
     begin("b")

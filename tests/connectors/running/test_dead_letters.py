@@ -1,4 +1,4 @@
-"""Dead letters of connectors, groups and streams programs, and how they are sent again."""
+"""Dead letters of connectors, groups and streams programs, and resending them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def refused_by_a_program(cluster) -> None:
 
 
 @pytest.mark.parametrize("refuse", [refused_by_a_sink, refused_by_a_group, refused_by_a_program])
-def test_they_come_back_as_they_were(cluster, refuse) -> None:
+def test_resend_restores_the_original_records(cluster, refuse) -> None:
     fill(cluster)
     refuse(cluster)
     odd = [record for record in SENT if int(record.value) % 2]
@@ -68,7 +68,7 @@ def test_they_come_back_as_they_were(cluster, refuse) -> None:
         assert found == expected
 
 
-def test_those_that_have_nowhere_to_go(cluster) -> None:
+def test_dead_letters_without_a_destination(cluster) -> None:
     for name in ("letters", "gone", "other"):
         cluster.create_topic(name)
     with cluster.producer() as producer:
@@ -76,7 +76,7 @@ def test_those_that_have_nowhere_to_go(cluster) -> None:
         producer.send("letters", b"2", headers=[("__connect.errors.topic", b"gone")])
         producer.send("letters", b"3", headers=[("__streams.errors.topic", b"other")])
     cluster.delete_topic("gone")
-    with pytest.raises(ConfigError, match="letters-0@0 does not say where it came from; to='topic' sends it"):
+    with pytest.raises(ConfigError, match="letters-0@0 has no original topic; pass to='topic'"):
         connectors.resend(cluster, "letters")
     assert connectors.resend(cluster, "letters", to="other") == connectors.Resent({"other": 3}, 0)
     cluster.consumer_group("resend-letters").reset_offsets("earliest")
@@ -85,7 +85,7 @@ def test_those_that_have_nowhere_to_go(cluster) -> None:
         connectors.resend(cluster, "letter")
 
 
-def test_one_whose_value_is_not_there_deletes_nothing(cluster) -> None:
+def test_dead_letter_without_its_value_is_not_resent_as_a_tombstone(cluster) -> None:
     cluster.create_topic("t", config={"max.message.bytes": 1000})
     with connectors.Worker(cluster) as worker:
         worker.source(
@@ -100,7 +100,7 @@ def test_one_whose_value_is_not_there_deletes_nothing(cluster) -> None:
     assert values(cluster, "t") == []
 
 
-def test_a_record_that_is_deleted_meanwhile_is_no_other_one(cluster) -> None:
+def test_deleted_original_is_not_replaced_by_the_next_record(cluster) -> None:
     fill(cluster)
     record = cluster.topic("t")[1].read(0, 1)[0]
     cluster.topic("t")[1].delete_records(1)
@@ -111,7 +111,7 @@ def test_a_record_that_is_deleted_meanwhile_is_no_other_one(cluster) -> None:
         connectors.resend(cluster, "letters")
 
 
-def test_each_once_also_after_kills(tmp_path: Path) -> None:
+def test_resend_is_exactly_once_across_kills(tmp_path: Path) -> None:
     count = 30_000
     with streamlog.open(tmp_path / "data", sync="off") as cluster:
         cluster.create_topic("t")

@@ -1,4 +1,4 @@
-"""Positions that go from one name to another."""
+"""Copying a position to another connector name."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def numbers(position):
         yield [Record(value=b"%d" % number)], {"number": number + 1}
 
 
-def test_a_connector_begins_behind_another(cluster) -> None:
+def test_connector_resumes_from_a_copied_position(cluster) -> None:
     written: list[bytes] = []
 
     def write(records: list[Record]) -> None:

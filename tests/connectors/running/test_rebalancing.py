@@ -1,4 +1,4 @@
-"""Workers that share a sink, and targets that are away for long, in virtual time."""
+"""Workers that share a sink, and long outages of the target, in simulated time."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def fill(cluster, count: int) -> None:
 
 
 def owned(cluster) -> list[int]:
-    """How many partitions each worker has."""
+    """Return the number of partitions of each worker."""
     return sorted(len(member.assignment) for member in cluster.consumer_group("connect-s").members())
 
 
-def test_a_target_that_is_away_for_ten_minutes() -> None:
-    """Polling goes on with all partitions paused: the group keeps its member, and another one gets its share."""
+def test_sink_survives_a_ten_minute_outage() -> None:
+    """The sink keeps polling with its partitions paused, so it stays in the group and can rebalance."""
     got: list[bytes] = []
     tries: list[int] = []
     simulation = Simulation(seed=1)
@@ -58,7 +58,7 @@ def test_a_target_that_is_away_for_ten_minutes() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_rebalance_during_a_write(seed) -> None:
-    """The write ends, its offsets are committed, and then the partition goes: nobody gets a record that another has."""
+    """The write is committed before the partition is revoked, so no record is delivered twice."""
     got: list[bytes] = []
     simulation = Simulation(seed)
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:

@@ -1,4 +1,4 @@
-"""Sources with several partitions, shared out among workers."""
+"""Partitioned sources, distributed among workers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.connectors.conftest import values
 
 
 class Tables:
-    """A source with a partition for each table; each has so many rows."""
+    """A source with one partition per table, given the tables' row counts."""
 
     def __init__(self, *names: str, rows: int = 5, pause=None) -> None:
         self.names = [*names]
@@ -47,7 +47,7 @@ def rows(*names: str, count: int = 5) -> list[bytes]:
     return sorted(f"{name} {number}".encode() for name in names for number in range(count))
 
 
-def test_all_partitions_are_copied_and_go_on(cluster) -> None:
+def test_all_partitions_are_copied_and_resume(cluster) -> None:
     tables = Tables("a", "b", "c")
     for _ in range(2):
         with connectors.Worker(cluster) as worker:
@@ -85,7 +85,7 @@ def test_pause_and_resume(cluster) -> None:
         waiting.until(lambda: len(values(cluster, "rows")) > before)
 
 
-def test_one_that_fails(cluster) -> None:
+def test_failed_task_fails_the_connector(cluster) -> None:
     class Broken(Tables):
         def _reader(self, name):
             return super()._reader(name) if name == "a" else lambda position: [0 / 0]
@@ -117,8 +117,8 @@ def test_task_that_fails_while_it_is_being_checked_fails_the_connector(cluster, 
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_workers_come_and_go_and_so_do_tables(seed) -> None:
-    """Each row is there once, whoever reads its table."""
+def test_workers_and_tables_can_be_added_and_removed(seed) -> None:
+    """Each row is copied once, whichever worker reads its table."""
     simulation = Simulation(seed)
     tables = Tables("a", "b", "c", "d", "e", rows=100, pause=lambda: simulation.sleep(1))
     with streamlog.open(":memory:", sync="off", runtime=simulation) as cluster:

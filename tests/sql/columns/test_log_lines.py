@@ -1,4 +1,4 @@
-"""Log files as tables: the formats that are known, and lines that are in none."""
+"""The named log formats, and lines that match none."""
 
 from __future__ import annotations
 
@@ -76,12 +76,12 @@ def test_lines_of_a_known_format_have_columns(name):
                 producer.send("logs", one.encode())
         first, second, trace = cluster.sql(f"SELECT {', '.join(expected)}, value FROM logs")
         assert first._asdict() == {**expected, "value": line}
-        assert list(second)[:-1] == list(first)[:-1], "an end of a line belongs to no column"
+        assert list(second)[:-1] == list(first)[:-1], "the line ending is not part of a column"
         assert trace._asdict() == {**dict.fromkeys(expected), "value": "  at Main.java:7"}
 
 
-def test_lines_say_when():
-    """In UTC; who leaves out the year means the last such day before the line was written."""
+def test_time_column():
+    """Times are in UTC. A date without a year is its last occurrence before the record's timestamp."""
     whole = datetime(2026, 1, 5, 10, 0, 1)
     others = {
         name: whole.replace(microsecond=747_000) for name, (line, _) in LINES.items() if "01,747" in line
@@ -102,7 +102,7 @@ def test_lines_say_when():
     assert log_lines.read(["Feb 30 23:59:59 a b: c"], "syslog", ["time"], [0]) == [[None]]
 
 
-def test_other_text_is_its_value():
+def test_other_text_has_only_the_value_column():
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("words")
         with cluster.producer() as producer:
