@@ -61,17 +61,18 @@ class CatalogueLog:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._latest = EMPTY
+        self.latest = EMPTY
+        """The result of the last `read`."""
 
     def read(self) -> Snapshot:
         """Return the current contents."""
-        known = self._latest
+        known = self.latest
         if known is EMPTY and TOPIC not in self._cluster.topics:
             return EMPTY
         try:
-            self._latest = known = self._refreshed(known)
+            self.latest = known = self._refreshed(known)
         except UnknownTopicOrPartitionError:
-            self._latest = known = EMPTY
+            self.latest = known = EMPTY
         return known
 
     def _refreshed(self, known: Snapshot) -> Snapshot:

@@ -82,7 +82,9 @@ class CatchUp:
         for entry in entries:
             while not self._catch_up(entry.name):
                 pass
-            warn(self.workers.status_of(entry.name).warnings(entry.name))
+            worker = self.workers.get(entry.name)
+            if self.statuses.existed(entry.name) or (worker is not None and worker.has_unpublished):
+                warn(self.workers.status_of(entry.name).warnings(entry.name))
 
     def _catch_up(self, name: str) -> bool:
         """Bring one query up to date. Return False if its entry changed in the meantime."""
@@ -105,7 +107,7 @@ class CatchUp:
             is_known = assignment is not None and known is not None and known.assignment == assignment
             if (is_known and not self.workers.is_remote) or wait.until_visible():
                 self._confirmed[name] = _Confirmed(revision, group, ends, assignment)
-        return True
+        return self.catalogue.revision(name) == revision
 
 
 class _Wait:

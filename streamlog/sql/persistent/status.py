@@ -70,6 +70,10 @@ class Statuses:
     def get(self, name: str) -> Status:
         return _decoded(self._log.read().values.get(_key(name)))
 
+    def existed(self, name: str) -> bool:
+        """Return whether a query had a status record when the topic was last read."""
+        return _key(name) in self._log.latest.values
+
     def update(self, name: str, change: Callable[[Status], Status]) -> None:
         """Atomically change a status. Nothing is written if it stays the same."""
 

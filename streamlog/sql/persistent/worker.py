@@ -262,6 +262,10 @@ class Worker:
         text = f"{type(self.failure).__name__}: {self.failure}"
         return text[:ERROR_CHARS_MAX].encode(errors="replace").decode()
 
+    @property
+    def has_unpublished(self) -> bool:
+        return self._unpublished is not HEALTHY
+
     def status(self) -> Status:
         """Return the query's status, including the counts that this worker has not published yet."""
         with self._publishing:

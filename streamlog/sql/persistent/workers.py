@@ -138,11 +138,14 @@ class Workers:
         return self._workers.get(name.upper())
 
     def app(self, name: str) -> Streams | None:
-        """Return a query's application if its stores are up to date in this process, or else None."""
+        """Return a query's application if its stores are up to date in this process, or else None.
+
+        Call this after catching up, which has just read the catalogue.
+        """
         worker = self.get(name)
         if worker is None or not worker.owns_all or not (worker.is_running or worker.is_complete):
             return None
-        return worker.app if worker.revision == self._catalogue.revision(name) else None
+        return worker.app if worker.revision == self._catalogue.log.latest.offsets.get(name.upper()) else None
 
     def status_of(self, name: str) -> Status:
         """Return a query's status, including what this process has not published yet."""
