@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from math import isfinite
 from pathlib import Path
 from typing import Any, Final, TextIO
@@ -18,6 +19,8 @@ from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
 
 COMPLETION_SOURCES_MAX: Final = 8
+WRITING: Final = ("CREATE", "ALTER", "DROP", "INSERT", "PAUSE", "RESUME", "TERMINATE")
+"""The first words of the statements that change the cluster."""
 
 
 def add_parser(commands: Commands) -> None:
@@ -56,7 +59,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     format = arguments.format or ("json" if terminal.json else "table")
     if arguments.keeps_running and arguments.statement is None:
         return _keep_running(arguments, terminal)
-    if arguments.statement is None and sys.stdin.isatty():
+    if arguments.statement is None and _is_interactive():
         return _prompt(arguments, format, terminal)
     text = arguments.statement
     if text in (None, "-"):
@@ -67,6 +70,10 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with _cluster_for(text, arguments) as cluster:
         write(cluster.sql(text, *map(_value, arguments.values)), format, terminal)
     return _keep_running(arguments, terminal) if arguments.keeps_running else 0
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty()
 
 
 def _keep_running(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -88,9 +95,15 @@ def _read(file: TextIO) -> str:
 def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> int:
     from streamlog.cli.commands.sql_prompt import run_prompt, use_readline
 
+    # The cluster is reopened for each statement, so the prompt keeps the variables.
+    variables: list[tuple[str, str]] = []
+
     def execute(text: str) -> Rows:
         with _cluster_for(text, arguments) as cluster:
+            for name, value in variables:
+                cluster.sql("DEFINE {} = '{}'".format(name, value.replace("'", "''")))
             rows: Rows = cluster.sql(text)
+            variables[:] = map(tuple, cluster.sql("SHOW VARIABLES"))
             if not rows.is_finite:  # a push query must be printed while the cluster is open
                 write(rows, format, terminal)
                 return Rows([], [])
@@ -131,11 +144,7 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
     Statements that only read use read-only mode, which works while another process owns the directory. If
     there are persistent queries and no owner, open the cluster for writing to update their tables first.
     """
-    from streamlog.sql import syntax
-    from streamlog.sql.parsing.parser import parse
-
-    read_only = (syntax.Query, syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)
-    if not all(isinstance(statement, read_only) for statement in parse(text)):
+    if _writes(text):
         with writing(arguments, create=True) as cluster:
             yield cluster
         return
@@ -145,6 +154,17 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
             return
     with writing(arguments) as cluster:
         yield cluster
+
+
+def _writes(text: str) -> bool:
+    """Return whether any statement needs write access. Raise SqlError for a syntax error."""
+    from streamlog.sql.lexer import words_of
+    from streamlog.sql.parsing.parser import parse
+
+    if "${" not in text:  # Variables are substituted only while the statements run.
+        parse(text)
+    words = [";", *(word.upper for word in words_of(text))]
+    return any(before == ";" and word in WRITING for before, word in pairwise(words))
 
 
 def _value(text: str) -> str | int | float:

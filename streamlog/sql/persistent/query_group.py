@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 
@@ -63,8 +63,9 @@ class QueryGroup:
         ends = {}
         for name in topics:
             try:
-                for partition in self.cluster.topic(name):
-                    ends[TopicPartition(name, partition.number)] = partition.high_watermark
+                with backend_of(self.cluster).together():  # On Kafka, one request covers all partitions.
+                    for partition in self.cluster.topic(name):
+                        ends[TopicPartition(name, partition.number)] = partition.high_watermark
             except UnknownTopicOrPartitionError:
                 continue
         return ends

@@ -298,8 +298,8 @@ class Workers:
             return
         try:
             self._start(key)
-        except StreamlogError as error:
-            if error.retriable or isinstance(error, ClosedError):
+        except Exception as error:  # The other queries must remain under supervision.
+            if isinstance(error, StreamlogError) and (error.retriable or isinstance(error, ClosedError)):
                 raise
             self._unplannable[key] = revision
             Logger().log(ERROR, "query %s cannot run in this process: %s", key.lower(), error)

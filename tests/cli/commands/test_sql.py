@@ -126,3 +126,15 @@ def test_warnings_go_to_stderr_in_every_format(logs: Any, flags: list[str], emit
     assert done.code == 0 and "NULL" not in done.text
     (line,) = done.err.splitlines()
     assert line.startswith("warning: 3 values became NULL") and "offset 0 of logs" in line
+
+
+def test_variables_work_in_scripts_and_at_the_prompt(logs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    statements = ["DEFINE source = 'logs';", "SELECT COUNT(*) AS n FROM ${source};"]
+    assert logs("sql", " ".join(statements), "--json").json == [{"n": 3}]
+    results: list[Any] = []
+    prompt = "streamlog.cli.commands.sql_prompt"
+    monkeypatch.setattr(f"{prompt}.use_readline", lambda names: None)
+    monkeypatch.setattr(f"{prompt}.run_prompt", lambda sql, *_: results.extend(map(sql, statements)))
+    monkeypatch.setattr("streamlog.cli.commands.sql._is_interactive", lambda: True)
+    assert logs("sql").code == 0
+    assert list(results[-1]) == [(3,)]
