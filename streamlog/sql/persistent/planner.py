@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.cluster.internals import runtime_of
@@ -12,6 +12,7 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
+from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -114,13 +115,14 @@ class Planner:
         if before is not None:
             query = with_semantics(query, before.semantics)
         sides = [side_of(one, *self._found(text, one, before), query) for one in sources_of(query)]
+        sources, plan = [side.source for side in sides], partial(_checked, text, query, sides, parameters)
         try:
-            persistent = _checked(text, query, sides, parameters)
+            persistent = with_rare_fields(text, query, sources, plan) if before is None else plan()
         except SqlError:
-            grown = [side.source.look_at_all() for side in sides]
-            if not any(grown):
+            # A stored query must be planned whatever it costs, so read all records.
+            if before is None or not sum(source.look_at_all() for source in sources):
                 raise
-            persistent = _checked(text, query, sides, parameters)
+            persistent = plan()
         persistent.found = {
             side.source.name: as_text(found) for side in sides if (found := side.source.found)
         }

@@ -26,6 +26,7 @@ from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import follow
+from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.conversions import Position, Problems, collecting
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.parsing.rewriting import parts_of
@@ -135,7 +136,12 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
         follows: Callable[[Following], Generator[Row, None, None]] = partial(_computed, context, persistent)
     else:
         source = context.planner.source(text, query.source)
-        columns, plain = follow(text, with_cell_text(query, [source], parameters), source, parameters)
+        columns, plain = with_rare_fields(
+            text,
+            query,
+            [source],
+            lambda: follow(text, with_cell_text(query, [source], parameters), source, parameters),
+        )
 
         def follows(following: Following) -> Generator[Row, None, None]:
             source.read_with(following.consumer)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
@@ -45,6 +46,8 @@ class QueryGroup:
 
     def runners(self) -> list[GroupMember]:
         """Return the members that run the query, omitting consumers of other topics that use its name."""
+        if isinstance(self.cluster, ReaderCluster) and self.cluster.owner is None:
+            return []  # The log still lists the Kafka clients of an owner that was killed.
         return [
             member
             for member in self.cluster.consumer_group(self.name).members()

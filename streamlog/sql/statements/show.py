@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.rows import Rows
@@ -32,7 +32,11 @@ def show(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> 
     assert isinstance(statement, syntax.Show)
     what, is_extended = statement.what, statement.is_extended
     if what == "FUNCTIONS":
-        kinds = {"scalar": FUNCTIONS, "aggregate": AGGREGATES, "table": TABLE_FUNCTIONS}
+        kinds: dict[str, Iterable[str]] = {
+            "scalar": FUNCTIONS,
+            "aggregate": AGGREGATES,
+            "table": TABLE_FUNCTIONS,
+        }
         return Rows(["function", "kind"], sorted((name, kind) for kind in kinds for name in kinds[kind]))
     if what == "TYPES":
         return show_types(context)

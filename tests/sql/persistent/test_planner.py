@@ -42,3 +42,13 @@ def test_query_resumes_after_all_records_have_expired(tmp_path, line):
         with streamlog.open(tmp_path) as cluster, cluster.producer(value_serializer="str") as producer:
             assert [tuple(row) for row in cluster.sql("SELECT * FROM t")] == [("INFO", round_number)]
             producer.send("x", line).result()
+
+
+def test_field_that_the_sample_missed_is_found():
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("events")
+        with cluster.producer() as producer:
+            producer.send_many("events", [(None, b'{"a": 1}')] * 1500 + [(None, b'{"a": 1, "rare": 2}')])
+        assert list(cluster.sql("SELECT rare FROM events WHERE rare > 0 EMIT CHANGES LIMIT 1")) == [(2,)]
+        cluster.sql("CREATE STREAM found AS SELECT rare FROM events WHERE rare > 0")
+        assert list(cluster.sql("SELECT rare FROM found")) == [(2,)]
