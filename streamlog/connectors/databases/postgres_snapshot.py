@@ -10,9 +10,10 @@ row is therefore delivered once. The position has these fields until the snapsho
     after [16385, "(7,12)"]   the OID being read, and the ctid of the last row read
 
 ALTER TABLE, VACUUM FULL and TRUNCATE can give a table a new file, in which neither ctids nor transaction IDs
-mean what they did. If that happens before the table has been read completely, that table alone starts again
-from a later snapshot. A truncation record retracts the rows already delivered, and the table's changes up to
-the later snapshot are skipped in the log:
+mean what they did. If that happens before the table has been read completely, it starts again from a later
+snapshot. A truncation record retracts the rows already delivered, and the table's changes up to the later
+snapshot are skipped in the log. Tables connected to it by foreign keys start again too, or their older changes
+would cascade to its newer rows in a copy.
 
     reread {"16385": {"lsn": "0/1A2B", "snapshot": "751:751:"}}    kept until the log has been read to `lsn`
 """
@@ -72,33 +73,41 @@ def rewritten(tables: list[Table], position: Position) -> list[Table]:
     return [one for one in tables if any(files.get(part.oid, part.file) != part.file for part in one.parts)]
 
 
-def restart_rewritten(
+def restart_tables(
     connection: Any, tables: list[Table], position: Position, lsn: str
 ) -> tuple[list[Record], Position]:
-    """Plan to read the rewritten tables again in the open transaction, whose snapshot was taken at `lsn`.
+    """Plan to read tables again, in their order, in the open transaction, whose snapshot was taken at `lsn`.
 
     Returns:
-        A truncation record for each of them that has already delivered rows, and the new position.
+        A truncation record for each of them that may have delivered rows, and the new position.
     """
     [(snapshot, now_ms)] = connection.execute(_NOW).fetchall()
-    records: list[Record] = []
-    for table in rewritten(tables, position):
-        relation, oids = table.relation, [part.oid for part in table.parts]
-        order, index = _progress(position)
-        own = set(oids)
-        if "after" in position and not own.isdisjoint(order[: index + 1]):
-            headers = headers_of(relation, TRUNCATED, None, now_ms)
-            records.append(Record(topic=relation.topic, key=truncation_key(relation), headers=headers))
-        start = next(at for at in range(index, len(order)) if order[at] in own)
-        before, after = ([oid for oid in some if oid not in own] for some in (order[:start], order[start:]))
-        position = {
-            **position,
-            "files": {**position["files"], **_files([table])},
-            "order": [*before, *oids, *after],
-            "reread": {**position.get("reread", {}), str(relation.oid): {"lsn": lsn, "snapshot": snapshot}},
-        }
-        if start == index and "after" in position:
-            position["after"] = [oids[0], _BEFORE_FIRST_ROW]
+    order, index = _progress(position)
+    begun = set(order[: index + 1] if "after" in position else ())
+    records = [
+        Record(
+            topic=table.relation.topic,
+            key=truncation_key(table.relation),
+            headers=headers_of(table.relation, TRUNCATED, None, now_ms),
+        )
+        for table in reversed(tables)
+        if any(part.oid in begun for part in table.parts)
+    ]
+    files = _files(tables)
+    oids = [int(oid) for oid in files]
+    start = next((at for at in range(index, len(order)) if str(order[at]) in files), len(order))
+    before, after = (
+        [oid for oid in some if str(oid) not in files] for some in (order[:start], order[start:])
+    )
+    reread = {str(table.root.oid): {"lsn": lsn, "snapshot": snapshot} for table in tables}
+    position = {
+        **position,
+        "files": {**position["files"], **files},
+        "order": [*before, *oids, *after],
+        "reread": {**position.get("reread", {}), **reread},
+    }
+    if start == index and "after" in position:
+        position["after"] = [oids[0], _BEFORE_FIRST_ROW]
     return records, position
 
 

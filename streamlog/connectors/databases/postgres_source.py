@@ -32,7 +32,7 @@ from streamlog.connectors.databases.postgres_snapshot import (
     ROWS_MAX,
     Position,
     read_snapshot,
-    restart_rewritten,
+    restart_tables,
     rewritten,
     start_snapshot,
 )
@@ -340,7 +340,8 @@ class PostgresSource:
                     lsn, snapshot = log.create_slot(None)
                     _import_snapshot(connection, snapshot)
                 with _locks_released(connection):
-                    records, position = restart_rewritten(connection, catalog.tables(), position, lsn)
+                    tables = catalog.with_related(rewritten(catalog.tables(), position))
+                records, position = restart_tables(connection, tables, position, lsn)
                 if records:  # an empty batch would mean that the source has no more data
                     yield records, position
             else:

@@ -173,13 +173,21 @@ class Catalog:
     def referenced_first(self) -> list[Table]:
         """Return the tables last looked up, each after those that it references unless they form a cycle."""
         remaining = {table.root.oid: table for table in sorted(self._tables, key=lambda one: one.root.oid)}
-        references = self._connection.execute(_REFERENCES, {"oids": list(remaining)}).fetchall()
+        references = self._references()
         ordered: list[Table] = []
         while remaining:
             waiting = {child for child, parent in references if parent in remaining}
             ready = [oid for oid in remaining if oid not in waiting] or [next(iter(remaining))]
             ordered += map(remaining.pop, ready)
         return ordered
+
+    def with_related(self, tables: list[Table]) -> list[Table]:
+        """Return these tables and all that foreign keys connect to them, referenced ones first."""
+        oids = {table.root.oid for table in tables}
+        references = self._references()
+        while more := {oid for pair in references if not oids.isdisjoint(pair) for oid in pair} - oids:
+            oids |= more
+        return [table for table in self.referenced_first() if table.root.oid in oids]
 
     def membership(self, oid: int, schema: str, name: str) -> Membership | None:
         """Return the current settings with which a table is published, or `None` if it is not."""
@@ -220,6 +228,10 @@ class Catalog:
             keys=tuple(keys),
             is_key_deferrable=is_deferrable,
         )
+
+    def _references(self) -> list[tuple[int, int]]:
+        """Return the referencing and the referenced OID of each foreign key between two captured tables."""
+        return list(self._connection.execute(_REFERENCES, {"oids": [one.root.oid for one in self._tables]}))
 
     def _key(self, oid: int) -> tuple[list[str], bool]:
         """Return the names of a table's key columns, and whether the key is deferrable."""

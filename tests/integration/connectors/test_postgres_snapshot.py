@@ -131,3 +131,21 @@ def test_referenced_tables_are_read_first_and_truncated_last(tables: Tables) -> 
     tables.run("TRUNCATE c CASCADE")
     records += catch_up(source, position)[0]
     assert b"".join(dict(record.headers)["__table"] for record in records) == b"cbaabc"
+
+
+def test_tables_related_to_a_rewritten_one_are_read_again(tables: Tables, source) -> None:
+    """Otherwise the older delete in `a` would cascade to the newer row of `c` in a copy."""
+    tables.run("ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES a ON DELETE CASCADE")
+    records, position = [], None
+    for _ in range(7):  # all of `a` and `b`, and part of `c`
+        batch, position = next_batch(source, position)
+        records += batch
+    tables.run("DELETE FROM a WHERE id = 1; INSERT INTO a VALUES (1, 1); INSERT INTO c VALUES (1, 1)")
+    tables.run("VACUUM FULL c")
+    rest, _ = catch_up(source, position)
+    assert [(dict(one.headers)["__op"], dict(one.headers)["__table"]) for one in rest] == [
+        *[(b"t", b"c"), (b"t", b"a")],
+        *[(b"r", b"a")] * 25,
+        *[(b"r", b"c")] * 25,
+    ]
+    assert_copied_once(tables, records + rest)
