@@ -18,7 +18,7 @@ from streamlog.sql.columns.decoding import conformed
 from streamlog.sql.columns.plan import Folded, Plan
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
-from streamlog.sql.functions.types import text_of
+from streamlog.sql.functions.types import DECIMAL, text_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.exact_folds import ExactFold, needs_values, read_back
@@ -154,7 +154,8 @@ class Groups:
         if self._stores_group and "group 0" in self._used:
             found["group 0"] = self._column(states, "group")
         for number, fold in enumerate(plan.folds):
-            column = read_back(self._column(states, f"a{number}"), fold.type)
+            is_decimal = fold.about.name in ("AVG", "AVG_DISTINCT") and fold.types[0].name == "DECIMAL"
+            column = read_back(self._column(states, f"a{number}"), DECIMAL if is_decimal else fold.type)
             if fold.about.of_nothing is not None and has_none(column):
                 column = [fold.about.of_nothing if one is None else one for one in column]
             found[f"aggregate {number}"] = column

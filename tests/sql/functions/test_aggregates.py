@@ -33,6 +33,14 @@ def test_sums_of_decimals_keep_all_38_digits(sql):
     assert sql("SELECT SUM(x) OVER () FROM t") == [(total,)] * 2
 
 
+def test_average_of_decimals_in_expressions(sql):
+    sql(
+        "CREATE STREAM t (k STRING KEY, x DECIMAL(38, 18)); INSERT INTO t VALUES ('a', ?), ('a', ?)", BIG, BIG
+    )
+    calls = ["CAST(AVG(x) AS DECIMAL(38, 18))", "AVG(x) > 0.5", "AVG(DISTINCT x) * 2 > 1"]
+    assert both(sql, calls) == [(BIG, True, True)]
+
+
 def test_functions_keep_decimals_exact(sql):
     calls = "ABS(-x), ROUND(x, 17), TRUNC(x, 17), CEIL(x), FLOOR(-x), ROUND(x), ROUND(x, -1), MOD(x, 10)"
     expected = (
