@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.ordering import keys_of, ordered
@@ -183,6 +184,7 @@ def _of_frames(node: syntax.Over, part: Part) -> list[Any]:
     state, before = None, (0, 0)
     for frame in frames:
         if frame != before:
+            check_cancelled()
             grows = frame[0] == before[0] and frame[1] > before[1]
             added = values[before[1] if grows else frame[0] : frame[1]]
             added = added if keeps_nulls else [one for one in added if one is not None]

@@ -23,6 +23,8 @@ from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, 
 
 _AVERAGE_DIGITS: Final = 28
 """The minimum number of significant digits in the average of DECIMAL values."""
+_FROM_STORED: Final[dict[str, Callable[[str], Any]]] = {"DECIMAL": Decimal, "BYTES": b64decode}
+"""The types whose stored strings sort differently from their values."""
 
 
 def _sorted(values: list[Any], reverse: bool = False) -> list[Any]:
@@ -389,7 +391,7 @@ class TopRows(Top):
 
     def __init__(self, argument: Selector, limit: int, type: SqlType) -> None:
         super().__init__(argument, limit, False)
-        self._from_stored = {"DECIMAL": Decimal, "BYTES": b64decode}.get(type.name)
+        self._from_stored = _FROM_STORED.get(type.name)
 
     def gather(self, values: list[Any]) -> list[Any]:
         rows = [row for row in values if row["sort_col"] is not None]

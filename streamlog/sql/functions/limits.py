@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import SqlError
 
 ELEMENTS_MAX: Final = 1_000_000
@@ -47,6 +48,8 @@ def counting_steps(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _spend(count: int) -> None:
+    if count:
+        check_cancelled()
     if steps := _steps.get():
         steps[0] += max(count, 0)
         if steps[0] > STEPS_MAX:

@@ -7,16 +7,18 @@ ends, so a pattern that backtracks in a background thread would freeze the proce
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Iterator
 from functools import lru_cache, wraps
 from typing import Any, Final, NamedTuple
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import SqlError
 from streamlog.sql.functions.limits import check_elements, check_length
 from streamlog.sql.functions.signatures import STRING_ARRAY, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, STRING
 
-TIMEOUT_S = 2.0
+TIMEOUT_S = 1.0
 """The CPU time that a function may spend on one value."""
 PATTERN_SIZE_MAX: Final = 100_000
 """The maximum length of a pattern with its counted repetitions written out, as `regex` does in memory."""
@@ -83,15 +85,21 @@ def _expanded_size(pattern: str) -> int:
 
 
 def _time_limited(function: Implementation) -> Implementation:
+    timed_out: deque[int] = deque(maxlen=16)
+    """The hashes of the latest failed calls. A persistent query repeats a failed batch to find the record at fault."""
+
     @wraps(function)
     def call(*values: Any) -> Any:
+        check_cancelled()
         try:
-            return function(*values)
+            if not timed_out or hash(values) not in timed_out:
+                return function(*values)
         except TimeoutError:
-            raise SqlError(
-                f"a regular expression exceeded the limit of {TIMEOUT_S:g} s for one value; "
-                "avoid repetitions that can match the same text in many ways, such as (a|aa)+"
-            ) from None
+            timed_out.append(hash(values))
+        raise SqlError(
+            f"a regular expression exceeded the limit of {TIMEOUT_S:g} s for one value; "
+            "avoid repetitions that can match the same text in many ways, such as (a|aa)+"
+        )
 
     return call
 
@@ -104,7 +112,8 @@ def _extract(pattern: str, text: str, group: int = 0) -> Any:
 
 def _matches(pattern: str, text: str) -> Iterator[Any]:
     found = compile_pattern(pattern)
-    return iter(found.compiled.finditer(text, **found.options(text)))
+    matches: Iterator[Any] = found.compiled.finditer(text, **found.options(text))
+    return matches
 
 
 def _extract_all(pattern: str, text: str, group: int = 0) -> list[str | None]:
