@@ -20,6 +20,7 @@ from streamlog.sql.functions.functions import wrong_argument_count
 from streamlog.sql.functions.identity import unique
 from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType
+from streamlog.sql.provenance import locate
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import (
     Aggregate,
@@ -85,7 +86,7 @@ def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any
     if kinds <= _NUMBERS:
         return column if isinstance(column, list) else list(column)
     if others := [one for one in column if one is not None and not isinstance(one, (int, float, Decimal))]:
-        report_nulls("the argument of a numeric aggregate", len(others), others[0])
+        report_nulls("the argument of a numeric aggregate", len(others), others[0], locate(others[0]))
     return [
         int(one) if isinstance(one, int) else one if isinstance(one, (float, Decimal)) else None
         for one in column

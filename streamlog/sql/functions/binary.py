@@ -8,6 +8,7 @@ import struct
 import uuid
 from typing import Any, Final
 
+from streamlog.runtime import SystemRandom
 from streamlog.sql.functions.signatures import Definitions, Implementation
 from streamlog.sql.functions.types import BIGINT, BYTES, DOUBLE, INTEGER, STRING, text_of
 
@@ -62,7 +63,9 @@ def _hash(algorithm: str) -> Implementation:
 
 
 def _uuid(data: bytes | None = None) -> str:
-    return str(uuid.uuid4() if data is None else uuid.UUID(bytes=bytes(memoryview(data))))
+    if data is None:
+        return str(uuid.UUID(int=SystemRandom().getrandbits(128), version=4))
+    return str(uuid.UUID(bytes=bytes(memoryview(data))))
 
 
 FUNCTIONS: Final[Definitions] = {

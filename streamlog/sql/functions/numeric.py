@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_DOWN, ROUND_HALF_UP, Decimal
-from random import random
 from typing import Any, Final
 
+from streamlog.runtime import SystemRandom
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, EXACT, INTEGER, SqlType, common
@@ -137,7 +137,7 @@ FUNCTIONS: Final[Definitions] = {
     "POWER": (lambda x, y: math.pow(float(x), y), DOUBLE),
     "ATAN2": (lambda y, x: math.atan2(y, x), DOUBLE),
     "PI": (lambda: math.pi, DOUBLE),
-    "RANDOM": (lambda: random(), DOUBLE),
+    "RANDOM": (lambda: SystemRandom().getrandbits(53) / 2**53, DOUBLE),
     "REMAINDER": (lambda x, y: OPERATORS["%"](x, y), common),
 }
 NULL_AWARE: Final[Definitions] = {

@@ -85,17 +85,17 @@ def _expanded_size(pattern: str) -> int:
 
 
 def _time_limited(function: Implementation) -> Implementation:
-    timed_out: deque[int] = deque(maxlen=16)
-    """The hashes of the latest failed calls. A persistent query repeats a failed batch to find the record at fault."""
+    timed_out: deque[tuple[Any, ...]] = deque(maxlen=8)
+    """The arguments of the latest failed calls. A persistent query repeats a failed batch to find the record at fault."""
 
     @wraps(function)
     def call(*values: Any) -> Any:
         check_cancelled()
         try:
-            if not timed_out or hash(values) not in timed_out:
+            if values not in timed_out:
                 return function(*values)
         except TimeoutError:
-            timed_out.append(hash(values))
+            timed_out.append(values)
         raise SqlError(
             f"a regular expression exceeded the limit of {TIMEOUT_S:g} s for one value; "
             "avoid repetitions that can match the same text in many ways, such as (a|aa)+"
