@@ -96,7 +96,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         else:
             report = _copy(mirror, arguments, interrupts, terminal)
         _print_report(report, arguments, terminal)
-        mirror.refusals.check()
+        mirror.blocked.check()
         return interrupts.exit_code
 
 
@@ -136,7 +136,7 @@ def _copy(
             while interrupts.requested is None and not mirror.at_end:
                 progress.advance(mirror.step(SLICE_SECONDS))
                 if arguments.follow:
-                    _add(groups, mirror.look_around())
+                    _add(groups, mirror.refresh())
         except ProducerFencedError as error:
             raise CommandError(
                 f"another mirror from {arguments.source} to {arguments.target} has started and taken over"

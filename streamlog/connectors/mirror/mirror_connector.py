@@ -18,7 +18,7 @@ import msgspec
 
 from streamlog.connectors.mirror.mirror_positions import Positions
 from streamlog.connectors.mirror.mirror_run import Mirror, open_source
-from streamlog.connectors.mirror.mirror_topics import Wanted, looked_up, topics_of
+from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.options import Options
 from streamlog.errors import ConfigError, IllegalStateError
@@ -58,15 +58,16 @@ class MirrorSource(msgspec.Struct, frozen=True):
         """Create the connector that mirrors into `cluster`. Raise `ConfigError` for unsupported options."""
         if to is not None and self.topics is not None:
             raise ConfigError(
-                f"connector {name!r}: to={to!r}, and the mirror names its topics itself; allowed: one of them",
+                f"connector {name!r}: to={to!r} cannot be used with a mirror that specifies topics; pass only one "
+                "of the two",
                 option="to",
                 value=to,
             )
         for option in options.__struct_fields__:
             if option not in OPTIONS and getattr(options, option) != getattr(Options(), option):
                 raise ConfigError(
-                    f"connector {name!r}: a mirror copies records as they are, and has no {option}; allowed: "
-                    f"{', '.join(OPTIONS)}",
+                    f"connector {name!r}: a mirror does not support {option}, because it copies records unchanged; "
+                    f"supported options: {', '.join(OPTIONS)}",
                     option=option,
                 )
         if to is None:
@@ -91,43 +92,43 @@ class MirrorConnector(Connector):
         with ExitStack() as stack:
             source = self.subject.opened(stack)
             positions = Positions(self.cluster, source.cluster_id)
-            positions.load(to_look=True)
-            topics = looked_up(source, self.cluster, topics_of(source, self.subject.topics))
+            positions.load(read_only=True)
+            topics = describe_topics(source, self.cluster, select_topics(source, self.subject.topics))
             points = {place.tp: positions.newest(place) for topic in topics for place in topic.places}
             return {tp: point.source for tp, point in points.items() if point is not None}
 
     def alter_offsets(self, offsets: Mapping[TopicPartition, int] | None) -> None:
         """Raise `IllegalStateError`, because changing the offsets would cause gaps or duplicates."""
         raise IllegalStateError(
-            f"connector {self.name!r} is a mirror, and goes on behind what was copied; to copy a topic again, delete it "
-            "here"
+            f"cannot alter the offsets of connector {self.name!r}: a mirror always resumes after the last copied "
+            "record. To copy a topic again, delete it from the target cluster"
         )
 
     def _work(self) -> None:
         with ExitStack() as stack:
             source = self.subject.opened(stack)
-            while not self._is_copied(source) and not self.is_stopping:
+            while not self._run_once(source) and not self.is_stopping:
                 pass
 
-    def _is_copied(self, source: Cluster) -> bool:
+    def _run_once(self, source: Cluster) -> bool:
         """Run the mirror once and return whether the connector is done.
 
         If asked to finish while following the source, return `False`. The next call then copies up to the
         current end offsets and returns `True`.
         """
-        subject, follows = self.subject, not self.is_ending
-        with Mirror(source, self.cluster, subject.topics, groups=subject.groups, follow=follows) as run:
+        subject, follow = self.subject, not self.is_ending
+        with Mirror(source, self.cluster, subject.topics, groups=subject.groups, follow=follow) as run:
             run.begin()
             self.topics = list(run.topics)
             while not run.at_end:
                 if not self.goes_on():
                     return True
-                if follows and self.is_ending:
+                if follow and self.is_ending:
                     return False
                 self.succeed(run.step(STEP_SECONDS))
-                if follows:
-                    run.look_around()
+                if follow:
+                    run.refresh()
                     self.topics = list(run.topics)
             run.copy_offsets()
-            run.refusals.check()
+            run.blocked.check()
             return True

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.connectors.mirror.mirror_topics import Wanted, chosen
+from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.errors import NonEmptyGroupError
 from streamlog.record import TopicPartition
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.connectors.mirror.mirror_positions import Place, Positions
 
-READING: Final[dict[str, Any]] = {
+CONSUMER_OPTIONS: Final[dict[str, Any]] = {
     "isolation_level": "read_committed",
     "auto_offset_reset": "earliest",
     "stop_at_end": True,
@@ -36,34 +36,34 @@ READING: Final[dict[str, Any]] = {
 class GroupOffsets:
     """Copy the committed offsets of consumer groups from the source to the target."""
 
-    def __init__(self, source: Cluster, target: Cluster, positions: Positions, wanted: Wanted) -> None:
+    def __init__(self, source: Cluster, target: Cluster, positions: Positions, selection: Wanted) -> None:
         self._source = source
         self._target = target
         self._positions = positions
-        self._wanted = wanted
-        self._done: dict[str, dict[Place, int]] = {}
+        self._selection = selection
+        self._synchronized: dict[str, dict[Place, int]] = {}
         """Each group's source offsets at the time it was last synchronized completely."""
 
     def check(self) -> None:
         """Raise `ConfigError` if a requested group does not exist in the source."""
-        chosen("groups", self._wanted, self._source.groups)
+        select_names("groups", self._selection, self._source.groups)
 
     def copy(self, places: Mapping[TopicPartition, Place]) -> dict[str, dict[TopicPartition, int]]:
         """Commit changed source offsets in the target. Return the offsets that moved, by group."""
         moved: dict[str, dict[TopicPartition, int]] = {}
-        for name in chosen("groups", self._wanted, self._source.groups, required=False):
+        for name in select_names("groups", self._selection, self._source.groups, required=False):
             offsets = self._source.consumer_group(name).offsets()
             committed = {places[tp]: offset for tp, offset in offsets.items() if tp in places}
-            if not committed or committed == self._done.get(name):
+            if not committed or committed == self._synchronized.get(name):
                 continue
             group = self._target.consumer_group(name)
             if group.members():
                 continue
-            there = group.offsets()
+            target_offsets = group.offsets()
             ahead = {
                 place.tp: offset
                 for place, source_offset in committed.items()
-                if (offset := self.translated(place, source_offset)) > there.get(place.tp, -1)
+                if (offset := self.translate(place, source_offset)) > target_offsets.get(place.tp, -1)
             }
             try:
                 if ahead:
@@ -71,41 +71,41 @@ class GroupOffsets:
             except NonEmptyGroupError:
                 continue  # a member has just joined
             if all(self._is_copied(place, offset) for place, offset in committed.items()):
-                self._done[name] = committed
+                self._synchronized[name] = committed
         return moved
 
     def _is_copied(self, place: Place, offset: int) -> bool:
         newest = self._positions.newest(place)
         return newest is not None and offset <= newest.source
 
-    def translated(self, place: Place, source_offset: int) -> int:
+    def translate(self, place: Place, source_offset: int) -> int:
         """Translate a source offset to a target offset. The result is never past the matching record."""
-        point = self._positions.before(place, source_offset)
+        point = self._positions.at_or_before(place, source_offset)
         if source_offset <= point.source or point == self._positions.newest(place):
             return point.target
-        with self._source.consumer(**READING) as consumer:
+        with self._source.consumer(**CONSUMER_OPTIONS) as consumer:
             records = _count(consumer, place.tp, point.source, source_offset)
-        return self._behind(place.tp, point.target, records)
+        return self._offset_after(place.tp, point.target, records)
 
-    def _behind(self, tp: TopicPartition, start: int, records: int) -> int:
+    def _offset_after(self, tp: TopicPartition, start: int, records: int) -> int:
         """Return the target offset after `records` records from `start`, or a lower bound for it."""
         topic = self._target.topic(tp.topic)
-        least = start + records
+        lower_bound = start + records
         if records == 0 or "compact" in topic.config["cleanup.policy"]:
-            return least
-        with self._target.consumer(**READING) as consumer:
+            return lower_bound
+        with self._target.consumer(**CONSUMER_OPTIONS) as consumer:
             consumer.assign(tp)
             consumer.seek(tp, start)
-            left, offset = records, start
+            remaining, offset = records, start
             for record in consumer:
                 offset = record.offset + 1
-                left -= 1
-                if left:
+                remaining -= 1
+                if remaining:
                     continue
                 break
-        begin = topic[tp.partition].log_start_offset
+        log_start = topic[tp.partition].log_start_offset
         # If records were deleted in the meantime, the loop has advanced too far.
-        return max(begin, least) if begin > start else offset
+        return max(log_start, lower_bound) if log_start > start else offset
 
 
 def _count(consumer: Consumer, tp: TopicPartition, start: int, end: int) -> int:

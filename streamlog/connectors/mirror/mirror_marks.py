@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 MARKS_MAX: Final = 4
 """Several marks are kept because a record may be compacted away or replaced by a transaction marker."""
-SILENCE_SECONDS: Final = 10
+POLL_TIMEOUT_SECONDS: Final = 10
 """Records that responsive brokers do not return within this time are assumed to be corrupt."""
 
 
@@ -57,78 +57,83 @@ def mark_of(record: Record) -> Mark:
     return Mark(record.offset, crc32(msgspec.msgpack.encode(parts)))
 
 
-def marks_behind(newest: Point | None, records: Sequence[Record]) -> tuple[Mark, ...]:
+def marks_after(newest: Point | None, records: Sequence[Record]) -> tuple[Mark, ...]:
     """Return the marks to store after copying `records`, which follow the point `newest`."""
-    before = () if newest is None else newest.marks
-    return (*before, *map(mark_of, records[-MARKS_MAX:]))[-MARKS_MAX:]
+    previous = () if newest is None else newest.marks
+    return (*previous, *map(mark_of, records[-MARKS_MAX:]))[-MARKS_MAX:]
 
 
-def require_copied_log(source: Cluster, points: Mapping[TopicPartition, Point]) -> None:
+def require_no_divergence(source: Cluster, points: Mapping[TopicPartition, Point]) -> None:
     """Raise `LogTruncationError` if the source log has diverged from what was copied up to `points`."""
     with source.consumer(auto_offset_reset="earliest", stop_at_end=True) as consumer:
-        others = _others(source, consumer, points)
-    if not others:
+        diverged = _find_diverged(source, consumer, points)
+    if not diverged:
         return
-    tp = min(others)
-    offset, why = others[tp]
+    tp = min(diverged)
+    offset, description = diverged[tp]
+    topics = ", ".join(sorted({partition.topic for partition in diverged}))
     raise LogTruncationError(
-        f"{tp} {why}: it is not the log it was (restored from a backup?). To copy again from the beginning delete in the "
-        f"target: {', '.join(sorted({tp.topic for tp in others}))}",
+        f"{tp} {description}. The source log has diverged, possibly because it was restored from a backup. "
+        f"To copy again from the beginning, delete these topics from the target: {topics}",
         topic=tp.topic,
         partition=tp.partition,
         offset=offset,
     )
 
 
-def _others(
+def _find_diverged(
     source: Cluster, consumer: Consumer, points: Mapping[TopicPartition, Point]
 ) -> dict[TopicPartition, tuple[int, str]]:
     """Return the partitions that have diverged, each with an offset and a description."""
-    begins, ends = consumer.beginning_offsets(points), consumer.end_offsets(points)
-    others = {}
-    for tp in [tp for tp, point in points.items() if point.source > ends[tp]]:
+    log_starts, log_ends = consumer.beginning_offsets(points), consumer.end_offsets(points)
+    diverged = {}
+    for tp in [tp for tp, point in points.items() if point.source > log_ends[tp]]:
         # A reader of a directory that another process owns may see a slightly stale high watermark.
         end, copied = source.topic(tp.topic)[tp.partition].log_end_offset, points[tp].source
         if copied > end:
-            others[tp] = copied, f"ends at offset {end} in the source, but was copied up to {copied}"
+            diverged[tp] = copied, f"ends at offset {end} in the source, but was copied up to {copied}"
     marks = {
         tp: {mark.offset: mark for mark in point.marks}
         for tp, point in points.items()
-        if tp not in others and point.marks and point.marks[-1].offset >= begins[tp]
+        if tp not in diverged and point.marks and point.marks[-1].offset >= log_starts[tp]
     }
-    return others | _compared(consumer, marks, begins) if marks else others
+    return diverged | _compare_marks(consumer, marks, log_starts) if marks else diverged
 
 
-def _compared(
+def _compare_marks(
     consumer: Consumer,
     marks: Mapping[TopicPartition, Mapping[int, Mark]],
-    begins: Mapping[TopicPartition, int],
+    log_starts: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, tuple[int, str]]:
     """Return the partitions that do not match their marks, each with an offset and a description."""
     consumer.assign(marks)
     for tp, offsets in marks.items():
-        consumer.seek(tp, max(begins[tp], min(offsets)))
-    others: dict[TopicPartition, tuple[int, str]] = {}
+        consumer.seek(tp, max(log_starts[tp], min(offsets)))
+    diverged: dict[TopicPartition, tuple[int, str]] = {}
     seen = set()
-    for record in _readable(consumer):
+    for record in _readable_records(consumer):
         tp, offset = TopicPartition(record.topic, record.partition), record.offset
         mark, last = marks[tp].get(offset), max(marks[tp])
         if mark is not None and mark != mark_of(record):
-            others.setdefault(
-                tp, (offset, f"has another record at offset {offset} in the source than was copied")
+            diverged.setdefault(
+                tp,
+                (offset, f"has a record at offset {offset} in the source that differs from the one copied"),
             )
         if offset == last:
             seen.add(tp)
         if offset >= last:
             consumer.pause(tp)
-    for tp in marks.keys() - seen - others.keys():
+    for tp in marks.keys() - seen - diverged.keys():
         offset = max(marks[tp])
-        if _ends_transaction(consumer, tp, offset):
-            others[tp] = offset, f"has no record at offset {offset} in the source, but had one"
-    return others
+        if _is_transaction_marker(consumer, tp, offset):
+            diverged[tp] = (
+                offset,
+                f"has a transaction marker at offset {offset} in the source, where a record was copied",
+            )
+    return diverged
 
 
-def _ends_transaction(consumer: Consumer, tp: TopicPartition, offset: int) -> bool:
+def _is_transaction_marker(consumer: Consumer, tp: TopicPartition, offset: int) -> bool:
     """Return whether there is a transaction marker at `offset`. Kafka hides markers from consumers."""
     engine = engine_of(consumer)
     assigned, backend = engine.assigned[tp], engine.backend
@@ -141,14 +146,14 @@ def _ends_transaction(consumer: Consumer, tp: TopicPartition, offset: int) -> bo
     return bool(batches) and batches[0].is_control and batches[0].base_offset <= offset
 
 
-def _readable(consumer: Consumer) -> Iterator[Record]:
+def _readable_records(consumer: Consumer) -> Iterator[Record]:
     """Yield records up to the end of each partition, or up to its first corrupt record.
 
     Corrupt records do not prove divergence, and must not stop a mirror that has already passed them.
     """
     while not consumer.at_end:
         try:
-            records = consumer.poll(SILENCE_SECONDS)
+            records = consumer.poll(POLL_TIMEOUT_SECONDS)
         except CorruptRecordError as error:
             consumer.pause(TopicPartition(error.topic, error.partition))
             continue

@@ -4,7 +4,7 @@
     target offset  0 1 2     3 4   5 | 7      point (9, 7): source offsets from 9 map to target offsets from 7
 
 Points are stored in the target's compacted topic `__streamlog_mirror_<cluster id of the source>`. For each
-partition, it holds the first point and the last point in each range of `STRETCH_OFFSETS` source offsets. The
+partition, it holds the first point and the last point in each range of `RANGE_OFFSETS` source offsets. The
 mirror resumes from the newest point, provided that the source log has not diverged (see `mirror_marks`). The
 other points are used to translate committed offsets (see `mirror_groups`). The topic also holds the
 configuration of each source topic as of its last synchronization.
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
 
 PREFIX: Final = "__streamlog_mirror_"
-STRETCH_OFFSETS: Final = 10_000
-FIRST: Final = -1
+RANGE_OFFSETS: Final = 10_000
+FIRST_POINT: Final = -1
 OPTIONS: Final = -2
 """The range number under which a topic's configuration is stored, in the key of its first partition."""
-LOOK_MS: Final = 20
+POLL_INTERVAL_MS: Final = 20
 TIMEOUT_MS: Final = 30_000
 
 
@@ -89,15 +89,15 @@ class Positions:
     def __repr__(self) -> str:
         return f"<Positions {self.topic!r} {len(self._points)} partitions>"
 
-    def make(self) -> None:
+    def ensure_topic(self) -> None:
         """Create the positions topic if it does not exist."""
         DerivedTopics(self._target).ensure(self.topic, 1, COMPACTED)
 
-    def load(self, *, to_look: bool = False) -> None:
+    def load(self, *, read_only: bool = False) -> None:
         """Read the stored points and topic configurations.
 
         Args:
-            to_look: Read without holding the transactional ID. Points written after the start of an open
+            read_only: Read without holding the transactional ID. Points written after the start of an open
                 transaction may be missing.
         """
         self._points, self._newest, self.options = {}, {}, {}
@@ -110,18 +110,18 @@ class Positions:
             "stop_at_end": True,
         }
         with self._target.consumer(**options) as consumer:
-            if not to_look:
-                self._wait_for_all(consumer, tp)
+            if not read_only:
+                self._wait_until_stable(consumer, tp)
             consumer.assign(tp)
             for record in consumer:
-                place, stretch = msgspec.json.decode(record.key or b"", type=tuple[Place, int])
+                place, range_number = msgspec.json.decode(record.key or b"", type=tuple[Place, int])
                 value = record.value or b""
-                if stretch == OPTIONS:
+                if range_number == OPTIONS:
                     self.options[place] = msgspec.json.decode(value, type=dict[str, str])
                 else:
-                    self._keep(place, stretch, msgspec.json.decode(value, type=Point))
+                    self._cache_point(place, range_number, msgspec.json.decode(value, type=Point))
 
-    def _wait_for_all(self, consumer: Consumer, tp: TopicPartition) -> None:
+    def _wait_until_stable(self, consumer: Consumer, tp: TopicPartition) -> None:
         """Wait until the whole positions topic is visible to `read_committed` consumers.
 
         Taking over the transactional ID ends any open transaction, but its marker may not be visible yet.
@@ -131,11 +131,11 @@ class Positions:
         while consumer.end_offsets(tp)[tp] < self._target.topic(self.topic)[0].high_watermark:
             if runtime.clock.monotonic_ms() > deadline_ms:
                 raise StreamlogTimeoutError(
-                    f"a transaction on {self.topic} has not ended for {TIMEOUT_MS} ms; is another mirror of the same "
-                    "source at work?",
+                    f"a transaction on {self.topic} is still open after {TIMEOUT_MS} ms; check whether another "
+                    "mirror of the same source is running",
                     topic=self.topic,
                 )
-            runtime.waiter().wait(LOOK_MS)
+            runtime.waiter().wait(POLL_INTERVAL_MS)
 
     @property
     def topics(self) -> set[str]:
@@ -146,7 +146,7 @@ class Positions:
         """Return the point to resume from, or `None` if the partition has never been mirrored."""
         return self._newest.get(place)
 
-    def before(self, place: Place, source_offset: int) -> Point:
+    def at_or_before(self, place: Place, source_offset: int) -> Point:
         """Return the last point at or before a source offset, or the first point if there is none."""
         points = sorted(self._points[place].values())
         return points[max(0, bisect_right(points, source_offset, key=lambda point: point.source) - 1)]
@@ -154,28 +154,28 @@ class Positions:
     def send(self, producer: Producer, points: Mapping[Place, Point]) -> None:
         """Write points as part of the producer's current transaction."""
         items = [
-            (msgspec.json.encode((place, self._stretch(place, point))), msgspec.json.encode(point))
+            (msgspec.json.encode((place, self._range_number(place, point))), msgspec.json.encode(point))
             for place, point in points.items()
         ]
         producer.send_many(self.topic, items)
 
-    def keep(self, points: Mapping[Place, Point]) -> None:
+    def cache(self, points: Mapping[Place, Point]) -> None:
         """Add points to the cache after their transaction has been committed."""
         for place, point in points.items():
-            self._keep(place, self._stretch(place, point), point)
+            self._cache_point(place, self._range_number(place, point), point)
 
-    def _keep(self, place: Place, stretch: int, point: Point) -> None:
-        self._points.setdefault(place, {})[stretch] = self._newest[place] = point
+    def _cache_point(self, place: Place, range_number: int, point: Point) -> None:
+        self._points.setdefault(place, {})[range_number] = self._newest[place] = point
 
-    def keep_options(self, producer: Producer, options: Mapping[Place, dict[str, str]]) -> None:
+    def store_options(self, producer: Producer, options: Mapping[Place, dict[str, str]]) -> None:
         """Store topic configurations in a separate transaction."""
         items = [
-            (msgspec.json.encode((place, OPTIONS)), msgspec.json.encode(one))
-            for place, one in options.items()
+            (msgspec.json.encode((place, OPTIONS)), msgspec.json.encode(config))
+            for place, config in options.items()
         ]
         with producer.transaction():
             producer.send_many(self.topic, items)
         self.options.update(options)
 
-    def _stretch(self, place: Place, point: Point) -> int:
-        return point.source // STRETCH_OFFSETS if place in self._points else FIRST
+    def _range_number(self, place: Place, point: Point) -> int:
+        return point.source // RANGE_OFFSETS if place in self._points else FIRST_POINT

@@ -29,18 +29,18 @@ from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.internals import images_of, runtime_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
-from streamlog.connectors.mirror.mirror_marks import marks_behind, require_copied_log
+from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
+from streamlog.connectors.mirror.mirror_marks import marks_after, require_no_divergence
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Point, Positions
-from streamlog.connectors.mirror.mirror_refusals import Refusals, reason_of
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
     Wanted,
-    fitting_options,
-    looked_up,
-    make_topic,
-    require_same,
-    take_over_changes,
-    topics_of,
+    applicable_options,
+    apply_option_changes,
+    create_copy,
+    describe_topics,
+    require_not_recreated,
+    select_topics,
 )
 from streamlog.errors import (
     ConfigError,
@@ -68,13 +68,13 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 BATCH_MS: Final = 100
 RECORD_BYTES_MAX: Final = 100 * 1024 * 1024
 ATTEMPTS_MAX: Final = 6
-PAUSE_MS: Final = 200
+BACKOFF_MS: Final = 200
 """The backoff before the second attempt. It doubles with each further attempt."""
-LOOK_MS: Final = 5_000
+REFRESH_INTERVAL_MS: Final = 5_000
 """The minimum interval between checks for changed topics and committed offsets when following."""
-LOOK_SHARE: Final = 20
+REFRESH_INTERVAL_FACTOR: Final = 20
 """Limits those checks to about a twentieth of the time, which matters with thousands of groups."""
-_MAY_PASS: Final = (
+_RETRIABLE_ERRORS: Final = (
     TransactionAbortableError,
     OutOfOrderSequenceError,
     OffsetOutOfRangeError,
@@ -122,7 +122,7 @@ class Mirror:
         """
         self._source = source
         self._target = target
-        self._wanted = topics
+        self._topic_selection = topics
         self._follow = follow
         self._runtime = runtime_of(target)
         source_id = source.cluster_id
@@ -130,18 +130,19 @@ class Mirror:
         self._offsets = GroupOffsets(source, target, self._positions, groups)
         self._consumer: Consumer | None = None
         self._producer: Producer | None = None
-        self.refusals = Refusals()
+        self.blocked = BlockedPartitions()
         self._attempts = 0
-        self._look_again_ms = 0
+        self._next_refresh_ms = 0
         self.records = 0
         self._gaps: dict[tuple[TopicPartition, int], int] = {}
         """The number of offsets deleted before they were copied, by partition and start offset."""
-        names = topics_of(source, topics)
+        names = select_topics(source, topics)
         self._check_direction(names, source_id)
-        self._positions.load(to_look=True)
+        self._positions.load(read_only=True)
         with source.consumer(isolation_level="read_committed") as consumer:
             self.topics = {
-                topic.name: self._counted(topic, consumer) for topic in looked_up(source, target, names)
+                topic.name: self._with_plan(topic, consumer)
+                for topic in describe_topics(source, target, names)
             }
         if groups is not None:
             self._offsets.check()
@@ -150,7 +151,7 @@ class Mirror:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._let_go()
+        self._close_clients()
 
     def _check_direction(self, names: list[str], source_id: str) -> None:
         target_id = self._target.cluster_id
@@ -163,27 +164,27 @@ class Mirror:
             )
         if PREFIX + target_id not in self._source.topics:
             return
-        before = Positions(self._source, target_id)
-        before.load(to_look=True)
-        if back := sorted(before.topics & set(names)):
+        reverse = Positions(self._source, target_id)
+        reverse.load(read_only=True)
+        if circular := sorted(reverse.topics & set(names)):
             raise ConfigError(
-                f"the source has got {', '.join(back)} from the target by a mirror: copied back, each record would be "
-                "there twice. Name other topics, or another target",
+                f"cannot mirror {', '.join(circular)} back to the cluster of origin, because every record would be "
+                "duplicated; choose other topics or another target",
                 option="topics",
-                value=back,
+                value=circular,
                 allowed="topics that did not come from the target",
             )
 
-    def _counted(self, topic: MirroredTopic, consumer: Consumer) -> MirroredTopic:
+    def _with_plan(self, topic: MirroredTopic, consumer: Consumer) -> MirroredTopic:
         """Return `topic` with the number of offsets to copy and the options that will be omitted."""
         offsets = 0
         partitions = [place.tp for place in topic.places]
-        begins, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+        log_starts, log_ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
         for place in topic.places:
             newest = self._positions.newest(place)
-            start = begins[place.tp] if newest is None else max(begins[place.tp], newest.source)
-            offsets += max(0, ends[place.tp] - start)
-        left_out = fitting_options(self._target, topic.options, topic.replicas)[1] if topic.is_new else ()
+            start = log_starts[place.tp] if newest is None else max(log_starts[place.tp], newest.source)
+            offsets += max(0, log_ends[place.tp] - start)
+        left_out = applicable_options(self._target, topic.options, topic.replicas)[1] if topic.is_new else ()
         return msgspec.structs.replace(topic, offsets=offsets, left_out=tuple(left_out))
 
     @property
@@ -194,9 +195,11 @@ class Mirror:
         """Raise `LogTruncationError` if the source log has diverged, for example after a restore."""
         newest = {tp: self._positions.newest(place) for tp, place in self._places.items()}
         try:
-            require_copied_log(self._source, {tp: point for tp, point in newest.items() if point is not None})
+            require_no_divergence(
+                self._source, {tp: point for tp, point in newest.items() if point is not None}
+            )
         except LogTruncationError as error:
-            require_same(self._source, [self.topics[str(error.topic)]])
+            require_not_recreated(self._source, [self.topics[str(error.topic)]])
             raise
 
     # -- starting --------------------------------------------------------------------------------------------
@@ -207,23 +210,23 @@ class Mirror:
         Raises:
             LogTruncationError: The source log has diverged. See `check`.
         """
-        self._positions.make()
-        self.topics |= self._make_topics(self.topics.values())
-        self._stand()
-        self._take_over_options()
+        self._positions.ensure_topic()
+        self.topics |= self._ensure_topics(self.topics.values())
+        self._restart_clients()
+        self._sync_options()
 
-    def _make_topics(self, topics: Iterable[MirroredTopic]) -> dict[str, MirroredTopic]:
+    def _ensure_topics(self, topics: Iterable[MirroredTopic]) -> dict[str, MirroredTopic]:
         """Create or expand topics in the target. Return the topics that were created."""
-        there = images_of(self._target, [topic.name for topic in topics])
-        made = {}
+        existing = images_of(self._target, [topic.name for topic in topics])
+        created = {}
         for topic in topics:
-            if topic.name not in there:
-                made[topic.name] = make_topic(self._target, topic)
-            elif topic.partitions > len(there[topic.name].partitions):
+            if topic.name not in existing:
+                created[topic.name] = create_copy(self._target, topic)
+            elif topic.partitions > len(existing[topic.name].partitions):
                 self._target.topic(topic.name).add_partitions(topic.partitions)
-        return made
+        return created
 
-    def _take_over_options(self) -> None:
+    def _sync_options(self) -> None:
         """Apply the topic options that have changed in the source since the last synchronization.
 
         Other options are left alone, because the target may have its own values for them.
@@ -231,18 +234,18 @@ class Mirror:
         changed = {}
         for topic in self.topics.values():
             [place, *_] = topic.places
-            before = self._positions.options.get(place)
-            if before == topic.options:
+            previous = self._positions.options.get(place)
+            if previous == topic.options:
                 continue
-            if before is not None:
-                self.topics[topic.name] = take_over_changes(self._target, topic, before)
+            if previous is not None:
+                self.topics[topic.name] = apply_option_changes(self._target, topic, previous)
             changed[place] = topic.options
         if changed:
             assert self._producer is not None
-            self._positions.keep_options(self._producer, changed)
+            self._positions.store_options(self._producer, changed)
 
-    def _stand(self) -> None:
-        self._let_go()
+    def _restart_clients(self) -> None:
+        self._close_clients()
         self._producer = producer = self._target.producer(
             transactional_id=self._positions.topic,
             compression="zstd",
@@ -261,31 +264,34 @@ class Mirror:
         places = self._places
         if not places:
             return
-        begins = consumer.beginning_offsets(places)
-        self._add_first_points(producer, places, begins)
+        log_starts = consumer.beginning_offsets(places)
+        self._add_first_points(producer, places, log_starts)
         self.check()
         consumer.assign(places)
         for tp, place in places.items():
             newest = self._positions.newest(place)
             assert newest is not None
-            if newest.source < begins[tp]:
-                self._gaps[tp, newest.source] = begins[tp] - newest.source
-            consumer.seek(tp, max(newest.source, begins[tp]))
+            if newest.source < log_starts[tp]:
+                self._gaps[tp, newest.source] = log_starts[tp] - newest.source
+            consumer.seek(tp, max(newest.source, log_starts[tp]))
 
     def _add_first_points(
-        self, producer: Producer, places: Mapping[TopicPartition, Place], begins: Mapping[TopicPartition, int]
+        self,
+        producer: Producer,
+        places: Mapping[TopicPartition, Place],
+        log_starts: Mapping[TopicPartition, int],
     ) -> None:
         """Store the initial source and target offsets of partitions that have never been mirrored."""
         new = {tp: place for tp, place in places.items() if self._positions.newest(place) is None}
         if not new:
             return
         points = {
-            place: Point(begins[tp], self._target.topic(tp.topic)[tp.partition].log_end_offset)
+            place: Point(log_starts[tp], self._target.topic(tp.topic)[tp.partition].log_end_offset)
             for tp, place in new.items()
         }
         with producer.transaction():
             self._positions.send(producer, points)
-        self._positions.keep(points)
+        self._positions.cache(points)
 
     # -- copying ---------------------------------------------------------------------------------------------
 
@@ -311,72 +317,72 @@ class Mirror:
         Raises:
             ProducerFencedError: Another mirror of the same source has taken over.
         """
-        count = self._retried(lambda: self._copy(wait_seconds)) or 0
+        count = self._attempt(lambda: self._copy(wait_seconds)) or 0
         self.records += count
         return count
 
-    def _retried(self, action: Callable[[], ResultT]) -> ResultT | None:
+    def _attempt(self, action: Callable[[], ResultT]) -> ResultT | None:
         """Return the result of `action`, or `None` after a retriable error. The next step then restarts."""
         try:
             result = action()
         except StreamlogError as error:
-            reason = reason_of(error)
-            may_pass = reason.retriable or isinstance(reason, _MAY_PASS)
+            cause = cause_of(error)
+            is_retriable = cause.retriable or isinstance(cause, _RETRIABLE_ERRORS)
             self._attempts += 1
-            if not may_pass or isinstance(reason, LogTruncationError) or self._attempts >= ATTEMPTS_MAX:
-                raise reason.with_traceback(None) from None
-            self._let_go()
-            self._look_again_ms = 0  # a topic may have been deleted
-            self._runtime.waiter().wait(PAUSE_MS * 2 ** (self._attempts - 1))
+            if not is_retriable or isinstance(cause, LogTruncationError) or self._attempts >= ATTEMPTS_MAX:
+                raise cause.with_traceback(None) from None
+            self._close_clients()
+            self._next_refresh_ms = 0  # a topic may have been deleted
+            self._runtime.waiter().wait(BACKOFF_MS * 2 ** (self._attempts - 1))
             return None
         self._attempts = 0
         return result
 
     def _copy(self, wait_seconds: float) -> int:
         if self._consumer is None:
-            self._stand()
+            self._restart_clients()
         consumer, producer = self._consumer, self._producer
         assert consumer is not None and producer is not None
         if not self.topics:
             self._runtime.waiter().wait(int(wait_seconds * 1000))
             return 0
-        records = self.refusals.without(self._read(consumer, wait_seconds))
+        records = self.blocked.filter_records(self._read(consumer, wait_seconds))
         if not records:
             return 0
-        least_ms = backend_of(producer).timestamp_ms_min
-        parts: dict[TopicPartition, list[Record]] = defaultdict(list)
+        timestamp_min_ms = backend_of(producer).timestamp_ms_min
+        by_partition: dict[TopicPartition, list[Record]] = defaultdict(list)
         for record in records:
-            if 0 <= record.timestamp < least_ms:
-                record = msgspec.structs.replace(record, timestamp=least_ms)
-            parts[TopicPartition(record.topic, record.partition)].append(record)
+            if 0 <= record.timestamp < timestamp_min_ms:
+                record = msgspec.structs.replace(record, timestamp=timestamp_min_ms)
+            by_partition[TopicPartition(record.topic, record.partition)].append(record)
         # Topics are fetched by name, so these records could come from the middle of a recreated topic.
-        require_same(self._source, [self.topics[name] for name in {tp.topic for tp in parts}])
+        require_not_recreated(self._source, [self.topics[name] for name in {tp.topic for tp in by_partition}])
         try:
-            self._write(consumer, producer, parts)
+            self._write(consumer, producer, by_partition)
         except StreamlogError as error:
-            if not self.refusals.is_why(reason_of(error), parts):
+            if not self.blocked.block_keyless(cause_of(error), by_partition):
                 raise
-            self._let_go()
+            self._close_clients()
             return 0
         return len(records)
 
     def _write(
-        self, consumer: Consumer, producer: Producer, parts: Mapping[TopicPartition, list[Record]]
+        self, consumer: Consumer, producer: Producer, by_partition: Mapping[TopicPartition, list[Record]]
     ) -> None:
         places = self._places
         with producer.transaction():
-            sent = {tp: producer.send_many(tp.topic, part) for tp, part in parts.items()}
+            sent = {tp: producer.send_many(tp.topic, batch) for tp, batch in by_partition.items()}
             producer.flush()
             points = {
                 places[tp]: Point(
-                    self.refusals.position(tp, consumer.position(tp)),
+                    self.blocked.position(tp, consumer.position(tp)),
                     futures[-1].result().offset + 1,
-                    marks_behind(self._positions.newest(places[tp]), parts[tp]),
+                    marks_after(self._positions.newest(places[tp]), by_partition[tp]),
                 )
                 for tp, futures in sent.items()
             }
             self._positions.send(producer, points)
-        self._positions.keep(points)
+        self._positions.cache(points)
 
     def _read(self, consumer: Consumer, wait_seconds: float) -> list[Record]:
         clock = self._runtime.clock
@@ -385,10 +391,10 @@ class Mirror:
         size_bytes = 0
         while more and not consumer.at_end:
             size_bytes += sum(len(record.value or b"") for record in more)
-            left_ms = deadline_ms - clock.monotonic_ms()
-            if len(records) >= RECORDS_MAX or size_bytes >= BYTES_MAX or left_ms <= 0:
+            remaining_ms = deadline_ms - clock.monotonic_ms()
+            if len(records) >= RECORDS_MAX or size_bytes >= BYTES_MAX or remaining_ms <= 0:
                 break
-            more = consumer.poll(left_ms / 1000, RECORDS_MAX - len(records))
+            more = consumer.poll(remaining_ms / 1000, RECORDS_MAX - len(records))
             records = records + more
         return records
 
@@ -396,47 +402,51 @@ class Mirror:
         """Copy committed offsets (see `mirror_groups`). Return the offsets that moved in the target."""
         return self._offsets.copy(self._places)
 
-    def look_around(self) -> dict[str, dict[TopicPartition, int]]:
+    def refresh(self) -> dict[str, dict[TopicPartition, int]]:
         """Apply topic changes and copy committed offsets if a check is due. Called while following."""
         clock = self._runtime.clock
-        began_ms = clock.monotonic_ms()
-        if began_ms < self._look_again_ms:
+        start_ms = clock.monotonic_ms()
+        if start_ms < self._next_refresh_ms:
             return {}
-        moved = self._retried(self._look)
+        moved = self._attempt(self._refresh)
         if moved is None:
             return {}
-        ended_ms = clock.monotonic_ms()
-        self._look_again_ms = ended_ms + max(LOOK_MS, LOOK_SHARE * (ended_ms - began_ms))
+        end_ms = clock.monotonic_ms()
+        self._next_refresh_ms = end_ms + max(
+            REFRESH_INTERVAL_MS, REFRESH_INTERVAL_FACTOR * (end_ms - start_ms)
+        )
         return moved
 
-    def _look(self) -> dict[str, dict[TopicPartition, int]]:
-        found = looked_up(self._source, self._target, topics_of(self._source, self._wanted))
+    def _refresh(self) -> dict[str, dict[TopicPartition, int]]:
+        found = describe_topics(
+            self._source, self._target, select_topics(self._source, self._topic_selection)
+        )
         known = set(self._places.values())
         new = [topic for topic in found if not known.issuperset(topic.places)]
         has_changed = bool(new) or len(found) < len(self.topics)
-        made = self._make_topics(new)  # before updating `self.topics`, so that a failure is retried
-        self.topics = {topic.name: self._since(made.get(topic.name, topic)) for topic in found}
+        created = self._ensure_topics(new)  # before updating `self.topics`, so that a failure is retried
+        self.topics = {topic.name: self._with_statistics(created.get(topic.name, topic)) for topic in found}
         if has_changed:
-            self.refusals = Refusals()  # a blocked topic may have been recreated
+            self.blocked = BlockedPartitions()  # a blocked topic may have been recreated
         if has_changed or self._producer is None:
-            self._stand()
-        self._take_over_options()
+            self._restart_clients()
+        self._sync_options()
         return self.copy_offsets()
 
-    def _since(self, topic: MirroredTopic) -> MirroredTopic:
+    def _with_statistics(self, topic: MirroredTopic) -> MirroredTopic:
         """Return the current metadata of a topic, merged with the statistics from the start of the run."""
-        before = self.topics.get(topic.name)
-        if before is None or (before.topic_id, before.copy_id) != (topic.topic_id, topic.copy_id):
+        previous = self.topics.get(topic.name)
+        if previous is None or (previous.topic_id, previous.copy_id) != (topic.topic_id, topic.copy_id):
             return topic
         return msgspec.structs.replace(
             topic,
-            is_new=before.is_new,
-            lacking=before.lacking + topic.lacking,
-            offsets=before.offsets,
-            left_out=before.left_out,
+            is_new=previous.is_new,
+            lacking=previous.lacking + topic.lacking,
+            offsets=previous.offsets,
+            left_out=previous.left_out,
         )
 
-    def _let_go(self) -> None:
+    def _close_clients(self) -> None:
         """Close the clients, aborting any open transaction."""
         clients = self._producer, self._consumer
         self._producer = self._consumer = None
@@ -509,7 +519,7 @@ def mirror(
         run.begin()
         _copy_all(run, follow, on_progress)
         report = run.report(run.copy_offsets())
-        run.refusals.check()
+        run.blocked.check()
         return report
 
 
@@ -519,7 +529,7 @@ def _copy_all(run: Mirror, follow: bool, on_progress: Callable[[int], object] | 
         if count and on_progress is not None:
             on_progress(count)
         if follow:
-            run.look_around()
+            run.refresh()
 
 
 def open_source(url: str, **options: Any) -> Cluster:

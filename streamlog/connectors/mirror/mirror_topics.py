@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 Wanted: TypeAlias = str | Iterable[str] | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
 
-INTERNAL: Final = "__"
-OTHERWISE: Final = frozenset(
+INTERNAL_PREFIX: Final = "__"
+EXCLUDED_OPTIONS: Final = frozenset(
     {
         "message.timestamp.type",  # use CreateTime, which preserves timestamps
         "message.timestamp.before.max.ms",  # the target must accept old timestamps
@@ -76,45 +76,51 @@ class MirroredTopic(msgspec.Struct, frozen=True):
         return [Place(self.name, self.topic_id, self.copy_id, number) for number in range(self.partitions)]
 
 
-def chosen(kind: str, wanted: Wanted, there: Sequence[str], *, required: bool = True) -> list[str]:
-    """Return the names in `there` that match `wanted`.
+def select_names(
+    kind: str, selection: Wanted, existing: Sequence[str], *, required: bool = True
+) -> list[str]:
+    """Return the names in `existing` that match `selection`.
 
     If `required` is true, raise `ConfigError` for a name or wildcard that matches nothing.
     """
     from fnmatch import fnmatchcase
 
-    if wanted is None:
-        return list(there)
-    if isinstance(wanted, Pattern):
-        return [name for name in there if wanted.match(name)]
+    if selection is None:
+        return list(existing)
+    if isinstance(selection, Pattern):
+        return [name for name in existing if selection.match(name)]
     found: dict[str, None] = {}
-    for one in [wanted] if isinstance(wanted, str) else wanted:
-        fitting = [one] if one in there else [name for name in there if fnmatchcase(name, one)]
-        if required and not fitting:
-            some = ", ".join(there[:8]) + (", ..." if len(there) > 8 else "")
+    for pattern in [selection] if isinstance(selection, str) else selection:
+        matches = (
+            [pattern] if pattern in existing else [name for name in existing if fnmatchcase(name, pattern)]
+        )
+        if required and not matches:
+            listed = ", ".join(existing[:8]) + (", ..." if len(existing) > 8 else "")
             raise ConfigError(
-                f"{kind}={one!r}: the source has none of that name; it has {some or 'none at all'}",
+                f"{kind}={pattern!r}: no match in the source; available {kind}: {listed or 'none'}",
                 option=kind,
-                value=one,
-                allowed=list(there),
+                value=pattern,
+                allowed=list(existing),
             )
-        found.update(dict.fromkeys(fitting))
+        found.update(dict.fromkeys(matches))
     return sorted(found)
 
 
-def topics_of(source: Cluster, wanted: Wanted) -> list[str]:
+def select_topics(source: Cluster, selection: Wanted) -> list[str]:
     """Return the names of the topics to mirror. Internal topics are always excluded."""
-    return chosen("topics", wanted, [name for name in source.topics if not name.startswith(INTERNAL)])
+    return select_names(
+        "topics", selection, [name for name in source.topics if not name.startswith(INTERNAL_PREFIX)]
+    )
 
 
-def looked_up(source: Cluster, target: Cluster, names: Sequence[str]) -> list[MirroredTopic]:
+def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> list[MirroredTopic]:
     """Describe topics in both clusters. Raise `InvalidPartitionsError` if a copy has more partitions."""
-    there = images_of(target, names)
-    brokers = len(target.brokers) if len(there) < len(names) else 0
+    existing = images_of(target, names)
+    brokers = len(target.brokers) if len(existing) < len(names) else 0
     topics = []
     for name, topic in images_of(source, names).items():
         count, replicas = len(topic.partitions), len(topic.partitions[0].replicas)
-        copy = there.get(name)
+        copy = existing.get(name)
         if copy is None:
             topics.append(
                 MirroredTopic(
@@ -122,14 +128,15 @@ def looked_up(source: Cluster, target: Cluster, names: Sequence[str]) -> list[Mi
                 )
             )
             continue
-        have, replicas = len(copy.partitions), len(copy.partitions[0].replicas)
-        if have > count:
+        target_count, replicas = len(copy.partitions), len(copy.partitions[0].replicas)
+        if target_count > count:
             raise InvalidPartitionsError(
-                f"topic {name!r} has {count} partitions in the source and {have} in the target; nothing was copied. "
-                "Records keep their partitions, and a topic cannot lose any: grow the source's with "
-                f"topic.add_partitions({have}), delete the target's topic, or leave this one out",
+                f"topic {name!r} has {count} partitions in the source and {target_count} in the target; "
+                "nothing was copied. Records keep their partition numbers, and partitions cannot be removed. "
+                f"Expand the source topic with topic.add_partitions({target_count}), delete the target topic, "
+                "or exclude the topic",
                 topic=name,
-                value=have,
+                value=target_count,
             )
         topics.append(
             MirroredTopic(
@@ -140,66 +147,66 @@ def looked_up(source: Cluster, target: Cluster, names: Sequence[str]) -> list[Mi
                 replicas,
                 topic.config,
                 is_new=False,
-                lacking=count - have,
+                lacking=count - target_count,
             )
         )
     return topics
 
 
-def require_same(source: Cluster, topics: Sequence[MirroredTopic]) -> None:
+def require_not_recreated(source: Cluster, topics: Sequence[MirroredTopic]) -> None:
     """Raise `UnknownTopicOrPartitionError` if a source topic has been deleted and recreated."""
-    there = images_of(source, [topic.name for topic in topics])
+    existing = images_of(source, [topic.name for topic in topics])
     for topic in topics:
-        if topic.name in there and there[topic.name].topic_id != topic.topic_id:
+        if topic.name in existing and existing[topic.name].topic_id != topic.topic_id:
             raise UnknownTopicOrPartitionError(
-                f"topic {topic.name!r} has just been deleted in the source and made anew; try again",
+                f"topic {topic.name!r} was deleted and recreated in the source; try again",
                 topic=topic.name,
             )
 
 
-def fitting_options(
+def applicable_options(
     target: Cluster, options: Mapping[str, str | None], replicas: int
 ) -> tuple[dict[str, str | None], list[str]]:
     """Return the options to apply to the target topic, and the names of those to omit.
 
     A value of `None` resets an option to its default.
     """
-    fitting: dict[str, str | None] = {}
+    applicable: dict[str, str | None] = {}
     left_out: list[str] = []
     for option, value in sorted(options.items()):
         try:
             known = bool(topic_options({option: value}))
         except ConfigError:
             known = False
-        too_many = option == MIN_REPLICAS and value is not None and int(value) > replicas
-        if not known or option in OTHERWISE or too_many:
+        exceeds_replicas = option == MIN_REPLICAS and value is not None and int(value) > replicas
+        if not known or option in EXCLUDED_OPTIONS or exceeds_replicas:
             left_out.append(option)
         else:
-            fitting[option] = value
-    return fitting, left_out
+            applicable[option] = value
+    return applicable, left_out
 
 
-def make_topic(target: Cluster, topic: MirroredTopic) -> MirroredTopic:
+def create_copy(target: Cluster, topic: MirroredTopic) -> MirroredTopic:
     """Create the target topic. Return `topic` with its `copy_id` and omitted options filled in."""
-    options, left_out = fitting_options(target, topic.options, topic.replicas)
+    options, left_out = applicable_options(target, topic.options, topic.replicas)
     try:
-        made = target.create_topic(topic.name, topic.partitions, topic.replicas, options)
+        created = target.create_topic(topic.name, topic.partitions, topic.replicas, options)
     except ConfigError:  # the brokers may be older or stricter; find out which options they reject
-        made = target.create_topic(topic.name, topic.partitions, topic.replicas)
-        left_out += _set_options(made, options)
-    return msgspec.structs.replace(topic, copy_id=made.topic_id, left_out=tuple(sorted(left_out)))
+        created = target.create_topic(topic.name, topic.partitions, topic.replicas)
+        left_out += _set_options(created, options)
+    return msgspec.structs.replace(topic, copy_id=created.topic_id, left_out=tuple(sorted(left_out)))
 
 
-def take_over_changes(target: Cluster, topic: MirroredTopic, before: Mapping[str, str]) -> MirroredTopic:
-    """Apply to the target the options that differ between `before` and the source's current ones."""
+def apply_option_changes(target: Cluster, topic: MirroredTopic, previous: Mapping[str, str]) -> MirroredTopic:
+    """Apply to the target the options that differ between `previous` and the source's current ones."""
     changes = {
         option: topic.options.get(option)
-        for option in {**before, **topic.options}
-        if topic.options.get(option) != before.get(option)
+        for option in {**previous, **topic.options}
+        if topic.options.get(option) != previous.get(option)
     }
-    fitting, refused = fitting_options(target, changes, topic.replicas)
-    refused += _set_options(target.topic(topic.name), fitting)
-    left_out = (set(topic.left_out) - set(changes)) | {name for name in refused if name in topic.options}
+    applicable, rejected = applicable_options(target, changes, topic.replicas)
+    rejected += _set_options(target.topic(topic.name), applicable)
+    left_out = (set(topic.left_out) - set(changes)) | {name for name in rejected if name in topic.options}
     return msgspec.structs.replace(topic, left_out=tuple(sorted(left_out)))
 
 

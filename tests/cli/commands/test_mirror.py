@@ -30,7 +30,7 @@ def test_mirror_between_directories(cli: Any, source: str, tmp_path: Path) -> No
     assert planned.text.splitlines()[-1].split() == ["orders", "1", "yes", "2"]
     assert "logs is copied without message.timestamp.type" in planned.err
     assert not Path(copy).exists()
-    cli("mirror", source, copy, "--topics", "none", bare=True).failed(2, "the source has none of that name")
+    cli("mirror", source, copy, "--topics", "none", bare=True).failed(2, "no match in the source")
     assert not Path(copy).exists()
     done = cli("mirror", source, copy, "--topics", "ord*", "--json", bare=True).json
     assert (done["records"], [topic["name"] for topic in done["topics"]]) == (2, ["orders"])
@@ -79,7 +79,7 @@ def test_errors(cli: Any, source: str, tmp_path: Path) -> None:
         2, "line 1", "NAME=VALUE"
     )
     assert not Path(copy).exists()
-    cli("mirror", source, copy, "--topics", "order", bare=True).failed(2, "has logs, orders")
+    cli("mirror", source, copy, "--topics", "order", bare=True).failed(2, "available topics: logs, orders")
     cli("topics", "create", "orders", "--partitions", "3", "--dir", copy)
     cli("mirror", source, copy, bare=True).failed(1, "1 partitions in the source and 3 in the target")
     with streamlog.open(copy):
@@ -95,5 +95,5 @@ def test_source_restored_from_a_backup_is_rejected(cli: Any, source: str, tmp_pa
     cli("mirror", source, copy, bare=True)
     for more in (["--dry-run"], []):
         cli("mirror", backup, copy, *more, bare=True).failed(
-            1, "restored from a backup", "delete in the target: orders"
+            1, "restored from a backup", "delete these topics from the target: orders"
         )

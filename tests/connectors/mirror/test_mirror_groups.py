@@ -1,4 +1,4 @@
-"""Committed offsets in the target: no record is skipped, and few come again."""
+"""Translation of committed offsets, which never skips records and redelivers few."""
 
 from __future__ import annotations
 
@@ -30,85 +30,92 @@ def read_from(cluster: Cluster, offset: int) -> list[tuple[int, bytes | None]]:
         return [(record.timestamp, record.value) for record in consumer]
 
 
-def repeated(run: Mirror, source: Cluster, target: Cluster) -> list[int]:
-    """For each offset somebody may have committed: how many records come again. Fails where one is skipped."""
+def redelivery_counts(run: Mirror, source: Cluster, target: Cluster) -> list[int]:
+    """Return the number of records redelivered for each possible committed offset. Fail if any is skipped."""
     [place] = run.topics["orders"].places
-    again = []
+    counts = []
     for offset in range(
         source.topic("orders")[0].log_start_offset, source.topic("orders")[0].log_end_offset + 1
     ):
-        left = read_from(source, offset)
-        there = read_from(target, run._offsets.translated(place, offset))
-        mine = [record for record in there if record[1] != b"somebody else's"]
-        assert mine[len(mine) - len(left) :] == left, offset
-        again.append(len(mine) - len(left))
-    return again
+        expected = read_from(source, offset)
+        delivered = read_from(target, run._offsets.translate(place, offset))
+        mirrored = [record for record in delivered if record[1] != b"not mirrored"]
+        assert mirrored[len(mirrored) - len(expected) :] == expected, offset
+        counts.append(len(mirrored) - len(expected))
+    return counts
 
 
 @pytest.fixture
 def run(cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mirror]:
-    """All copied, in many transactions, with records of others in between, and a target that began before."""
+    """A mirror that has copied a topic in many transactions, to a target that already had a record."""
     monkeypatch.setattr(mirroring, "RECORDS_MAX", 7)
-    monkeypatch.setattr(mirror_positions, "STRETCH_OFFSETS", 40)
+    monkeypatch.setattr(mirror_positions, "RANGE_OFFSETS", 40)
     fill(cluster, "orders", 150, partitions=1)
     other.create_topic("orders")
     with Mirror(cluster, other) as run, other.producer() as producer:
-        producer.send("orders", b"somebody else's").result()
+        producer.send("orders", b"not mirrored").result()
         run.begin()
         while not run.at_end:
             run.step()
         yield run
 
 
-def test_a_group_goes_on_with_the_next_record(run: Mirror, cluster: Cluster, other: Cluster) -> None:
-    assert set(repeated(run, cluster, other)) == {0}
+def test_translated_offset_points_to_the_next_record(run: Mirror, cluster: Cluster, other: Cluster) -> None:
+    assert set(redelivery_counts(run, cluster, other)) == {0}
 
 
-def test_others_who_write_there_make_some_come_again(cluster: Cluster, other: Cluster, run: Mirror) -> None:
+def test_other_producers_in_the_target_cause_bounded_redelivery(
+    cluster: Cluster, other: Cluster, run: Mirror
+) -> None:
     fill(cluster, "orders", 30, partitions=1)
     run.begin()
     with other.producer() as producer:
         while not run.at_end:
             run.step()
-            producer.send("orders", b"somebody else's").result()
-    assert 0 < max(repeated(run, cluster, other)) < 40
+            producer.send("orders", b"not mirrored").result()
+    assert 0 < max(redelivery_counts(run, cluster, other)) < 40
 
 
-def test_what_was_deleted_or_compacted_since_makes_some_come_again(
+def test_deletion_or_compaction_causes_bounded_redelivery(
     run: Mirror, cluster: Cluster, other: Cluster
 ) -> None:
     cluster.topic("orders")[0].delete_records(25)
-    assert max(repeated(run, cluster, other)) <= 40
+    assert max(redelivery_counts(run, cluster, other)) <= 40
     other.topic("orders")[0].delete_records(25)
-    assert max(repeated(run, cluster, other)) <= 40
-    # May be compacted from now on, but not in the middle of this test.
+    assert max(redelivery_counts(run, cluster, other)) <= 40
+    # Enable compaction, with a lag that keeps it from running during the test.
     other.topic("orders").alter_config(
         {"cleanup.policy": "compact,delete", "min.compaction.lag.ms": 10**12, "retention.ms": -1}
     )
-    assert 0 < max(repeated(run, cluster, other)) <= 40
+    assert 0 < max(redelivery_counts(run, cluster, other)) <= 40
 
 
-def test_offsets_move_forward_only_and_while_nobody_is_there(cluster: Cluster, other: Cluster) -> None:
+def test_offsets_move_only_forward_and_only_for_empty_groups(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 50, partitions=1)
-    here, there = cluster.consumer_group("g", ["orders"]), other.consumer_group("g", ["orders"])
-    here.reset_offsets({TP: 20})
+    source_group, target_group = (
+        cluster.consumer_group("g", ["orders"]),
+        other.consumer_group("g", ["orders"]),
+    )
+    source_group.reset_offsets({TP: 20})
     cluster.consumer_group("h", ["orders"]).reset_offsets({TP: 10})
     [(name, offsets)] = streamlog.mirror(cluster, other, groups="g").groups.items()
-    assert name == "g" and there.offsets() == offsets and 0 < offsets[TP] <= 20 and other.groups == ["g"]
-    here.reset_offsets({TP: 5})
+    assert (
+        name == "g" and target_group.offsets() == offsets and 0 < offsets[TP] <= 20 and other.groups == ["g"]
+    )
+    source_group.reset_offsets({TP: 5})
     assert streamlog.mirror(cluster, other, groups=["g"]).groups == {}
-    here.reset_offsets("latest")
-    with there.consumer() as consumer:
+    source_group.reset_offsets("latest")
+    with target_group.consumer() as consumer:
         consumer.poll(1, max_records=1)
         assert streamlog.mirror(cluster, other, groups="g").groups == {}
     assert streamlog.mirror(cluster, other, groups=[]).groups == {}
     assert set(streamlog.mirror(cluster, other).groups) == {"g", "h"}
-    assert there.lag()[TP] <= 1, "a marker"
+    assert target_group.lag()[TP] <= 1, "only a transaction marker may remain"
     with pytest.raises(ConfigError, match="groups='x'"):
         streamlog.mirror(cluster, other, groups="x")
 
 
-def test_a_group_ahead_of_the_copy_is_looked_at_again(cluster: Cluster, other: Cluster) -> None:
+def test_group_ahead_of_the_mirror_is_synchronized_again(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 50, partitions=1)
     group = cluster.consumer_group("g", ["orders"])
     group.reset_offsets("latest")
@@ -121,25 +128,25 @@ def test_a_group_ahead_of_the_copy_is_looked_at_again(cluster: Cluster, other: C
         assert read_from(other, offset) == [] and offset >= 50
 
 
-def test_a_copy_made_anew_gets_the_offsets_again(
+def test_offsets_are_copied_again_after_the_target_topic_is_recreated(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirroring, "LOOK_MS", 0)
-    monkeypatch.setattr(mirroring, "LOOK_SHARE", 0)
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "REFRESH_INTERVAL_MS", 0)
+    monkeypatch.setattr(mirroring, "REFRESH_INTERVAL_FACTOR", 0)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     fill(cluster, "orders", 50, partitions=1)
     cluster.consumer_group("g", ["orders"]).reset_offsets({TP: 20})
     group = other.consumer_group("g")
     with Mirror(cluster, other, follow=True) as run:
         run.begin()
         run.step()
-        run.look_around()
+        run.refresh()
         offsets = group.offsets()
         assert offsets[TP] > 0
         other.delete_topic("orders")
         for _ in range(200):
             run.step(0.01)
-            run.look_around()
+            run.refresh()
             if group.offsets() == offsets:
                 return
-    pytest.fail(f"{group.offsets()}, not {offsets}")
+    pytest.fail(f"expected offsets {offsets}, got {group.offsets()}")

@@ -1,4 +1,4 @@
-"""A source restored from a backup is told from the one that was copied; one that is the same never is."""
+"""Detection of a source log that has diverged from its copy, without false positives."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def other() -> Iterator[Cluster]:
         yield cluster
 
 
-def write(cluster: Cluster, *values: int, each: bool = False) -> None:
-    """Values as records; `each`: in a transaction of its own."""
+def write(cluster: Cluster, *values: int, transactional: bool = False) -> None:
+    """Produce `values` to topic `t`, each in its own transaction if `transactional` is true."""
     cluster.create_topic("t", exist_ok=True)
-    if not each:
+    if not transactional:
         with cluster.producer() as producer:
             producer.send_many("t", [(None, b"%d" % value) for value in values])
         return
@@ -39,55 +39,55 @@ def write(cluster: Cluster, *values: int, each: bool = False) -> None:
                 producer.send("t", b"%d" % value)
 
 
-def parted(path: Path, other: Cluster, *, each: bool = False) -> Path:
-    """Copy a source that has gone on after its backup. Returns the backup."""
+def mirror_past_backup(path: Path, other: Cluster, *, transactional: bool = False) -> Path:
+    """Back up a source, write more records to it and mirror it. Return the backup's path."""
     with streamlog.open(path / "source", sync="off") as source:
-        write(source, *range(100), each=each)
+        write(source, *range(100), transactional=transactional)
         source.backup(path / "backup")
-        write(source, *range(100, 200), each=each)
+        write(source, *range(100, 200), transactional=transactional)
         source.consumer_group("g", ["t"]).reset_offsets({TP: 150})
         streamlog.mirror(source, other)
     return path / "backup"
 
 
-@pytest.mark.parametrize("way", ["directory", "in process", "kafka"])
-def test_a_restored_source_that_has_outgrown_its_copy(way: str, tmp_path: Path, other: Cluster) -> None:
-    backup = parted(tmp_path, other)
+@pytest.mark.parametrize("access", ["directory", "in process", "kafka"])
+def test_restored_source_longer_than_its_copy_is_rejected(
+    access: str, tmp_path: Path, other: Cluster
+) -> None:
+    backup = mirror_past_backup(tmp_path, other)
     before, group = contents(other, "t"), other.consumer_group("g", ["t"])
     assert group.offsets() == {TP: 150}
     with streamlog.open(backup, sync="off") as restored:
         write(restored, *range(9_001, 9_151))
         restored.consumer_group("g", ["t"]).reset_offsets({TP: 220})
         source: Cluster | str = restored
-        if way == "directory":
+        if access == "directory":
             source = str(backup)
-        elif way == "kafka":
+        elif access == "kafka":
             pytest.importorskip("confluent_kafka")
             source = f"kafka://{restored.listen().bootstrap_servers}"
         for dry_run in (True, False):
             with pytest.raises(
-                LogTruncationError, match=r"t-0 has another record at offset 196 .*restored.*: t$"
-            ) as told:
+                LogTruncationError, match=r"t-0 has a record at offset 196 .*differs.*restored.*: t$"
+            ) as raised:
                 streamlog.mirror(source, other, dry_run=dry_run)
-            assert (told.value.topic, told.value.partition) == TP
+            assert (raised.value.topic, raised.value.partition) == TP
         assert contents(other, "t") == before and group.offsets() == {TP: 150}
         other.delete_topic("t")
         assert streamlog.mirror(source, other).records == 250
         assert contents(other, "t") == contents(restored, "t") and group.offsets() == {TP: 220}
 
 
-def test_one_that_has_markers_where_records_were(tmp_path: Path, other: Cluster) -> None:
-    backup = parted(tmp_path, other, each=True)
+def test_transaction_marker_at_a_copied_offset_is_divergence(tmp_path: Path, other: Cluster) -> None:
+    backup = mirror_past_backup(tmp_path, other, transactional=True)
     with streamlog.open(backup, sync="off") as restored:
         write(restored, 9_000)
-        write(restored, *range(9_001, 9_151), each=True)
-    with pytest.raises(
-        LogTruncationError, match="t-0 has no record at offset 398 in the source, but had one"
-    ):
+        write(restored, *range(9_001, 9_151), transactional=True)
+    with pytest.raises(LogTruncationError, match="t-0 has a transaction marker at offset 398 in the source"):
         streamlog.mirror(str(backup), other)
 
 
-def test_one_that_is_no_older_than_the_copy_goes_on(tmp_path: Path, other: Cluster) -> None:
+def test_mirror_resumes_from_a_backup_that_has_all_copied_records(tmp_path: Path, other: Cluster) -> None:
     with streamlog.open(tmp_path / "source", sync="off") as source:
         write(source, *range(100))
         streamlog.mirror(source, other)
@@ -99,7 +99,7 @@ def test_one_that_is_no_older_than_the_copy_goes_on(tmp_path: Path, other: Clust
 
 
 @pytest.mark.parametrize("timestamps", ["CreateTime", pytest.param("LogAppendTime", marks=pytest.mark.long)])
-def test_what_is_compacted_or_deleted_or_read_in_another_way_is_the_same(
+def test_compaction_deletion_and_access_method_are_not_divergence(
     timestamps: str, cluster: Cluster, other: Cluster
 ) -> None:
     pytest.importorskip("confluent_kafka")
@@ -110,50 +110,53 @@ def test_what_is_compacted_or_deleted_or_read_in_another_way_is_the_same(
         Record("t", 0, -1, number % 3 * 1_000, b"%d" % (number % 5), values[number % 3], headers[number % 2])
         for number in range(20)
     ]
-    gone = 0
+    compacted_away = 0
     with cluster.listen() as listener, cluster.producer() as producer:
-        ways = cluster, f"kafka://{listener.bootstrap_servers}"
+        sources = cluster, f"kafka://{listener.bootstrap_servers}"
         for number in range(1, 7):
             producer.send_many("t", records[: 3 * number])
             producer.flush()
-            assert [streamlog.mirror(way, other).records for way in ways] == [3 * number, 0]
+            assert [streamlog.mirror(access, other).records for access in sources] == [3 * number, 0]
             end = topic[0].log_end_offset
-            for few in (records[: number % 5], records[:1]):  # the last batch is never compacted
-                producer.send_many("t", few)
+            for batch in (records[: number % 5], records[:1]):  # the last batch is never compacted
+                producer.send_many("t", batch)
                 producer.flush()
             cluster.clean()
-            left = {record.offset for record in topic[0].read(max(0, end - MARKS_MAX))}
-            gone += len({*range(end - MARKS_MAX, end)} - left)
-            assert streamlog.mirror(ways[number % 2], other).records > 0
-        assert 0 < gone < 6 * MARKS_MAX, "some of them"
+            remaining = {record.offset for record in topic[0].read(max(0, end - MARKS_MAX))}
+            compacted_away += len({*range(end - MARKS_MAX, end)} - remaining)
+            assert streamlog.mirror(sources[number % 2], other).records > 0
+        assert 0 < compacted_away < 6 * MARKS_MAX, "compaction must remove some marked records, but not all"
         topic.alter_config({"cleanup.policy": "delete"})
-        for left_over in (2, 0):
-            topic[0].delete_records(topic[0].log_end_offset - left_over)
-            assert [streamlog.mirror(way, other).records for way in ways] == [0, 0]
+        for retained in (2, 0):
+            topic[0].delete_records(topic[0].log_end_offset - retained)
+            assert [streamlog.mirror(access, other).records for access in sources] == [0, 0]
 
 
-def test_beside_its_owner_a_source_may_seem_shorter_for_a_moment(tmp_path: Path, other: Cluster) -> None:
+def test_stale_high_watermark_of_a_read_only_source_is_not_divergence(tmp_path: Path, other: Cluster) -> None:
     with streamlog.open(tmp_path / "source", brokers=2, sync="off") as source:
         source.create_topic("t", replication_factor=2)
-        with streamlog.open(tmp_path / "source", mode="r") as beside:
+        with streamlog.open(tmp_path / "source", mode="r") as read_only_source:
             for number in range(10):
                 write(source, number)
-                assert [streamlog.mirror(one, other).records for one in (source, beside)] == [1, 0]
+                assert [streamlog.mirror(handle, other).records for handle in (source, read_only_source)] == [
+                    1,
+                    0,
+                ]
 
 
-def test_a_topic_made_anew_is_no_other_log(cluster: Cluster, other: Cluster) -> None:
+def test_recreated_topic_is_not_divergence(cluster: Cluster, other: Cluster) -> None:
     write(cluster, *range(20))
     streamlog.mirror(cluster, other)
     with Mirror(cluster, other) as run:
         cluster.delete_topic("t")
         write(cluster, *range(30, 35))
-        with pytest.raises(UnknownTopicOrPartitionError, match="made anew; try again"):
+        with pytest.raises(UnknownTopicOrPartitionError, match="recreated in the source; try again"):
             run.begin()
     assert streamlog.mirror(cluster, other).records == 5
 
 
-def test_a_position_of_an_earlier_version_has_no_marks(tmp_path: Path, other: Cluster) -> None:
-    backup = parted(tmp_path, other)
+def test_position_without_marks_from_an_earlier_version_is_accepted(tmp_path: Path, other: Cluster) -> None:
+    backup = mirror_past_backup(tmp_path, other)
     [positions] = [name for name in other.topics if name.startswith(PREFIX)]
     newest = other.topic(positions)[0].read()[-1]
     assert newest.value.startswith(b"[200,200,[")
@@ -161,11 +164,11 @@ def test_a_position_of_an_earlier_version_has_no_marks(tmp_path: Path, other: Cl
         producer.send(positions, b"[200,200]", key=newest.key)
     with streamlog.open(backup, sync="off") as restored:
         write(restored, *range(9_001, 9_151))
-        assert streamlog.mirror(restored, other).records == 50, "nobody can tell"
+        assert streamlog.mirror(restored, other).records == 50, "divergence is undetectable without marks"
         assert streamlog.mirror(restored, other).records == 0
 
 
-def test_damage_decides_nothing(cluster: Cluster, other: Cluster) -> None:
+def test_corrupt_record_is_not_divergence(cluster: Cluster, other: Cluster) -> None:
     write(cluster, *range(20))
     streamlog.mirror(cluster, other)
     flip(cluster, 19, HEADER_BYTES + 3)

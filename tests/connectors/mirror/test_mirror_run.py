@@ -1,4 +1,4 @@
-"""Mirrors between directories, and to and from a listener in the place of a Kafka cluster."""
+"""Mirroring between directories, and to and from a listener that simulates a Kafka cluster."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def other() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_all_of_a_record_but_its_offset_stays_the_same(cluster: Cluster, other: Cluster) -> None:
+def test_records_are_preserved_except_for_their_offsets(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders")
     cluster.create_topic("empty", partitions=2, config={"retention.ms": 5_000_000})
     report = streamlog.mirror(cluster, other)
@@ -55,10 +55,12 @@ def test_to_kafka_and_from_kafka(cluster: Cluster, other: Cluster, tmp_path: Pat
         url = f"kafka://{listener.bootstrap_servers}"
         assert streamlog.mirror(cluster, url).records == streamlog.mirror(url, str(tmp_path / "back")).records
         assert streamlog.mirror(cluster, url).records == 0
-    assert streamlog.mirror(cluster, other).records == 0, "the same cluster, by another way"
+    assert streamlog.mirror(cluster, other).records == 0, (
+        "positions are shared between Kafka and direct access"
+    )
     expected = contents(cluster, "orders")
     assert expected[0][-1][0] == 0
-    expected[0][-1] = (1, *expected[0][-1][1:])  # librdkafka cannot say 0
+    expected[0][-1] = (1, *expected[0][-1][1:])  # librdkafka cannot send a timestamp of 0
     assert contents(other, "orders") == expected
     with streamlog.open(tmp_path / "back") as back:
         assert contents(back, "orders") == expected
@@ -67,8 +69,8 @@ def test_to_kafka_and_from_kafka(cluster: Cluster, other: Cluster, tmp_path: Pat
 def test_between_kafka_clusters(cluster: Cluster, other: Cluster) -> None:
     pytest.importorskip("confluent_kafka")
     fill(cluster, "orders", 100)
-    with cluster.listen() as listener, other.listen() as another:
-        source, target = (f"kafka://{one.bootstrap_servers}" for one in (listener, another))
+    with cluster.listen() as listener, other.listen() as target_listener:
+        source, target = (f"kafka://{one.bootstrap_servers}" for one in (listener, target_listener))
         streamlog.mirror(source, target)
         cluster.topic("orders").add_partitions(4)
         cluster.topic("orders").alter_config({"max.message.bytes": 9_000})
@@ -79,7 +81,7 @@ def test_between_kafka_clusters(cluster: Cluster, other: Cluster) -> None:
     assert other.topic("orders").config_overrides == cluster.topic("orders").config_overrides
 
 
-def test_again_it_goes_on_where_it_was(
+def test_later_run_resumes_after_the_last_copied_record(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mirroring, "RECORDS_MAX", 50)
@@ -92,7 +94,7 @@ def test_again_it_goes_on_where_it_was(
     assert report.records == 0
 
 
-def test_an_exception_in_between_neither_loses_nor_doubles(
+def test_interrupted_run_neither_loses_nor_duplicates_records(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mirroring, "RECORDS_MAX", 50)
@@ -108,10 +110,10 @@ def test_an_exception_in_between_neither_loses_nor_doubles(
     assert contents(other, "orders") == contents(cluster, "orders")
 
 
-def test_an_error_that_may_pass_begins_anew(
+def test_retriable_error_restarts_from_the_stored_positions(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     fill(cluster, "orders")
     with Mirror(cluster, other) as run:
         run.begin()
@@ -122,7 +124,7 @@ def test_an_error_that_may_pass_begins_anew(
     assert contents(other, "orders") == contents(cluster, "orders")
 
 
-def test_a_record_that_the_target_refuses_ends_it(cluster: Cluster, other: Cluster) -> None:
+def test_record_rejected_by_the_target_stops_the_mirror(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 10)
     other.create_topic("orders", partitions=3, config={"max.message.bytes": 100})
     with cluster.producer() as producer:
@@ -133,7 +135,7 @@ def test_a_record_that_the_target_refuses_ends_it(cluster: Cluster, other: Clust
 
 
 @pytest.mark.parametrize("target", ["directory", "kafka"])
-def test_a_record_without_a_key_for_a_compacted_topic_ends_only_its_partition(
+def test_keyless_record_for_a_compacted_topic_blocks_only_its_partition(
     cluster: Cluster, other: Cluster, target: str
 ) -> None:
     fill(cluster, "alpha", 50)
@@ -146,10 +148,10 @@ def test_a_record_without_a_key_for_a_compacted_topic_ends_only_its_partition(
                 producer.send("latest", b"x", key=key, partition=partition)
     other.create_topic("latest", partitions=2, config={"cleanup.policy": "compact"})
     with other.listen() as listener:
-        there: Any = other if target == "directory" else f"kafka://{listener.bootstrap_servers}"
-        with pytest.raises(InvalidRecordError, match=r"latest-1 .* offset 7 .*cleanup.policy") as refused:
-            streamlog.mirror(cluster, there)
-    assert (refused.value.topic, refused.value.partition, refused.value.offset) == ("latest", 1, 7)
+        destination: Any = other if target == "directory" else f"kafka://{listener.bootstrap_servers}"
+        with pytest.raises(InvalidRecordError, match=r"latest-1 at offset 7: .*cleanup.policy") as raised:
+            streamlog.mirror(cluster, destination)
+    assert (raised.value.topic, raised.value.partition, raised.value.offset) == ("latest", 1, 7)
     source = contents(cluster, "latest")
     assert contents(other, "latest") == [source[0], source[1][:7]]
     assert [contents(other, name) for name in ("alpha", "zeta")] == [
@@ -160,7 +162,7 @@ def test_a_record_without_a_key_for_a_compacted_topic_ends_only_its_partition(
     assert contents(other, "latest") == source
 
 
-def test_the_newer_one_ends_the_older(cluster: Cluster, other: Cluster) -> None:
+def test_newer_mirror_fences_the_older_one(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders")
     with Mirror(cluster, other) as old, Mirror(cluster, other) as new:
         old.begin()
@@ -172,9 +174,7 @@ def test_the_newer_one_ends_the_older(cluster: Cluster, other: Cluster) -> None:
     assert contents(other, "orders") == contents(cluster, "orders")
 
 
-def test_more_partitions_in_the_target_are_refused_before_anything_is_written(
-    cluster: Cluster, other: Cluster
-) -> None:
+def test_target_with_more_partitions_is_rejected_before_any_write(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "logs", 10)
     fill(cluster, "orders", 10)
     other.create_topic("orders", partitions=4)
@@ -188,7 +188,7 @@ def test_more_partitions_in_the_target_are_refused_before_anything_is_written(
     assert contents(other, "orders") == contents(cluster, "orders")
 
 
-def test_a_source_that_grew(cluster: Cluster, other: Cluster) -> None:
+def test_partitions_added_to_the_source_are_added_to_the_target(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 100)
     streamlog.mirror(cluster, other)
     cluster.topic("orders").add_partitions(5)
@@ -201,7 +201,7 @@ def test_a_source_that_grew(cluster: Cluster, other: Cluster) -> None:
     assert streamlog.mirror(cluster, other).records == 0
 
 
-def test_a_dry_run_writes_nothing(cluster: Cluster, other: Cluster, tmp_path: Path) -> None:
+def test_dry_run_writes_nothing(cluster: Cluster, other: Cluster, tmp_path: Path) -> None:
     fill(cluster, "orders")
     [topic] = streamlog.mirror(cluster, other, dry_run=True).topics
     assert topic.offsets == sum(partition.log_end_offset for partition in cluster.topic("orders"))
@@ -211,13 +211,13 @@ def test_a_dry_run_writes_nothing(cluster: Cluster, other: Cluster, tmp_path: Pa
     streamlog.mirror(cluster, str(tmp_path / "yes"))
     with streamlog.open(tmp_path / "yes"):  # in use
         [topic] = streamlog.mirror(cluster, str(tmp_path / "yes"), dry_run=True).topics
-    assert not topic.is_new and topic.offsets <= 3, "a marker at each end"
+    assert not topic.is_new and topic.offsets <= 3, "each partition may end with a transaction marker"
 
 
-def test_directions_that_would_double_are_refused(cluster: Cluster, other: Cluster) -> None:
+def test_mirroring_back_or_to_the_same_cluster_is_rejected(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 10)
     streamlog.mirror(cluster, other)
-    with pytest.raises(ConfigError, match="got orders from the target"):
+    with pytest.raises(ConfigError, match="cannot mirror orders back"):
         streamlog.mirror(other, cluster)
     with pytest.raises(ConfigError, match="the same cluster"):
         streamlog.mirror(cluster, cluster)
@@ -227,19 +227,19 @@ def test_directions_that_would_double_are_refused(cluster: Cluster, other: Clust
     assert len([name for name in cluster.topics if name.startswith(PREFIX)]) == 1
 
 
-def test_what_the_source_deleted_is_told(cluster: Cluster, other: Cluster) -> None:
+def test_offsets_deleted_before_copying_are_reported(cluster: Cluster, other: Cluster) -> None:
     fill(cluster, "orders", 100, partitions=1)
     cluster.topic("orders")[0].delete_records(10)
-    assert streamlog.mirror(cluster, other).deleted == {}, "it was never there for us"
+    assert streamlog.mirror(cluster, other).deleted == {}, "deletions before the first run are not reported"
     end = cluster.topic("orders")[0].log_end_offset
     fill(cluster, "orders", 100, partitions=1)
     cluster.topic("orders")[0].delete_records(end + 30)
     deleted = streamlog.mirror(cluster, other).deleted
-    assert 30 <= deleted[TopicPartition("orders", 0)] <= 31, "a marker at the end may count"
+    assert 30 <= deleted[TopicPartition("orders", 0)] <= 31, "a trailing transaction marker may be counted"
     assert contents(other, "orders")[0][-1] == contents(cluster, "orders")[0][-1]
 
 
-def test_a_source_that_went_back_in_time(tmp_path: Path, other: Cluster) -> None:
+def test_source_restored_from_an_older_backup_is_rejected(tmp_path: Path, other: Cluster) -> None:
     with streamlog.open(tmp_path / "a") as cluster:
         fill(cluster, "orders", 50)
         cluster.backup(tmp_path / "b")
@@ -255,17 +255,17 @@ def test_a_source_that_went_back_in_time(tmp_path: Path, other: Cluster) -> None
     )
 
 
-def test_following_takes_up_topics_that_come_grow_and_go(
+def test_follow_handles_created_expanded_and_deleted_topics(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirroring, "LOOK_MS", 0)
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "REFRESH_INTERVAL_MS", 0)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     with Mirror(cluster, other, follow=True) as run:
 
         def follow(name: str) -> None:
             while name not in other.topics or contents(other, name) != contents(cluster, name):
                 run.step(0.01)
-                run.look_around()
+                run.refresh()
             assert not run.at_end
 
         run.begin()
@@ -287,11 +287,11 @@ def test_following_takes_up_topics_that_come_grow_and_go(
     assert sorted(run.topics) == ["logs"]
 
 
-def test_following_goes_on_with_a_topic_made_anew(
+def test_follow_continues_with_a_recreated_topic(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirroring, "LOOK_MS", 0)
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "REFRESH_INTERVAL_MS", 0)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     fill(cluster, "orders", 50, partitions=1)
     with Mirror(cluster, other, follow=True) as run:
         run.begin()
@@ -301,16 +301,16 @@ def test_following_goes_on_with_a_topic_made_anew(
         fill(cluster, "orders", 20, partitions=1)
         for _ in range(20):
             run.step(0.01)
-            run.look_around()
+            run.refresh()
     assert contents(other, "orders") == [before + contents(cluster, "orders")[0]]
 
 
-def test_a_topic_of_kafka_that_is_made_anew_and_grows_is_copied_once(
+def test_recreated_kafka_topic_with_more_records_is_copied_exactly_once(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """librdkafka reads on in it where it was in the one before."""
+    """librdkafka continues reading a recreated topic from its offset in the deleted one."""
     pytest.importorskip("confluent_kafka")
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     fill(cluster, "orders", 20, partitions=1)
     with (
         cluster.listen() as listener,
@@ -318,7 +318,7 @@ def test_a_topic_of_kafka_that_is_made_anew_and_grows_is_copied_once(
         Mirror(source, other, groups=[], follow=True) as run,
     ):
         run.begin()
-        run.look_around()
+        run.refresh()
         while run.records < 20:
             run.step()
         [before] = contents(other, "orders")
@@ -326,53 +326,53 @@ def test_a_topic_of_kafka_that_is_made_anew_and_grows_is_copied_once(
         fill(cluster, "orders", 50, partitions=1)
         while run.records < 70:
             run.step(0.1)
-            run.look_around()
+            run.refresh()
     assert contents(other, "orders") == [before + contents(cluster, "orders")[0]]
 
 
-def test_what_could_not_be_made_or_grown_at_once_is_tried_again(
+def test_failed_topic_creation_and_expansion_are_retried(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirroring, "LOOK_MS", 0)
-    monkeypatch.setattr(mirroring, "PAUSE_MS", 1)
+    monkeypatch.setattr(mirroring, "REFRESH_INTERVAL_MS", 0)
+    monkeypatch.setattr(mirroring, "BACKOFF_MS", 1)
     failed = []
 
-    def once(name: str, method: Any, *arguments: Any) -> Any:
+    def fail_once(name: str, method: Any, *arguments: Any) -> Any:
         if name in failed:
             return method(*arguments)
         failed.append(name)
-        raise NetworkError("the target does not answer")
+        raise NetworkError("the target is not responding")
 
     with Mirror(cluster, other, follow=True) as run:
         run.begin()
         for name in ("create_topic", "create_partitions"):
-            monkeypatch.setattr(other._backend, name, partial(once, name, getattr(other._backend, name)))
+            monkeypatch.setattr(other._backend, name, partial(fail_once, name, getattr(other._backend, name)))
         for partitions in (3, 4):
             if partitions == 4:
                 cluster.topic("orders").add_partitions(4)
             fill(cluster, "orders", 50, partitions=partitions)
             while "orders" not in other.topics or contents(other, "orders") != contents(cluster, "orders"):
-                run.look_around()
+                run.refresh()
                 run.step(0.01)
         assert failed == ["create_topic", "create_partitions"]
         assert (run.topics["orders"].is_new, run.topics["orders"].lacking) == (True, 1)
 
 
-def test_who_takes_long_to_answer_is_asked_less_often(
+def test_slow_refresh_lengthens_the_refresh_interval(
     cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = ManualClock()
-    looks: list[int] = []
+    refresh_times: list[int] = []
 
-    def look() -> dict[str, object]:
-        looks.append(clock.monotonic_ms())
-        clock.advance(10 if len(looks) < 3 else 1_000)
+    def slow_refresh() -> dict[str, object]:
+        refresh_times.append(clock.monotonic_ms())
+        clock.advance(10 if len(refresh_times) < 3 else 1_000)
         return {}
 
     with Mirror(cluster, other, follow=True) as run:
         monkeypatch.setattr(run, "_runtime", ThreadedRuntime(clock))
-        monkeypatch.setattr(run, "_look", look)
+        monkeypatch.setattr(run, "_refresh", slow_refresh)
         while clock.monotonic_ms() < 40_000:
-            run.look_around()
+            run.refresh()
             clock.advance(10)
-    assert looks == [0, 5_010, 10_020, 31_020]
+    assert refresh_times == [0, 5_010, 10_020, 31_020]

@@ -1,4 +1,4 @@
-"""Which topics a mirror takes, and with which options it makes them."""
+"""Selection of the topics to mirror, and the configuration of their copies."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import pytest
 
 import streamlog
 from streamlog import Cluster
-from streamlog.connectors.mirror.mirror_topics import Wanted, chosen, fitting_options, topics_of
+from streamlog.connectors.mirror.mirror_topics import Wanted, applicable_options, select_names, select_topics
 from streamlog.errors import ConfigError
 
 
 @pytest.mark.parametrize(
-    ("wanted", "found"),
+    ("selection", "expected"),
     [
         (None, ["a", "log-1", "log-2"]),
         ("a", ["a"]),
@@ -23,21 +23,21 @@ from streamlog.errors import ConfigError
         ([], []),
     ],
 )
-def test_names_and_patterns(wanted: Wanted, found: list[str]) -> None:
-    assert chosen("topics", wanted, ["a", "log-1", "log-2"]) == found
+def test_select_by_name_or_pattern(selection: Wanted, expected: list[str]) -> None:
+    assert select_names("topics", selection, ["a", "log-1", "log-2"]) == expected
 
 
-def test_a_name_that_is_not_there(cluster: Cluster) -> None:
+def test_unknown_name_is_rejected(cluster: Cluster) -> None:
     cluster.create_topic("orders")
     cluster.create_topic("__mine")
-    assert topics_of(cluster, None) == ["orders"]
-    for wanted in ("order", ["orders", "x*"], "__mine"):
-        with pytest.raises(ConfigError, match="the source has none of that name; it has orders"):
-            topics_of(cluster, wanted)
-    assert chosen("groups", "g", [], required=False) == []
+    assert select_topics(cluster, None) == ["orders"]
+    for selection in ("order", ["orders", "x*"], "__mine"):
+        with pytest.raises(ConfigError, match="no match in the source; available topics: orders"):
+            select_topics(cluster, selection)
+    assert select_names("groups", "g", [], required=False) == []
 
 
-def test_options(cluster: Cluster) -> None:
+def test_inapplicable_options_are_omitted(cluster: Cluster) -> None:
     options = {
         "retention.ms": "77",
         "cleanup.policy": "compact",
@@ -46,23 +46,23 @@ def test_options(cluster: Cluster) -> None:
     }
     with streamlog.open(":memory:", brokers=2) as source:
         source.create_topic("t", replication_factor=2, config=options)
-        set_there = source.topic("t").config_overrides
-        fitting, left_out = fitting_options(cluster, set_there, 1)
-        assert fitting == {"retention.ms": "77", "cleanup.policy": "compact"}
+        overrides = source.topic("t").config_overrides
+        applicable, left_out = applicable_options(cluster, overrides, 1)
+        assert applicable == {"retention.ms": "77", "cleanup.policy": "compact"}
         assert left_out == ["message.timestamp.type", "min.insync.replicas"]
         with streamlog.open(":memory:", brokers=3) as target:
             [topic] = streamlog.mirror(source, target).topics
             assert topic.left_out == ("message.timestamp.type",)
             assert target.topic("t").replication_factor == 2
-            assert target.topic("t").config_overrides == {**fitting, "min.insync.replicas": "2"}
+            assert target.topic("t").config_overrides == {**applicable, "min.insync.replicas": "2"}
 
 
-def test_changed_options_follow_and_others_stay(cluster: Cluster) -> None:
+def test_only_changed_options_are_applied_to_an_existing_topic(cluster: Cluster) -> None:
     with streamlog.open(":memory:") as target:
         source, copy = cluster.create_topic("t"), target.create_topic("t", config={"retention.ms": -1})
         source.alter_config({"retention.ms": 5_000_000, "max.message.bytes": 9_000})
         streamlog.mirror(cluster, target)
-        assert copy.config_overrides == {"retention.ms": "-1"}, "it was there: it keeps its own"
+        assert copy.config_overrides == {"retention.ms": "-1"}, "an existing topic keeps its configuration"
         source.alter_config({"max.message.bytes": None, "cleanup.policy": "compact"})
         source.alter_config({"message.timestamp.type": "LogAppendTime", "min.insync.replicas": 2})
         [topic] = streamlog.mirror(cluster, target).topics

@@ -1,10 +1,11 @@
-"""An OpenSearch server of the tests' own, on a free port of 127.0.0.1: one for all processes that run tests.
+"""An OpenSearch server on a free port of 127.0.0.1, shared by all processes of a test run.
 
-    the first:     lock USERS shared --> start `python opensearch.py FOLDER` --> java
-    the others:    lock USERS shared --> read ADDRESS
-    nobody left:   the supervisor gets USERS for itself alone, and ends the server
+    first process:    lock USERS shared --> start `python opensearch.py FOLDER` --> java
+    later processes:  lock USERS shared --> read ADDRESS
+    no users left:    the supervisor locks USERS exclusively and kills the server
 
-It takes half a minute to start on a busy machine. A lock goes with its process, however that ends, and so the server.
+The server is shared because it takes half a minute to start on a busy machine. A lock is released when its
+process exits, so the server stops even if the tests are killed.
 """
 
 from __future__ import annotations
@@ -51,24 +52,24 @@ rootLogger.level = info
 rootLogger.appenderRef.console.ref = console
 """
 OPTIONS = ("-Xms512m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto")
-"""Little memory, and a start that takes half the time: it does not live long."""
+"""JVM options for a short-lived server. They use little memory and halve the startup time."""
 
 
 def home() -> Path | None:
-    """Where the server is installed."""
+    """Return the installation directory, or `None` if OpenSearch is not installed."""
     found = shutil.which("opensearch")
     return None if found is None else Path(found).resolve().parents[1]
 
 
 @contextmanager
 def served() -> Iterator[str]:
-    """The URL of the server. Skips the test where it is not installed."""
+    """Yield the server's URL, starting it if necessary. Skip the test if OpenSearch is not installed."""
     if home() is None:
-        pytest.skip("opensearch is not installed: .ci/systems DIR, and DIR/bin into PATH")
-    # pytest's own folders are closed to other users.
+        pytest.skip("opensearch is not installed: run `.ci/systems DIR` and add DIR/bin to PATH")
+    # The server may run as another user, who cannot access pytest's temporary directories.
     run = os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid()))
     folder = Path(tempfile.gettempdir(), f"streamlog-opensearch-{run}")
-    with taken_part(folder), (folder / "START").open("a") as start:
+    with registered_as_user(folder), (folder / "START").open("a") as start:
         fcntl.flock(start, fcntl.LOCK_EX)
         address = folder / "ADDRESS"
         if not address.exists():
@@ -88,8 +89,8 @@ def served() -> Iterator[str]:
 
 
 @contextmanager
-def taken_part(folder: Path) -> Iterator[None]:
-    """Be one of the users. Waits while a server that nobody used any more is cleared away."""
+def registered_as_user(folder: Path) -> Iterator[None]:
+    """Hold a shared lock on USERS. If an unused server is being removed, wait for that to finish first."""
     while True:
         folder.mkdir(exist_ok=True)
         with (folder / "USERS").open("a") as users:
@@ -100,85 +101,90 @@ def taken_part(folder: Path) -> Iterator[None]:
 
 
 def ask(method: str, url: str, body: Any = None) -> Any:
-    """What the server answers."""
+    """Send a request and return the decoded JSON response."""
     headers = {"content-type": "application/json"}
-    answer = urllib3.request(
+    response = urllib3.request(
         method, url, body=body and json.dumps(body), headers=headers, retries=False, timeout=60
     )
-    assert answer.status < 300, answer.data
-    return answer.json()
+    assert response.status < 300, response.data
+    return response.json()
 
 
 def found(url: str, query: str = "*") -> list[dict[str, Any]]:
-    """Documents of an index, in the order of their names, which are in `_id`."""
+    """Return the documents of an index that match `query`, sorted by their `_id`, which is included."""
     ask("POST", f"{url}/_refresh")
     hits = ask("GET", f"{url}/_search?size=1000&q={query}")["hits"]["hits"]
     return [hit["_source"] | {"_id": hit["_id"]} for hit in sorted(hits, key=lambda hit: hit["_id"])]
 
 
 def count(url: str) -> int:
-    """How many documents an index has."""
+    """Return the number of documents in an index."""
     ask("POST", f"{url}/_refresh")
     return int(ask("GET", f"{url}/_count")["count"])
 
 
 def supervise(folder: Path) -> None:
-    """Start a server, tell its URL, and end it when nobody has USERS locked any more."""
+    """Start a server, print its URL, and kill it once no process holds a lock on USERS."""
     installed = home()
     assert installed is not None
-    place = Path(os.path.realpath(folder)) / "home"
-    place.mkdir()
+    server_home = Path(os.path.realpath(folder)) / "home"
+    server_home.mkdir()
     for name in ("lib", "modules", "agent"):
-        (place / name).symlink_to(installed / name)
+        (server_home / name).symlink_to(installed / name)
     for name in ("plugins", "extensions", "config", "data", "logs", "tmp"):
-        (place / name).mkdir()
+        (server_home / name).mkdir()
     node = f"node-{os.getpid()}"
-    (place / "config" / "opensearch.yml").write_text(SETTINGS.format(node=node))
-    (place / "config" / "log4j2.properties").write_text(LOGGING)
-    own = shutil.which("java", path=str(installed.parents[1] / "bin")) or shutil.which("java")
-    words = [
-        *(own, *OPTIONS, f"-javaagent:{place}/agent/opensearch-agent.jar"),
-        *(f"-Djava.io.tmpdir={place / 'tmp'}", f"-Dopensearch.path.home={place}"),
-        *(f"-Dopensearch.path.conf={place / 'config'}", "-Dopensearch.distribution.type=tar"),
-        *("-cp", f"{place}/lib/*", "org.opensearch.bootstrap.OpenSearch"),
+    (server_home / "config" / "opensearch.yml").write_text(SETTINGS.format(node=node))
+    (server_home / "config" / "log4j2.properties").write_text(LOGGING)
+    java = shutil.which("java", path=str(installed.parents[1] / "bin")) or shutil.which("java")
+    command = [
+        *(java, *OPTIONS, f"-javaagent:{server_home}/agent/opensearch-agent.jar"),
+        *(f"-Djava.io.tmpdir={server_home / 'tmp'}", f"-Dopensearch.path.home={server_home}"),
+        *(f"-Dopensearch.path.conf={server_home / 'config'}", "-Dopensearch.distribution.type=tar"),
+        *("-cp", f"{server_home}/lib/*", "org.opensearch.bootstrap.OpenSearch"),
     ]
     user: dict[str, Any] = {}
-    if os.getuid() == 0:  # it refuses to be root
+    if os.getuid() == 0:  # OpenSearch does not run as root
         nobody = pwd.getpwnam("nobody")
         user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
-        for path in (place, *place.iterdir(), *(place / "config").iterdir()):
+        for path in (server_home, *server_home.iterdir(), *(server_home / "config").iterdir()):
             if not path.is_symlink():
                 os.chown(path, nobody.pw_uid, nobody.pw_gid)
     server = subprocess.Popen(
-        words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL, cwd=place, **user
+        command,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        stdin=subprocess.DEVNULL,
+        cwd=server_home,
+        **user,
     )
     users = os.open(folder / "USERS", os.O_RDONLY)
-    threading.Thread(target=end_unused, args=(users, server), daemon=True).start()
+    threading.Thread(target=kill_when_unused, args=(users, server), daemon=True).start()
     assert server.stdout is not None
     port = None
-    for line in server.stdout:  # until it ends: nobody else empties the pipe
+    for line in server.stdout:  # drain the pipe until the server exits, or it would block
         text = line.decode(errors="replace")
         sys.stderr.write(text)
         sys.stderr.flush()
         if "HttpServerTransport" in text and (found := STARTED.search(text)):
             port = found[1]
         if port is not None and text.rstrip().endswith("started"):
-            tell(f"http://127.0.0.1:{port}", node)
+            announce(f"http://127.0.0.1:{port}", node)
             port = None
     server.wait()
     shutil.rmtree(folder, ignore_errors=True)
 
 
-def end_unused(users: int, server: subprocess.Popen[bytes]) -> None:
-    """End the server when nobody has USERS locked any more. It stays locked until this process ends."""
+def kill_when_unused(users: int, server: subprocess.Popen[bytes]) -> None:
+    """Kill the server once USERS can be locked exclusively. The lock is held until this process exits."""
     fcntl.flock(users, fcntl.LOCK_EX)
     server.kill()
 
 
-def tell(url: str, node: str) -> None:
-    """Print the URL, if it is this server that answers there."""
-    found = ask("GET", url)["name"]
-    assert found == node, f"{found} answers at {url}, and not {node}"
+def announce(url: str, node: str) -> None:
+    """Print the URL after checking that it belongs to the node that was just started."""
+    name = ask("GET", url)["name"]
+    assert name == node, f"expected node {node} at {url}, found {name}"
     print(url, flush=True)
 
 

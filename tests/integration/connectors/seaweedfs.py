@@ -1,4 +1,4 @@
-"""An S3 server of the tests' own, SeaweedFS, on free ports of 127.0.0.1."""
+"""A SeaweedFS server that provides S3 for tests, on free ports of 127.0.0.1."""
 
 from __future__ import annotations
 
@@ -23,34 +23,34 @@ PORTS = (
 
 
 def served() -> Iterator[str]:
-    """Start a server with a bucket `lake`, and yield the URL of the bucket. Skips the test where there is none."""
+    """Start a server and yield the URL of its bucket `lake`. Skip the test if SeaweedFS is not installed."""
     program = shutil.which("weed")
     if program is None:
-        pytest.skip("there is no SeaweedFS: micromamba install -c conda-forge seaweedfs")
+        pytest.skip("SeaweedFS is not installed: micromamba install -c conda-forge seaweedfs")
     from pyarrow import fs
 
     folder = Path(tempfile.mkdtemp(prefix="streamlog-seaweedfs-"))
-    may_all = {"name": KEY, "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
-    (folder / "s3.json").write_text(json.dumps({"identities": [may_all]}))
+    admin = {"name": KEY, "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [admin]}))
     ports = dict(zip(PORTS, _free_ports(len(PORTS)), strict=True))
-    words = [f"-{name}={port}" for name, port in ports.items()]
+    port_flags = [f"-{name}={port}" for name, port in ports.items()]
     log = (folder / "log").open("w+b")
     server = subprocess.Popen(
         [
             *(program, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3"),
-            *(f"-s3.config={folder / 's3.json'}", "-s3.port.iceberg=0", "-volume.max=20", *words),
+            *(f"-s3.config={folder / 's3.json'}", "-s3.port.iceberg=0", "-volume.max=20", *port_flags),
             *(f"-filer.localSocket={folder / 'filer'}", f"-s3.localSocket={folder / 's3'}"),
         ],
         cwd=folder,
         stdout=log,
         stderr=subprocess.STDOUT,
     )
-    place = f"127.0.0.1:{ports['s3.port']}"
-    # Its keys, known to nobody else, say that it is ours that answers.
+    endpoint = f"127.0.0.1:{ports['s3.port']}"
+    # Only this server accepts these credentials, so a successful request confirms its identity.
     client = fs.S3FileSystem(
         access_key=KEY,
         secret_key=SECRET,
-        endpoint_override=place,
+        endpoint_override=endpoint,
         scheme="http",
         allow_bucket_creation=True,
         connect_timeout=1,
@@ -69,9 +69,9 @@ def served() -> Iterator[str]:
     try:
         waiting.until(has_bucket, "SeaweedFS did not start", seconds=2)
         assert server.poll() is None, (folder / "log").read_text()
-        yield f"s3://{KEY}:{SECRET}@lake?scheme=http&endpoint_override={place}"
+        yield f"s3://{KEY}:{SECRET}@lake?scheme=http&endpoint_override={endpoint}"
     finally:
-        server.kill()  # asked politely it takes half a minute
+        server.kill()  # a graceful shutdown takes half a minute
         server.wait()
         log.close()
         shutil.rmtree(folder)

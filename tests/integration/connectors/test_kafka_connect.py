@@ -1,6 +1,6 @@
-"""Kafka Connect itself, with its file connectors and Debezium's for PostgreSQL, on our listener.
+"""Kafka Connect's file connectors and Debezium's PostgreSQL connector, run against a streamlog listener.
 
-docs/kafka-connect.md tells how it is set up; the worker here is the one of that page.
+The worker is configured as described in docs/kafka-connect.md.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ FILES = {
 
 def libraries() -> str:
     if shutil.which("mvn") is None or shutil.which("java") is None:
-        pytest.skip("there is no Maven: apt-get install maven")
+        pytest.skip("Maven or Java is not installed: apt-get install maven")
 
     def fetch(folder: Path) -> None:
         copy = ["mvn", "-q", "-B", "-f", str(POM), "dependency:copy-dependencies"]
@@ -54,27 +54,27 @@ def database() -> Iterator[str]:
     yield from served(wal_level="logical")
 
 
-def test_its_own_connectors_and_debezium(tmp_path: Path, database: str) -> None:
-    class_path, at = libraries(), urlsplit(database)
+def test_file_connectors_and_debezium(tmp_path: Path, database: str) -> None:
+    class_path, url = libraries(), urlsplit(database)
     (tmp_path / "app.log").write_text("one\ntwo\n")
     with (
         psycopg.connect(database, autocommit=True) as connection,
         streamlog.open(tmp_path / "data") as cluster,
         cluster.listen() as listener,
-        socket.create_server(("127.0.0.1", 0)) as free,
+        socket.create_server(("127.0.0.1", 0)) as probe,
     ):
         connection.execute("CREATE TABLE orders (id int PRIMARY KEY, what text)")
         connection.execute("INSERT INTO orders VALUES (1, 'shoe')")
-        port = free.getsockname()[1]
-        free.close()
+        port = probe.getsockname()[1]
+        probe.close()
         shop = {
             "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
             "plugin.name": "pgoutput",
-            "database.hostname": at.hostname,
-            "database.port": at.port,
-            "database.user": at.username,
-            "database.password": at.password,
-            "database.dbname": at.path[1:],
+            "database.hostname": url.hostname,
+            "database.port": url.port,
+            "database.user": url.username,
+            "database.password": url.password,
+            "database.dbname": url.path[1:],
             "topic.prefix": "shop",
             "table.include.list": "public.orders",
         }
@@ -97,17 +97,19 @@ def test_its_own_connectors_and_debezium(tmp_path: Path, database: str) -> None:
         try:
 
             def changes(count: int) -> list[tuple[object, ...]]:
-                """What Debezium has told of the table, as soon as it is so much."""
+                """Wait for `count` change events and return the operation and new value of each."""
                 topic = "shop.public.orders"
 
-                def are_there() -> bool:
+                def have_arrived() -> bool:
                     assert connect.poll() is None, (tmp_path / "log").read_text()[-3000:]
                     return topic in cluster.topics and cluster.topic(topic)[0].log_end_offset >= count
 
-                waiting.until(are_there, lambda: (tmp_path / "log").read_text()[-3000:], seconds=240)
+                waiting.until(have_arrived, lambda: (tmp_path / "log").read_text()[-3000:], seconds=240)
                 values = [record.value for record in cluster.topic(topic)[0].read(0, count)]
-                told = [value and msgspec.json.decode(value) for value in values]
-                return [one and (one["op"], one["after"] and one["after"]["what"]) for one in told]
+                events = [value and msgspec.json.decode(value) for value in values]
+                return [
+                    event and (event["op"], event["after"] and event["after"]["what"]) for event in events
+                ]
 
             assert changes(1) == [("r", "shoe")]
             connection.execute("UPDATE orders SET what = 'boot'")

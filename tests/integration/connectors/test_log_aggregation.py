@@ -1,4 +1,4 @@
-"""Log aggregation as the quickstart shows it: files that are written and rotated, into a topic and on into OpenSearch."""
+"""The quickstart's log aggregation pipeline, from rotating log files through a topic to OpenSearch."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.integration.connectors.opensearch import count, found
 ROOT = Path(__file__).parents[3]
 KILLS = 3
 LINES = 300
-"""In each log, between two rotations."""
+"""The number of lines written to each log before and after each rotation."""
 
 
 def lines_of(name: str) -> Iterator[str]:
-    """Such as programs write; each is there once."""
+    """Yield realistic log lines, each with a unique ID."""
     number = 0
     while True:
         number += 1
@@ -36,16 +36,16 @@ def rotate(log: Path) -> None:
     log.rename(log.with_name(f"{log.name}.1"))
 
 
-def test_log_files_that_are_rotated_while_the_program_is_killed(opensearch: str, tmp_path: Path) -> None:
+def test_each_line_is_indexed_once_across_rotations_and_kills(opensearch: str, tmp_path: Path) -> None:
     url = f"{opensearch}/aggregated"
     logs = {tmp_path / "logs" / f"{name}.log": lines_of(name) for name in ("web", "db", "auth")}
     (tmp_path / "logs").mkdir()
-    words = [sys.executable, "-m", "streamlog", "connect", "logs/*.log*", "lines", url]
-    place = {"cwd": tmp_path, "env": {**os.environ, "PYTHONPATH": str(ROOT)}}
+    command = [sys.executable, "-m", "streamlog", "connect", "logs/*.log*", "lines", url]
+    process_options = {"cwd": tmp_path, "env": {**os.environ, "PYTHONPATH": str(ROOT)}}
     written = 0
     for _ in range(KILLS):
-        process = subprocess.Popen([*words, "--follow"], stderr=subprocess.PIPE, **place)
-        there = written and count(url)
+        process = subprocess.Popen([*command, "--follow"], stderr=subprocess.PIPE, **process_options)
+        indexed = written and count(url)
         for log, lines in logs.items():
             with log.open("a") as file:
                 for _ in range(LINES):
@@ -56,21 +56,23 @@ def test_log_files_that_are_rotated_while_the_program_is_killed(opensearch: str,
                 file.writelines(next(lines) for _ in range(LINES))
             written += 2 * LINES
         waiting.until(
-            lambda there=there, process=process: process.poll() is not None or documents(url) > there,
+            lambda indexed=indexed, process=process: (
+                process.poll() is not None or count_or_zero(url) > indexed
+            ),
             seconds=60,
         )
         process.kill()
         _, errors = process.communicate(timeout=60)
         assert process.returncode == -signal.SIGKILL, errors.decode()
     for _ in range(2):
-        subprocess.run(words, check=True, timeout=120, **place)
+        subprocess.run(command, check=True, timeout=120, **process_options)
         assert count(url) == written
     [document] = found(url, 'message:"id=db-77"')
     assert document["message"].endswith("id=db-77") and document["log.file.path"].startswith("logs/db.log")
 
 
-def documents(url: str) -> int:
-    """How many there are, if there is an index yet."""
+def count_or_zero(url: str) -> int:
+    """Return the number of documents, or 0 if the index does not exist yet."""
     try:
         return count(url)
     except AssertionError:

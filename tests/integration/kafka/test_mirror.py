@@ -18,9 +18,9 @@ from tests.integration.mirrored import READING, contents, fill, killed_again_and
 def test_mirror_into_kafka_survives_kills(url: str, connected: Cluster, name: str, tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "source", sync="off") as source:
         fill(source, name, 6_000)
-        struck = killed_again_and_again(str(tmp_path / "source"), url, connected, name, 6_000, 10)
+        interrupted = killed_again_and_again(str(tmp_path / "source"), url, connected, name, 6_000, 10)
         assert contents(connected, name) == contents(source, name)
-    assert struck >= 5, "too fast to be killed: copy more"
+    assert interrupted >= 5, "too fast to be killed: copy more"
 
 
 def test_mirror_from_kafka_copies_options_and_group_offsets(
@@ -54,7 +54,7 @@ def test_changed_source_is_detected_by_its_last_records(
         *point, marks = json.loads(newest.value)
         marks[-1][1] ^= 1  # as if a different record had been copied
         producer.send(positions, json.dumps([*point, marks]).encode(), key=newest.key)
-    with pytest.raises(LogTruncationError, match="another record"):
+    with pytest.raises(LogTruncationError, match="differs from the one copied"):
         streamlog.mirror(url, copy, name, groups=[])
 
 

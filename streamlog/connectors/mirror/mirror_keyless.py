@@ -2,7 +2,7 @@
 
 An affected partition is copied up to its first such record. All other partitions are copied to the end.
 
-    transaction fails --is_why--> first keyless record per partition --> later transactions stop there
+    transaction fails --block_keyless--> first keyless record per partition --> later transactions stop there
 
 Such records occur if the source topic is not compacted, or was not compacted when they were written.
 """
@@ -19,23 +19,25 @@ if TYPE_CHECKING:
     from streamlog.record import Record, TopicPartition
 
 
-class Refusals:
+class BlockedPartitions:
     """The offsets at which partitions are blocked by a record without a key."""
 
     def __init__(self) -> None:
         self._offsets: dict[TopicPartition, int] = {}
 
     def __repr__(self) -> str:
-        return f"<Refusals {self._offsets}>"
+        return f"<BlockedPartitions {self._offsets}>"
 
-    def is_why(self, reason: StreamlogError, parts: Mapping[TopicPartition, Sequence[Record]]) -> bool:
-        """Return whether keyless records in `parts` caused the failure, and if so, block their partitions."""
-        if not isinstance(reason, InvalidRecordError):
+    def block_keyless(
+        self, failure: StreamlogError, by_partition: Mapping[TopicPartition, Sequence[Record]]
+    ) -> bool:
+        """If keyless records caused `failure`, block their partitions and return `True`."""
+        if not isinstance(failure, InvalidRecordError):
             return False
         found = {
-            tp: next((record.offset for record in part if record.key is None), None)
-            for tp, part in parts.items()
-            if tp.topic == reason.topic
+            tp: next((record.offset for record in batch if record.key is None), None)
+            for tp, batch in by_partition.items()
+            if tp.topic == failure.topic
         }
         new = {tp: offset for tp, offset in found.items() if offset is not None}
         self._offsets |= new
@@ -43,12 +45,14 @@ class Refusals:
             Logger().log(WARNING, "%s", self._error())
         return bool(new)
 
-    def without(self, records: list[Record]) -> list[Record]:
+    def filter_records(self, records: list[Record]) -> list[Record]:
         """Return the records that precede the blocked offset of their partition, if it has one."""
         if not self._offsets:
             return records
         return [
-            one for one in records if one.offset < self.position((one.topic, one.partition), one.offset + 1)
+            record
+            for record in records
+            if record.offset < self.position((record.topic, record.partition), record.offset + 1)
         ]
 
     def position(self, tp: tuple[str, int], position: int) -> int:
@@ -62,18 +66,21 @@ class Refusals:
 
     def _error(self) -> InvalidRecordError:
         tp, offset = min(self._offsets.items())
-        others = "".join(f", {one} from {start}" for one, start in sorted(self._offsets.items()) if one != tp)
+        others = "".join(
+            f" and {other} at offset {start}" for other, start in sorted(self._offsets.items()) if other != tp
+        )
         return InvalidRecordError(
-            f"{tp} was not copied from offset {offset} on{others}: the record there has no key, and the target's topic "
-            "is compacted. Take `compact` out of its cleanup.policy there and mirror it again, or leave the topic out",
+            f"stopped copying {tp} at offset {offset}{others}: the record has no key and the target topic is "
+            "compacted. Remove `compact` from the target topic's cleanup.policy and run the mirror again, or "
+            "exclude the topic",
             topic=tp.topic,
             partition=tp.partition,
             offset=offset,
         )
 
 
-def reason_of(error: StreamlogError) -> StreamlogError:
+def cause_of(error: StreamlogError) -> StreamlogError:
     """Return the record-level error that caused a flush or commit to fail, or else `error` itself."""
     cause = error.__cause__
-    is_outer = isinstance(error, (DeliveryError, TransactionAbortableError))
-    return cause if is_outer and isinstance(cause, StreamlogError) else error
+    is_wrapper = isinstance(error, (DeliveryError, TransactionAbortableError))
+    return cause if is_wrapper and isinstance(cause, StreamlogError) else error
