@@ -11,6 +11,7 @@ from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
 from streamlog.backends.remote import SERVED, connect_served, served_at
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.config import ClusterConfig
@@ -211,8 +212,7 @@ def close_all() -> None:
         pending = 0
         for cluster in list(opened.handles):
             try:
-                if cluster._sql is not None and not opened.backend.closed and not opened.backend.is_foreign:
-                    cluster._sql.close()  # so that a query's current batch does not count as pending
+                stop_queries(cluster)  # so that their current batches do not count as pending
                 unsent = sum(producer.pending_records for producer in list(cluster._producers))
                 cluster._close(commit=False)
                 pending += unsent

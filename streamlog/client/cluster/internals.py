@@ -45,6 +45,12 @@ def abandon(cluster: Cluster, producer: Producer) -> None:
             cluster._producers.remove(kept)
 
 
+def stop_queries(cluster: Cluster) -> None:
+    """Stop the SQL queries that this process runs on the cluster."""
+    if cluster._sql is not None and not cluster._backend.closed and not cluster._backend.is_foreign:
+        cluster._sql.close()
+
+
 def images_of(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicImage]:
     """Return the metadata of several topics from one lookup, omitting those that do not exist."""
     return cluster._admin.images(names)
