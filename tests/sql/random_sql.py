@@ -64,27 +64,31 @@ OPERATIONS = {
         "({int} / {int}) => ({int} // NULLIF({int}, 0))", "({int} % {int}) => ({int} % NULLIF({int}, 0))",
         "LENGTH({string})", "YEAR({date})",
         "EXTRACT(HOUR FROM {timestamp})", "({date} - {date})", "DATE_DIFF('day', {timestamp}, {timestamp})",
+        "CAST({bool} AS INT)", "SIGN({int})", "INSTR({string}, 'b')", "DAYOFYEAR({timestamp})", "WEEK({date})",
         "CAST({double} AS BIGINT) => CAST(trunc({double}) AS BIGINT)",
         "CAST({decimal} AS BIGINT) => CAST(trunc({decimal}) AS BIGINT)",
     ],
     "double": [
         "({double} + {double})", "({double} - {int} % 100)", "({double} * @x)", "({double} / 4)", "(- {double})",
         "ABS({double})", "FLOOR({double})", "CAST({int} % 100 AS DOUBLE)", "COALESCE({double}, @i)",
+        "CEIL({double})", "ROUND(ABS({double}), 1)", "({double} % 2)", "CAST(@m * 100 AS DOUBLE)", "POWER(@i, 2)",
     ],
     "decimal": [
         "({decimal} + {decimal})", "({decimal} - @i)", "(@m * @m)", "(@m * @i)", "(@m + 0.1)", "(@m * 1.19)",
         "ABS({decimal})", "(- {decimal})", "CAST(@i AS DECIMAL(12, 1))", "CAST({decimal} AS DECIMAL(20, 1))",
-        "COALESCE({decimal}, @i)", "FLOOR({decimal})", "ROUND(ABS({decimal}), 1)",
+        "COALESCE({decimal}, @i)", "FLOOR({decimal})", "ROUND(ABS({decimal}), 1)", "CEIL({decimal})",
+        "({decimal} % 2)", "CAST(@x AS DECIMAL(10, 3))", "TRUNC({decimal})",
     ],
     "string": [
         "({string} || {string})", "UPPER({string})", "SUBSTR({string}, 2)", "REPLACE({string}, 'a', 'zz')",
         "LEFT({string}, 1)", "CONCAT({string}, {string})", "SPLIT_PART({string}, 'a', 1)", "LPAD({string}, 3, '*')",
         "CAST({int} AS VARCHAR)", "CAST(@m AS VARCHAR)", "CAST({date} AS VARCHAR)", "CAST({bool} AS VARCHAR)",
+        "RIGHT({string}, 2)", "REVERSE({string})", "LOWER({string})", "STRFTIME({timestamp}, '%Y/%m/%d %H')",
     ],
     "date": ["CAST({timestamp} AS DATE)", "({date} + @i)", "LAST_DAY({date})"],
     "timestamp": [
         "CAST({date} AS TIMESTAMP)", "DATE_TRUNC('hour', {timestamp})", "({timestamp} + INTERVAL 1 MONTH)",
-        "({timestamp} - INTERVAL 90 MINUTES)",
+        "({timestamp} - INTERVAL 90 MINUTES)", "CAST(DATE_TRUNC('week', {timestamp}) AS TIMESTAMP)",
     ],
     "bool": [
         *["({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})"] * 8,
@@ -111,7 +115,8 @@ _OTHERS = [
 RETRACTABLE = [*(f"COALESCE({one}, 0)" for one in _SUMS), *_OTHERS]
 AGGREGATES = [
     *_SUMS, *_OTHERS, "MIN({ordered})", "MAX({ordered})", "COUNT(DISTINCT {any})",
-    "SUM(DISTINCT {int})", "MEDIAN({double})", "COUNT(*) FILTER (WHERE {bool})",
+    "SUM(DISTINCT {int})", "MEDIAN({double})", "QUANTILE_DISC({ordered}, 0.3)", "SUM(DISTINCT {decimal})",
+    "VARIANCE({decimal})", "COUNT(*) FILTER (WHERE {bool})",
 ]  # fmt: skip
 OVER = [
     "ROW_NUMBER() OVER (ORDER BY id)", "RANK() OVER (PARTITION BY {any} ORDER BY {ordered} DESC)",
