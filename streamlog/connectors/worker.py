@@ -53,6 +53,7 @@ class Status(msgspec.Struct, frozen=True):
         error: The error that caused the current retry or failure, if any.
         topics: The topics that a source writes to or a sink reads from.
         details: The result of the source's or sink's optional `details()` method, a dict of JSON values.
+            The file source lists the files and lines that it has skipped under `"skipped"`.
     """
 
     name: str

@@ -29,7 +29,8 @@ _MONTH: Final = rf"(?P<month>(?i:{'|'.join(_MONTH_NAMES)})[a-z]{{0,6}})"
 _DAY: Final = r"(?P<day>\d\d?)"
 _YEAR: Final = r"(?P<year>(?:19|2\d)\d\d)"
 _CLOCK: Final = (
-    r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?:(?:[.,]|:(?=\d{3}\b))(?P<fraction>\d+))?"
+    r"(?P<hour>\d\d?):(?P<minute>\d\d)"
+    r"(?::(?P<second>\d\d)(?:(?:[.,]|:(?=\d{3}\b))(?P<fraction>\d+))?)?(?!\d)"
     r"(?:[ \u202f]?(?P<half>[AP]M|[ap]m)\b)?"
     rf"(?: ?(?P<zone>{'|'.join([*_ZONE_HOURS, *_AMBIGUOUS_ZONES])})\b)?"
     r"(?P<offset> ?[+-][01]\d:?[0-5]\d(?!\d)|[+-][01]\d(?![\w:])| [+-][01]\d(?= \[|\Z))?"
@@ -49,7 +50,7 @@ _OTHER_SHAPES: Final = tuple(
     re.compile(shape, re.ASCII)
     for shape in (
         rf"(?P<month>\d\d)-?(?P<day>\d\d) {_CLOCK}",
-        r"(?P<year>\d\d)(?P<month>\d\d)(?P<day>\d\d) (?P<hour>\d\d)(?P<minute>\d\d)(?P<second>\d\d)",
+        r"(?P<year>\d\d)(?P<month>\d\d)(?P<day>\d\d) (?P<hour>\d\d):?(?P<minute>\d\d):?(?P<second>\d\d)",
     )
 )
 """Shapes that are too unspecific to search for, but can be parsed once the layout of a line is known."""
@@ -127,7 +128,7 @@ def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | No
     hour = int(fields["hour"])
     if half := fields.get("half"):
         hour = hour % 12 + (12 if half[0] in "Pp" else 0)
-    clock = hour, int(fields["minute"]), int(fields["second"]), _micros(fields.get("fraction", ""))
+    clock = hour, int(fields["minute"]), int(fields["second"] or 0), _micros(fields.get("fraction", ""))
     value = datetime(day.year, day.month, day.day, *clock)
     if offset := fields.get("offset", "").strip().replace(":", ""):
         minutes = int(offset[1:3]) * 60 + int(offset[3:] or 0)

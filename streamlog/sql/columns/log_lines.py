@@ -9,6 +9,7 @@ The name of a format is stored with persistent queries, so its columns must neve
 
     generic+time+level    syslog+level    the optional columns
     log4j+dmy             generic+mdy     the order of dates that are all digits
+    generic+time+level+4                  the index of the level among the fields, if its shape does not show
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from collections.abc import Mapping, Sequence
 from datetime import date, datetime, timedelta
 from typing import Final
 
-from streamlog.files.log_times import date_order, parse_timestamp
-from streamlog.sql.columns.log_shapes import LEVEL_WORDS, Fields, fields_of
+from streamlog.files.log_times import date_order, needs_order, parse_timestamp
+from streamlog.sql.columns.log_shapes import LEVEL_WORDS, Fields, fields_of, level_at, level_field
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
@@ -90,16 +91,20 @@ def format_of(lines: Sequence[str], by_shape: bool = True) -> str | None:
     times = [time for fields in parsed if (time := fields.get("time"))]
     levels = sum(fields.get("level") is not None for fields in parsed)
     order = date_order(times)
+    if order is None and (name is not None or 2 * sum(map(needs_order, times)) < len(times)):
+        order = ""  # the few ambiguous dates are NULL
+    index = level_field(lines) if name is None and times and levels < len(parsed) else None
     if name is not None and order is not None:
         has_levels = "level" not in FORMATS[name].groupindex and levels >= LEVEL_SHARE_MIN * len(lines)
         parts = [name, "level" if has_levels else "", order]
-    elif 2 * len(parsed) >= len(lines) and (levels or order is not None):
+    elif 2 * len(parsed) >= len(lines) and (levels or index is not None or order is not None):
         # If day and month cannot be told apart, a query for `time` fails instead of returning wrong dates.
         parts = [
             GENERIC,
             "time" if times and order is not None else "",
-            "level" if levels else "",
+            "level" if levels or index is not None else "",
             order or "",
+            "" if index is None else str(index),
         ]
     else:
         return None
@@ -109,7 +114,7 @@ def format_of(lines: Sequence[str], by_shape: bool = True) -> str | None:
 def columns_of(format: str) -> list[str]:
     """Return the column names of a format, in order."""
     name, *suffixes = format.split("+")
-    optional = [suffix for suffix in suffixes if suffix not in _ORDERS]
+    optional = [suffix for suffix in suffixes if suffix in ("time", "level")]
     if name != GENERIC:
         return [*FORMATS[name].groupindex, *optional]
     return [*optional, *(["component"] if "level" in optional else []), "message"]
@@ -134,6 +139,10 @@ def read(
     else:
         match = FORMATS[base].fullmatch
         found = [match(line) or _other_format(line, needs_time, False) if line else None for line in lines]
+    if suffixes and suffixes[-1].isdecimal():
+        for line, row in zip(lines, found, strict=True):
+            if line and isinstance(row, _Row) and row["level"] is None:
+                row.update(level_at(line, int(suffixes[-1])))
     order = next((suffix for suffix in suffixes if suffix in _ORDERS), "")
     columns: list[list[str | int | datetime | None]] = []
     for name in names:

@@ -13,7 +13,8 @@ A level that is a word is returned as written. Single letters, symbols and syslo
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from streamlog.files.log_times import TIMESTAMP
@@ -48,7 +49,9 @@ _LEVEL: Final = re.compile(
     rf"|(?<![^ ])(?P<bare>{LEVEL_WORDS.lower()})(?= )",
     re.ASCII,
 )
-_CLOCK: Final = re.compile(r"\d:\d\d:\d\d", re.ASCII)
+_LEVEL_WORD: Final = re.compile(_ANY_CASE)
+_FIELDS_MAX: Final = 10
+_CLOCK: Final = re.compile(r"\d:\d\d", re.ASCII)
 _DATE_CHARACTERS_MAX: Final = 36
 _CLOCK_ONLY: Final = re.compile(r"\[?\d\d?:\d\d:\d\d(?:[.,]\d+)?", re.ASCII)
 _EPOCH: Final = re.compile(r"(?<=\[)1\d{9}(?:\.\d+)?(?=\])|^1\d{9}\.\d+(?= )", re.ASCII)
@@ -60,7 +63,7 @@ _BRACKETED: Final = re.compile(
 _WORD: Final = re.compile(r"[^\s|\[\]]*\w[^\s|\[\]]*")
 _PLAIN_WORD: Final = re.compile(r"(?:[A-Z]?[a-z]+|[A-Z]+|[^\x00-\x7f]\w*)[,;:.!]?")
 _AFTER_LEVEL: Final = re.compile(
-    r"(?:[:|](?P<glued>[\w.$]+)[:|](?![ /])|[\]>)]?(?:\s+--)?\s*(?:[-:|,](?=\s)|[:|])?\s*"
+    r"(?:[:|](?P<glued>[\w.$]+)[:|](?![ /])|[\]>)]?(?:\s+-->?)?\s*(?:-(?=\s)|[:|,;])?\s*"
     r"(?:(?P<component>[a-z_][\w.$]*(?:::\w+)*|\w+\.[\w.$]+)(?:: | +- |\] | ?\| ?))?)"
 )
 _PAIRS_START: Final = re.compile(r"[\w.@-]+=")
@@ -81,6 +84,10 @@ _CODED: Final[tuple[tuple[re.Pattern[str], Mapping[str, str]], ...]] = tuple(
             r"(?P<level>[IWEF])(?P<time>\d{4}(?:\d{4})? [\d:.]{8,18}) +\w+ (?P<component>[^\s\]]+)\] ?",
             _LETTERS,
         ),
+        # Jupyter and Tornado
+        (r"\[(?P<level>[DIWEC]) (?P<time>[\d-]{6,10} [\d:.]{8,12}) (?P<component>[^\s\]]+)\] ", _LETTERS),
+        # MongoDB before 4.4
+        (r"(?P<time>\d{4}-\S+) (?P<level>[DIWEF])\d? +(?P<component>[A-Z_-]+) +(?=\[)", _LETTERS),
         # Android's logcat
         (
             r"(?P<time>(?:\d{4}-)?\d\d-\d\d [\d:.]{12}) +(?:\d+ +\d+ )?(?P<level>[VDIWEF])[ /]"
@@ -132,6 +139,28 @@ def fields_of(record: str) -> Fields | None:
     return {"time": time[0], "message": record if _WORD.search(before) else message}
 
 
+def level_field(records: Sequence[str]) -> int | None:
+    """Return the index of the space-separated field that is a level in nearly all records, if there is one.
+
+    This finds levels that follow several plain words, which a single record cannot tell from its message.
+    """
+    counts = Counter(
+        index
+        for record in records
+        for index, word in enumerate(record.split(None, _FIELDS_MAX)[:_FIELDS_MAX])
+        if _LEVEL_WORD.fullmatch(word)
+    )
+    return next((index for index, count in counts.items() if count >= max(2, 0.9 * len(records))), None)
+
+
+def level_at(record: str, index: int) -> Fields:
+    """Return the `level` and `message` of a record whose field at `index` is a level, or else nothing."""
+    words = record.split(None, index + 1)[index:]
+    if words and _LEVEL_WORD.fullmatch(words[0]):
+        return {"level": words[0], "message": "".join(words[1:])}
+    return {}
+
+
 def _with_level(record: str, start: int = 0, plain_words_max: int = 0) -> Fields | None:
     """Return the `level`, `component` and `message` of a record whose header from `start` has a level."""
     level = _find_level(record[: start + HEADER_CHARACTERS_MAX].partition("\n")[0], start, plain_words_max)
@@ -143,7 +172,7 @@ def _find_time(head: str) -> re.Match[str] | None:
     if clock is None:
         return _EPOCH.search(head, 0, _DATE_CHARACTERS_MAX)
     found = TIMESTAMP.search(head, max(0, clock.start() - _DATE_CHARACTERS_MAX))
-    if found is None or found.start() > clock.start():
+    if found is None:
         return None
     before = _LEVEL.sub(" ", head[: found.start()]) if found.start() > 1 else ""
     return found if _is_header(before, plain_words_max=1) else None

@@ -65,6 +65,10 @@ LAYOUTS = {
     "dotted date": ("05.01.2026 10:00:01 ERROR no reply", SECOND, "ERROR"),
     "ctime": ("Mon Jan  5 10:00:01 2026 [warn] no reply", SECOND, "warn"),
     "epoch": ("[1767607201] Warning: no reply", SECOND, "Warning"),
+    "jupyter": ("[E 2026-01-05 10:00:01.120 ServerApp] no reply", MILLI, "ERROR"),
+    "tornado": ("[W 260105 10:00:01 web:1789] no reply", SECOND, "WARNING"),
+    "mongodb": ("2026-01-05T10:00:01.120+0000 E  NETWORK  [conn1] no reply", MILLI, "ERROR"),
+    "no seconds": ("2026-01-05 10:00 ERROR no reply", SECOND.replace(second=0), "ERROR"),
     "sentence": ("2026-01-05 10:00:01 Connection failed: no reply", SECOND, None),
 }  # fmt: skip
 
@@ -139,6 +143,11 @@ def test_other_text_is_not_a_log(line: str) -> None:
     assert parse(line) == []
 
 
+def test_level_after_plain_words_is_found_by_its_position() -> None:
+    rows = parse("2026-01-05 10:00:01 main shop ERROR no reply", "2026-01-05 10:00:01 main db Info is up")
+    assert [(row["level"], row["message"]) for row in rows] == [("ERROR", "no reply"), ("Info", "is up")]
+
+
 def test_order_of_day_and_month_is_never_guessed() -> None:
     def times(*dates: str) -> list[object]:
         return [row.get("time", "no column") for row in parse(*(f"{one} 10:00:01 INFO up" for one in dates))]
@@ -147,6 +156,7 @@ def test_order_of_day_and_month_is_never_guessed() -> None:
     assert times("05/01/2026", "13/01/2026") == [SECOND, SECOND.replace(day=13)]
     assert times("01/05/26", "01/13/26") == [SECOND, SECOND.replace(day=13)]
     assert times("01/05/2026", "01/06/2026") == ["no column"] * 2
+    assert times("2026-01-05", "2026-01-05", "01/06/2026") == [SECOND, SECOND, None]
 
 
 @pytest.mark.parametrize(
