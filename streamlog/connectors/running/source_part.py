@@ -10,7 +10,7 @@ Invariant: the position is read after fencing, so a worker that was presumed dea
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from streamlog.client.producing.failures import rejection_of
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
@@ -33,7 +33,6 @@ REQUEST_BYTES_MAX: Final = 1 << 24
 """The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
 
 
-@runtime_checkable
 class ReportsOversized(Protocol):
     """A source that can locate its records in the input, and that skips oversized ones by default."""
 
@@ -60,7 +59,7 @@ class SourcePart:
         self._source = source
         self._names_topics = getattr(source, "names_topics", False)
         """Whether the source's records specify their own destination topics."""
-        self._reporter = source if isinstance(source, ReportsOversized) else None
+        self._reporter = cast(ReportsOversized, source) if hasattr(source, "report_skipped") else None
         self._refusals = refusals
         self._positions = Positions(cluster, name, topic)
         self._batches: Iterator[Batch] | None = None
