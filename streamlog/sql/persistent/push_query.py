@@ -50,6 +50,11 @@ if TYPE_CHECKING:
 WAIT_SECONDS: Final = 60.0
 NAME: Final = "result"
 """The name of the in-memory application and of its output topic."""
+OTHER_OFFSETS: Final = ResultWarning(
+    "rowoffset differs from the topic's offsets: a push query with an aggregate, join, DISTINCT or EXPLODE "
+    "numbers the records of each partition from 0, without gaps. Use a persistent query for the real offsets",
+    0,
+)
 
 
 class Changes(Rows):
@@ -86,7 +91,8 @@ class Changes(Rows):
     def warnings(self) -> tuple[ResultWarning, ...]:  # type: ignore[override]
         """The values that have become NULL and the records that have been skipped so far."""
         following = self._following
-        return tuple(following.status.plus(Status(nulls=dict(following.nulls))).warnings())
+        problems = following.status.plus(Status(nulls=dict(following.nulls)))
+        return (*problems.warnings(), *following.notes)
 
     def __repr__(self) -> str:
         return f"<Changes: {', '.join(self.columns)}>"
@@ -106,6 +112,7 @@ class Following:
         self.status = HEALTHY
         """The problems of the query's application, if it has one."""
         self.nulls: Problems = {}
+        self.notes: tuple[ResultWarning, ...] = ()
 
     def consumer(self, **options: Any) -> Consumer:
         """Create a consumer. After `end`, it is returned closed, and using it raises ClosedError."""
@@ -179,6 +186,8 @@ def _computed(
 ) -> Generator[Row, None, None]:
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
+    names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]
+    uses_offsets = "rowoffset" in names
     with (
         open_cluster(":memory:", sync="off") as memory,
         following.consumer(isolation_level="read_committed") as reader,
@@ -204,6 +213,8 @@ def _computed(
             for _ in parts:
                 with collecting(faults.nulls):
                     _run(engine, following)
+                if uses_offsets and copying.has_other_offsets():
+                    following.notes = (OTHER_OFFSETS,)
                 copying.delete_copies()
                 for key, row in _results(reading, results, persistent.plan.names):
                     if row is None:
@@ -287,6 +298,13 @@ class Copying:
                 return topic, partition, offsets[index]
             index -= len(offsets)
         return None
+
+    def has_other_offsets(self) -> bool:
+        """Return whether any copy has a different offset than its original, because the source has gaps."""
+        return any(
+            offsets[-1][-1] != self._target.topic(topic)[partition].high_watermark - 1
+            for (topic, partition), offsets in self._offsets.items()
+        )
 
     def delete_copies(self) -> None:
         """Delete the copied records. Call this once they have been processed."""

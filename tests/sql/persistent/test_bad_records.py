@@ -135,4 +135,21 @@ def test_values_that_become_null_are_counted(cluster, select, is_push):
         rows = cluster.sql("SELECT * FROM numbers")
     (warning,) = rows.warnings
     assert warning.count == 2 and "'twenty'" in warning.message
-    assert (warning.topic, warning.offset) in (("lines", 1), (None, None))
+    assert (warning.topic, warning.offset) == ("lines", 1)
+
+
+@pytest.mark.parametrize("deleted", [0, 1])
+def test_push_query_warns_if_its_offsets_differ_from_the_topic(cluster, deleted):
+    cluster.topic("lines")[0].delete_records(deleted)
+    rows = cluster.sql("SELECT MAX(rowoffset) AS last FROM lines EMIT CHANGES LIMIT 1")
+    assert len(list(rows)) == 1
+    assert ["rowoffset differs" in warning.message for warning in rows.warnings] == [True] * deleted
+
+
+def test_push_query_skips_records_without_an_event_time(cluster):
+    cluster.sql("CREATE STREAM timed (id INT, at BIGINT) WITH (timestamp='at')")
+    with cluster.producer() as producer:
+        producer.send_many("timed", [(None, b'{"id": 1}'), (None, b'{"id": 2, "at": 5}')])
+    rows = cluster.sql("SELECT id, COUNT(*) FROM timed WINDOW TUMBLING (SIZE 1 DAY) GROUP BY id EMIT CHANGES")
+    assert ids(islice(rows, 1)) == [2]
+    assert [(warning.count, warning.topic, warning.offset) for warning in rows.warnings] == [(1, "timed", 0)]
