@@ -92,8 +92,9 @@ class Worker:
         def main() -> None:
             try:
                 self._cancellation.run(lambda: self._run(self._follow))
-            except BaseException as error:
-                Logger().log(ERROR, "query %s has failed: %s", self.name, error)
+            except BaseException:
+                if self.failure is None:
+                    raise
             finally:
                 on_exit()
 
@@ -116,12 +117,14 @@ class Worker:
                 loop(engine)
                 engine.commit_positions()
         except _Superseded:
-            pass
+            self.is_complete = False
         except BaseException as error:
             self.is_complete = False
             if isinstance(error, Cancelled) or (self.is_inline and not isinstance(error, Exception)):
                 raise  # An interrupt is not a failure of the query.
             if not self._is_superseded():  # Otherwise its topics may just have been deleted.
+                if not self.is_inline:
+                    Logger().log(ERROR, "query %s has failed: %s", self.name, error)
                 self.failure = error
                 raise
         finally:

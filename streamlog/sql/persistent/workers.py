@@ -232,12 +232,13 @@ class Workers:
         if entry is None or (self._kept[key] and self._group(entry).runners()):
             return
         if (worker := self._new_worker(key)) is not None:
+            self._workers[key] = worker
             try:
                 worker.start(self._waiter.set)
-            except BaseException:
+            except RuntimeError:  # The thread could not be started.
+                del self._workers[key]
                 give_back(worker.app.program, self._cluster)
                 raise
-            self._workers[key] = worker
 
     def _new_worker(self, key: str) -> Worker | None:
         """Prepare a worker, or return None if the query must not run or already runs in this process."""
