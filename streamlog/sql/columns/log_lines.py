@@ -65,16 +65,9 @@ _DAY_MS: Final = 86_400_000
 _DAYS_MAX: Final = (date(9000, 1, 1) - date(1970, 1, 1)).days
 
 
-def format_of(lines: Sequence[str], by_shape: bool = True) -> str | None:
-    """Return the name of the format that at least half of the lines have, or None.
-
-    Args:
-        lines: A sample of the topic.
-        by_shape: Whether to ignore stack traces and to consider the generic format and suffixes. Without it,
-            the columns are those that queries stored by earlier releases were created with.
-    """
-    if by_shape:
-        lines = [line for line in lines if not _CONTINUATION.match(line)]
+def format_of(lines: Sequence[str]) -> str | None:
+    """Return the name of the format that at least half of the lines have, ignoring stack traces, or None."""
+    lines = [line for line in lines if not _CONTINUATION.match(line)]
     if not lines:
         return None
     name = next(
@@ -85,8 +78,6 @@ def format_of(lines: Sequence[str], by_shape: bool = True) -> str | None:
         ),
         None,
     )
-    if not by_shape:
-        return name
     parsed = [fields for line in lines if (fields := _any_format(line)) is not None]
     times = [time for fields in parsed if (time := fields.get("time"))]
     levels = sum(fields.get("level") is not None for fields in parsed)

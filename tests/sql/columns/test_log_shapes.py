@@ -172,11 +172,6 @@ def test_missing_year_is_the_latest_possible(written: str, read_on: str, expecte
     assert parse(f"{written} web1 cron[1]: up", read_on=read_on)[0]["time"] == expected
 
 
-def test_stored_queries_do_not_gain_columns() -> None:
-    assert log_lines.format_of([LAYOUTS["gunicorn"][0]], by_shape=False) is None
-    assert log_lines.format_of([LAYOUTS["syslog with level"][0]], by_shape=False) == "syslog"
-
-
 def test_mutated_lines_never_raise() -> None:
     generator = random.Random(1)
     for line, _, _ in LAYOUTS.values():
