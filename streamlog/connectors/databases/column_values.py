@@ -51,13 +51,15 @@ def is_exact(number: Decimal | int) -> bool:
     if len(literal) <= FLOAT_DIGITS and "E" not in literal:
         return True
     rounded = float(literal)
+    if ENCODER.encode(rounded) == literal.encode():  # much faster than `repr`
+        return True
     return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
 
 
 def may_be_inexact(content: bytes) -> bool:
     """Return whether JSON may contain a number that `float` would round. This is much faster than parsing."""
     digits = content.translate(_DIGITS_TO_ZERO)
-    return b"0" * (FLOAT_DIGITS + 1) in digits or b"e-000" in digits
+    return b"0" * (FLOAT_DIGITS + 1) in digits or (b"-" in digits and b"e-000" in digits)
 
 
 def is_number_type(sa: Any, kind: Any) -> bool:
@@ -220,6 +222,13 @@ def _integer(low: int, high: int, is_boolean: bool, value: Any) -> int:
 def _double(holds_nan: bool, value: Any) -> float:
     if type(value) is float:
         return value
+    if (
+        type(value) is Decimal
+        and len(literal := str(value)) <= FLOAT_DIGITS
+        and "E" not in literal
+        and value.is_finite()
+    ):
+        return float(literal)
     number = _decimal(value)
     if is_exact(number) if number.is_finite() else holds_nan or number.is_infinite():
         return float(number)

@@ -82,7 +82,7 @@ def entry_of(record: Record) -> Entry:
     """Parse a record into an `Entry`."""
     key: Fields | str | None = key_of(record)
     table = None
-    if record.key is not None and (fields := _object(record.key, DECODER)) is not None:
+    if key and "{" in key and (fields := _object(record.key or b"", DECODER)) is not None:
         if isinstance(fields.get(TABLE), str):
             table = fields.pop(TABLE)
         key = fields

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import unicodedata
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
@@ -57,9 +58,9 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
     opposite order. Returns `None` if only the original order gives the right result.
     """
     truncations: dict[Target, Change] = {}
-    latest: dict[Target, dict[object, Change]] = {}
+    latest: dict[Target, dict[object, Change]] = defaultdict(dict)
     for change in changes:
-        rows = latest.setdefault(change.target, {})
+        rows = latest[change.target]
         if change.operation == MOVE:
             return None
         if change.operation == TRUNCATE:
@@ -89,26 +90,27 @@ def runs(changes: list[Change]) -> Iterator[list[Change]]:
     """Split changes into the consecutive groups that one statement can apply."""
     run: list[Change] = []
     keys: set[object] = set()
+    target: Target | None = None
+    operation, names = "", Fields().keys()
     for change in changes:
-        if run and not (_has_same_statement(run[-1], change) and change.key not in keys):
-            yield run
+        if (
+            change.target is not target
+            or change.operation != operation
+            or change.key in keys
+            or (
+                change.row.keys() != names
+                and not (change.row.keys() ^ names).isdisjoint(change.target.defaulted)
+            )
+        ):
+            if run:
+                yield run
             run, keys = [], set()
+            target, operation, names = change.target, change.operation, change.row.keys()
         run.append(change)
         if change.key is not None:
             keys.add(change.key)
     if run:
         yield run
-
-
-def _has_same_statement(first: Change, second: Change) -> bool:
-    return (
-        first.target is second.target
-        and first.operation == second.operation
-        and (
-            first.row.keys() == second.row.keys()
-            or all((name in first.row) == (name in second.row) for name in first.target.defaulted)
-        )
-    )
 
 
 def _folded(key: object) -> object:

@@ -9,17 +9,20 @@ with the same key, the last one wins.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
-from operator import itemgetter
-from typing import Any, NamedTuple
+from operator import attrgetter, itemgetter
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import Converter, is_exact, may_be_inexact
+from streamlog.connectors.databases.column_values import Converter, is_exact
 from streamlog.connectors.databases.entries import ORIGIN
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
+
+_NULL: Final = msgspec.Raw(b"null")
+_FLOATS: Final = msgspec.json.Decoder(list[float | None])
 
 
 class Field(NamedTuple):
@@ -45,69 +48,69 @@ class Shape:
             keys: The names of the primary key columns.
         """
         self.names = [*(field.name for field in fields), *origin]
-        self._decode = _decoder(
-            [(one.name, one.kind | None if one.is_nullable else one.kind, one.is_optional) for one in fields],
-            forbid_unknown_fields=True,
-        )
-        floats = [field.name for field in fields if field.kind is float]
-        self._decode_floats = _decoder([(name, msgspec.Raw, True) for name in floats]) if floats else None
-        self._floats = [self.names.index(name) for name in floats]
+        self._decode = _decoder(fields)
+        self._getters = [attrgetter(f"f{number}") for number in range(len(fields))]
+        self._floats = [index for index, one in enumerate(fields) if one.kind is float]
         self._converters = [(index, one.convert) for index, one in enumerate(fields) if one.convert]
         self._is_all_text = all(one.kind is str and one.convert is None for one in fields)
         self._has_origin = bool(origin)
         self._key = itemgetter(*map(self.names.index, keys)) if keys else None
 
-    def rows(self, records: list[Record]) -> list[tuple[Any, ...]] | None:
+    def rows(self, records: list[Record]) -> Iterable[tuple[Any, ...]] | None:
         """Decode records into rows, or return `None` if any record does not match."""
         if not self._is_all_text and any(types_of(one.headers) for one in records if one.headers):
             return None
-        values = [record.value or b"" for record in records]
         try:
-            rows = list(map(msgspec.structs.astuple, map(self._decode, values)))
-            if not self._floats_are_exact(values, rows):
-                return None
-            if self._converters:
-                columns: list[Any] = list(zip(*rows, strict=True))
-                for index, convert in self._converters:
-                    columns[index] = [None if one is None else convert(one) for one in columns[index]]
-                rows = list(zip(*columns, strict=True))
+            decoded = list(map(self._decode, [record.value or b"" for record in records]))
+            columns: list[Any] = [list(map(getter, decoded)) for getter in self._getters]
+            for index in self._floats:
+                columns[index] = _float_literals(columns[index])
+            for index, convert in self._converters:
+                columns[index] = [None if one is None else convert(one) for one in columns[index]]
         except (msgspec.DecodeError, ValueError):
             return None
         if self._has_origin:
-            origins = [(record.partition, record.offset, record.timestamp) for record in records]
-            rows = [row + origin for row, origin in zip(rows, origins, strict=True)]
-        return (
-            rows if self._key is None else list(dict(zip(map(self._key, rows), rows, strict=True)).values())
-        )
-
-    def _floats_are_exact(self, values: list[bytes], rows: list[tuple[Any, ...]]) -> bool:
-        if self._decode_floats is None or not may_be_inexact(b"".join(values)):
-            return True
-        encode = msgspec.json.encode
-        literals = zip(*map(msgspec.structs.astuple, map(self._decode_floats, values)), strict=True)
-        for index, column in zip(self._floats, literals, strict=True):
-            # Most producers write the shortest form of a float, so the whole column usually compares equal.
-            given, stored = encode(column), encode([row[index] for row in rows])
-            if given != stored and not all(
-                one == other or is_exact(Decimal(one.decode()))
-                for one, other in zip(given[1:-1].split(b","), stored[1:-1].split(b","), strict=True)
-            ):
-                return False
-        return True
+            columns += [map(attrgetter(name), records) for name in ("partition", "offset", "timestamp")]
+        rows = zip(*columns, strict=True)
+        return rows if self._key is None else {self._key(row): row for row in rows}.values()
 
 
-def _decoder(fields: list[tuple[str, Any, bool]], forbid_unknown_fields: bool = False) -> Any:
-    """Return a function that decodes an object, given each field's name, type and whether it is optional."""
+def _float_literals(column: list[msgspec.Raw | None]) -> Sequence[str | None]:
+    """Return the JSON literals of a column for COPY. Raise `ValueError` if a float would round one of them."""
+    given = msgspec.json.encode(column)
+    stored = msgspec.json.encode(_FLOATS.decode(given))
+    literals = given[1:-1].decode().split(",")
+    if given != stored:  # most producers write the shortest form of a float
+        for literal, shortest in zip(literals, stored[1:-1].decode().split(","), strict=True):
+            if literal != shortest and not is_exact(Decimal(literal)):
+                raise ValueError
+    return [None if one == "null" else one for one in literals] if b"n" in given else literals
+
+
+def _json_or_null(value: msgspec.Raw) -> msgspec.Raw | None:
+    return None if value == _NULL else value
+
+
+def _decoder(fields: list[Field]) -> Any:
+    """Return a function that decodes an object to a struct. Floats and JSON remain unparsed."""
     attributes: list[Any] = [
-        (f"f{number}", kind, *([None] if is_optional else []))
-        for number, (_, kind, is_optional) in enumerate(fields)
+        (
+            f"f{number}",
+            msgspec.Raw
+            if one.kind in (float, msgspec.Raw)
+            else one.kind | None
+            if one.is_nullable
+            else one.kind,
+            *([None] if one.is_optional else []),
+        )
+        for number, one in enumerate(fields)
     ]
     row = msgspec.defstruct(
         "Row",
         attributes,
-        rename={f"f{number}": name for number, (name, *_) in enumerate(fields)},
+        rename={f"f{number}": one.name for number, one in enumerate(fields)},
         kw_only=True,
-        forbid_unknown_fields=forbid_unknown_fields,
+        forbid_unknown_fields=True,
         gc=False,
     )
     return msgspec.json.Decoder(row).decode
@@ -127,6 +130,7 @@ def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> Shape 
         return None
     json_types = (
         *((sa.Boolean, bool), (sa.Integer, int), (sa.Float, float), (sa.Numeric, Decimal)),
+        (sa.JSON, msgspec.Raw),
         ((sa.String, sa.DateTime, sa.Date, sa.Time, sa.Uuid), str),
     )
     fields = []
@@ -135,11 +139,14 @@ def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> Shape 
             continue
         column = table.columns[name]
         kind = next((found for of, found in json_types if isinstance(column.type, of)), None)
-        if kind is None or any(mark in name for mark in '"\\') or not name.isprintable():
+        if kind is None or (kind is float and name in keys):
+            return None
+        if any(mark in name for mark in '"\\') or not name.isprintable():
             return None  # msgspec does not support field names that JSON escapes
         is_checked = isinstance(column.type, (sa.DateTime, sa.Date, sa.Time)) or (
             kind is Decimal and column.type.scale is not None
         )
+        check = _json_or_null if kind is msgspec.Raw else convert if is_checked else None
         is_optional = column.nullable and column.server_default is None
-        fields.append(Field(name, kind, column.nullable, is_optional, convert if is_checked else None))
-    return Shape(fields, origin, keys)
+        fields.append(Field(name, kind, column.nullable, is_optional, check))
+    return Shape(fields, origin, keys) if fields else None

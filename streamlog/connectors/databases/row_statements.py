@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Any
 
 from streamlog.connectors.databases.databases import Database, RowConflictError
@@ -115,10 +116,10 @@ class RowWriter:
                 self._upserts[signature] = upsert_statement(self._database, target.table, names)
             upsert = self._upserts[signature]
         if names and copies(self._database, len(rows)):
-            values = ([row.get(name) for name in names] for row in rows)
+            values = (tuple(map(row.get, names)) for row in rows)
             copy_rows(self._database, self._connection, target.table, names, values, upsert)
             return
-        if not all(len(row) == len(names) for row in rows):
+        if set(map(len, rows)) != {len(names)}:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
         if is_upsert and self._database.dialect == "mysql" and (target.has_unique_columns or has_percent):
@@ -143,14 +144,11 @@ class RowWriter:
 
 def upsert_statement(database: Database, table: Any, names: list[str]) -> Any:
     """Build a statement that inserts a row, or else sets these columns in the row with the same key."""
-    from sqlalchemy.dialects import mysql, postgresql, sqlite
-
+    statement = import_module(f"sqlalchemy.dialects.{database.dialect}").insert(table)
     keys = [column.name for column in table.primary_key]
     changed = [name for name in names if name not in keys]
     if database.dialect == "mysql":
-        statement = mysql.insert(table)
         return statement.on_duplicate_key_update({name: statement.inserted[name] for name in changed or keys})
-    statement = (sqlite if database.dialect == "sqlite" else postgresql).insert(table)
     if not changed:
         return statement.on_conflict_do_nothing(index_elements=keys)
     values = {name: statement.excluded[name] for name in changed}

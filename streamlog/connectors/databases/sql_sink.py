@@ -36,7 +36,7 @@ from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, change_of, net_changes
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
 from streamlog.connectors.databases.table_definitions import TableDefinitions
-from streamlog.connectors.databases.table_names import NameSource, resolve, split
+from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError, ConnectorError
@@ -80,10 +80,18 @@ class SqlSink:
         self._table = table
         self._definitions = TableDefinitions(database, key, auto_evolve)
         self._targets: dict[str, Target] = {}
+        self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._has_warned = False
         sa = database.sa
-        self._offsets = sa.table(OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger))
+        self._offsets = offsets = sa.table(
+            OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger)
+        )
+        self._advance = (
+            sa.update(offsets)
+            .where(offsets.c.place == sa.bindparam("name"), offsets.c.next_offset == sa.bindparam("old"))
+            .values(next_offset=sa.bindparam("new"))
+        )
 
     def close(self) -> None:
         """Close the connections. They are reopened on demand."""
@@ -91,7 +99,7 @@ class SqlSink:
 
     def positions(self) -> Mapping[str, int]:
         """Return the next offset for each partition."""
-        self._targets = {}
+        self._targets, self._names = {}, {}
         sa = self._database.sa
         with self._database.transaction() as connection:
             sa.Table(
@@ -161,11 +169,8 @@ class SqlSink:
         if target is not None and target.has_columns_for(entries):
             with suppress(ValueError):
                 return [change_of(target, entry) for entry in entries]
-        source = (
-            NameSource.OPTION if self._table else NameSource.RECORD if entries[0].table else NameSource.TOPIC
-        )
         with self._database.transaction() as connection:  # the definition is unknown, or may have changed
-            table = resolve(self._database, connection, name, source)
+            table = self._resolve(connection, name, entries[0].record)
             target = self._definitions.target_for(connection, table, entries)
             if target is None:
                 return []
@@ -186,6 +191,23 @@ class SqlSink:
                 refused.append((entry.record, error))
         return changes
 
+    def _resolve(self, connection: Any, name: str, record: Record) -> TableName:
+        """Return the table for a name, given a record that is destined for it."""
+        if name not in self._names:
+            source = NameSource.RECORD if table_of(record) else NameSource.TOPIC
+            self._names[name] = resolve(
+                self._database, connection, name, NameSource.OPTION if self._table else source
+            )
+        return self._names[name]
+
+    def _existing(self, name: str, record: Record) -> Target | None:
+        if name not in self._targets and not _is_reserved(name):
+            with self._database.transaction() as connection:
+                target = self._definitions.target_for(connection, self._resolve(connection, name, record), [])
+            if target is not None:
+                self._targets[name] = target
+        return self._targets.get(name)
+
     # -- transactions ----------------------------------------------------------------------------------------
 
     def _bulk_load(self, records: list[Record], positions: Mapping[str, int]) -> bool:
@@ -193,8 +215,8 @@ class SqlSink:
         if not copies(self._database, len(records)):
             return False
         names = {self._table or table_of(record) or record.topic for record in records}
-        target = self._targets.get(names.pop())
-        if names or target is None or target.shape is None:
+        target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
+        if target is None or target.shape is None:
             return False
         rows, columns = target.shape.rows(records), target.shape.names
         if rows is None:
@@ -293,15 +315,10 @@ class SqlSink:
         moved = [
             {"name": name, "old": known[name], "new": at} for name, at in positions.items() if name in known
         ]
-        update = (
-            sa.update(offsets)
-            .where(offsets.c.place == sa.bindparam("name"), offsets.c.next_offset == sa.bindparam("old"))
-            .values(next_offset=sa.bindparam("new"))
-        )
         with suppress(RowConflictError), self._database.errors():
             if new:
                 connection.execute(sa.insert(offsets), new)
-            if not moved or connection.execute(update, moved).rowcount == len(moved):
+            if not moved or connection.execute(self._advance, moved).rowcount == len(moved):
                 return
         raise ConnectionError("another worker has written these records")
 

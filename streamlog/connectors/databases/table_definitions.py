@@ -194,7 +194,7 @@ class TableDefinitions:
         if classes <= {date, datetime} or classes == {timezone}:
             return self._timestamp(classes == {timezone})
         if classes == {time}:
-            return sa.Time().with_variant(_mysql_types().TIME(fsp=6), *mysql.DIALECTS)
+            return _mysql_types().TIME(fsp=6) if self._database.dialect == "mysql" else sa.Time()
         return sa.JSON() if classes <= {dict, list} else self._text()
 
     def _decimal(self) -> Any:

@@ -137,7 +137,7 @@ class Target:
         if self._origin:
             numbers = (entry.record.partition, entry.record.offset, entry.record.timestamp)
             row = {**{name: numbers[index] for name, index in self._origin}, **row}
-        if key is None or not self.keys or self.key_of(row) is not None:
+        if key is None or not self.keys or None not in map(row.get, self.keys):
             return row
         if isinstance(key, dict) and not key.keys().isdisjoint(self.keys):
             row.update(self.converted({name: key[name] for name in self.keys if name in key}))
@@ -155,7 +155,8 @@ class Target:
     def key_of(self, row: Fields) -> object | None:
         """Return the row's primary key, or `None` if any part of it is missing."""
         if len(self.keys) == 1:
-            return _hashable(row.get(self.keys[0]))
+            value = row.get(self.keys[0])
+            return value if type(value) in (int, str) else _hashable(value)
         values = tuple(_hashable(row.get(name)) for name in self.keys)
         return None if None in values or not values else values
 

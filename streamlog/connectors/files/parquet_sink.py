@@ -13,6 +13,7 @@ Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its na
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from datetime import datetime, timezone
 from itertools import chain
 from typing import Any, Final
@@ -46,8 +47,8 @@ DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"
 FOLDER_BYTES_MAX: Final = 250
 
-_FLOATS: Final = msgspec.json.Decoder()
-_EXACT: Final = msgspec.json.Decoder(float_hook=parse_fraction)
+_FLOATS: Final = msgspec.json.Decoder(dict[str, Any])
+_EXACT: Final = msgspec.json.Decoder(dict[str, Any], float_hook=parse_fraction)
 
 Row = dict[str, Any]
 
@@ -136,7 +137,7 @@ class ParquetFormat:
         ]
         arrays = {}
         shapes = dict.fromkeys(map(tuple, rows))  # usually only a few
-        for name in dict.fromkeys(chain(columns, *shapes)):
+        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *shapes)):
             if name in ORIGIN:
                 refused.update({index: _reserved(name) for index, row in enumerate(rows) if name in row})
                 continue
@@ -183,19 +184,17 @@ class ParquetFormat:
         self, records: list[Record], kinds: dict[str, str], refused: dict[int, ValueError]
     ) -> list[Row]:
         """Decode records and add their keys. If those move to the column `_key`, record that in `kinds`."""
-        decoder = _EXACT if may_be_inexact(b"".join([one.value or b"" for one in records])) else _FLOATS
-        fields = [fields_of(record, decoder) for record in records]
-        keys = list(map(key_of, records))
-        if kinds.get(ALTERNATE_KEY) != RECORD_KEY:
-            hidden = [at for at, row in enumerate(fields) if KEY in row and hides_key(row, keys[at])]
-            if not hidden or ALTERNATE_KEY in kinds:
-                refused.update({index: _reserved(KEY) for index in hidden})
-                return [{KEY: key, **row} for key, row in zip(keys, fields, strict=True)]
-            kinds[ALTERNATE_KEY] = RECORD_KEY
-        refused.update(
-            {at: _reserved(ALTERNATE_KEY) for at, row in enumerate(fields) if ALTERNATE_KEY in row}
-        )
-        return [{ALTERNATE_KEY: key, **row} for key, row in zip(keys, fields, strict=True)]
+        rows, keys = _decoded(records), list(map(key_of, records))
+        hidden = [at for at, row in enumerate(rows) if KEY in row and hides_key(row, keys[at])]
+        if hidden:
+            kinds.setdefault(ALTERNATE_KEY, RECORD_KEY)
+        name = _key_column(kinds)
+        if name == ALTERNATE_KEY:
+            hidden = [at for at, row in enumerate(rows) if name in row]
+        refused.update({index: _reserved(name) for index in hidden})
+        for row, key in zip(rows, keys, strict=True):
+            row.setdefault(name, key)
+        return rows
 
     def _folders(
         self, records: list[Record], rows: list[Row], refused: dict[int, ValueError]
@@ -294,6 +293,19 @@ class ParquetFormat:
         sink = self._arrow.BufferOutputStream()
         self._arrow.parquet.write_table(table, sink, compression="zstd")
         return bytes(sink.getvalue())
+
+
+def _decoded(records: list[Record]) -> list[Row]:
+    """Return the fields of each record, with fractions as floats unless that would lose digits."""
+    values = [record.value or b"" for record in records]
+    decoder = _EXACT if may_be_inexact(b"".join(values)) else _FLOATS
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        return list(map(decoder.decode, values))
+    return [fields_of(record, decoder) for record in records]
+
+
+def _key_column(kinds: Mapping[str, str]) -> str:
+    return ALTERNATE_KEY if kinds.get(ALTERNATE_KEY) == RECORD_KEY else KEY
 
 
 def _day(record: Record) -> str | None:

@@ -315,3 +315,20 @@ def test_row_committed_during_the_settle_time_is_copied(url: str, monkeypatch) -
         run(url, "INSERT INTO late VALUES (2)")
         assert [record.key for record in next(source)[0]] == [b"1", b"2"]
     engine.dispose()
+
+
+@only_postgresql
+def test_bulk_load_stores_the_same_values_as_single_rows(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (f FLOAT, d NUMERIC(5, 2), doc JSONB, at TIMESTAMPTZ, span TIME, id UUID, s TEXT)",
+    )
+    values = [
+        b'{"f": 1, "d": 1.5, "doc": {"a": [1.10, null]}, "at": "2026-01-02T03:04:05+02:00", "s": "a,b"}',
+        b'{"f": 1.0E-7, "doc": "text", "span": "03:04", "id": "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"}',
+        b'{"f": null, "d": null, "doc": null}',
+        b"{}",
+    ]
+    send(cluster, "t", *((None, value) for value in values * 30))
+    export(cluster, url, "t", max_poll_records=60)
+    assert run(url, "SELECT count(*) FROM t GROUP BY t::text") == [(30,)] * 4
