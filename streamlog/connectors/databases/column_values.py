@@ -189,11 +189,10 @@ def _number_converter(sa: Any, kind: Any, dialect: str) -> Converter:
         return partial(
             _fixed, Context(kind.precision), Decimal(1).scaleb(-kind.scale), dialect == "postgresql"
         )
-    if not isinstance(kind, sa.Float) or type(kind).__name__ in (
-        "REAL",
-        "FLOAT",
-    ):  # unbounded, or single precision
+    if not isinstance(kind, sa.Float):
         return _decimal
+    if type(kind).__name__ in ("REAL", "FLOAT"):
+        return _single if dialect == "postgresql" else _decimal
     return partial(_double, dialect == "postgresql")
 
 
@@ -233,6 +232,10 @@ def _double(holds_nan: bool, value: Any) -> float:
     if is_exact(number) if number.is_finite() else holds_nan or number.is_infinite():
         return float(number)
     raise ValueError
+
+
+def _single(value: Any) -> str:
+    return str(_decimal(value))  # a string takes the column's type, so a key compares equal after rounding
 
 
 def _fixed(context: Context, unit: Decimal, holds_nan: bool, value: Any) -> Decimal:

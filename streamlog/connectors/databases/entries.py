@@ -7,7 +7,8 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases.column_values import DECODER
-from streamlog.connectors.databases.postgres_changes import TABLE, TRUNCATED
+from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
+from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 
@@ -19,7 +20,6 @@ ORIGIN: Final = ("_partition", "_offset", "_timestamp")
 """The columns that identify the record from which a row came."""
 
 _TRUNCATION: Final = ("__op", TRUNCATED)
-_NEW_KEY: Final = "__debezium.newkey"
 _TABLE_FIELD: Final = TABLE.encode()
 
 Fields = dict[str, Any]
@@ -44,9 +44,14 @@ class Entry(msgspec.Struct, gc=False):
         return self.fields is None and self.key in (None, {})
 
     @property
+    def is_partial(self) -> bool:
+        """Whether change data capture could not recover some values. A later record then replaces the row."""
+        return UNAVAILABLE in dict(self.record.headers)
+
+    @property
     def new_key(self) -> Fields | None:
         """For the tombstone that an update of the primary key produces, the key that replaces it."""
-        return _object(dict(self.record.headers).get(_NEW_KEY) or b"", DECODER)
+        return _object(dict(self.record.headers).get(NEW_KEY) or b"", DECODER)
 
 
 def fields_of(record: Record, decoder: Any) -> Fields:

@@ -14,7 +14,6 @@ because its collation may differ from Python's. No transaction stays open while 
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Iterator
 from contextlib import contextmanager
 from tempfile import SpooledTemporaryFile
@@ -188,13 +187,15 @@ class _Reader:
     def _equal_rows(self, value: Any) -> Iterator[Iterator[list[_Row]]]:
         """Read all rows with a value in one statement, and yield them in pages from a temporary file."""
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
-            count = pages = 0
+            count, sizes = 0, []
             with self._database.transaction() as connection:
                 rows = self._query(self._sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
                 with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
                     for page in result.partitions():
-                        count, pages = count + len(page), pages + 1
-                        pickle.dump(self._encoded(list(result.keys()), page), spool)
+                        count += len(page)
+                        sizes.append(
+                            spool.write(msgspec.msgpack.encode(self._encoded(list(result.keys()), page)))
+                        )
             if count > EQUAL_ROWS_MAX:
                 raise ConnectorError(
                     f"more than {EQUAL_ROWS_MAX:,} rows have the value {value!r} in column {self._name!r}; "
@@ -202,7 +203,7 @@ class _Reader:
                 )
             self._count = count
             spool.seek(0)
-            yield (pickle.load(spool) for _ in range(pages))
+            yield (msgspec.msgpack.decode(spool.read(size), type=list[_Row]) for size in sizes)
 
     def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
         """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""

@@ -15,6 +15,8 @@ from streamlog.record import Record
 
 UPSERT: Final = "upsert"
 INSERT: Final = "insert"
+UPDATE: Final = "update"
+"""An update of some columns, if the row exists."""
 DELETE: Final = "delete"
 TRUNCATE: Final = "truncate"
 MOVE: Final = "move"
@@ -40,6 +42,8 @@ def change_of(target: Target, entry: Entry) -> Change:
     if entry.fields is not None:
         row = target.row_of(entry)
         operation = UPSERT if target.keys and target.keys[0] in row else INSERT
+        if not row.keys() >= target.required and target.keys and entry.is_partial:
+            operation = UPDATE
         return Change(entry.record, target, operation, row, target.key_of(row))
     if entry.truncates:
         return Change(entry.record, target, TRUNCATE, {})
@@ -69,7 +73,11 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
         elif change.key is None:
             rows[object()] = change
         else:
-            rows.pop(change.key, None)  # keep the order of the last changes
+            previous = rows.pop(change.key, None)  # keep the order of the last changes
+            if change.operation == UPDATE and previous is not None:
+                change = msgspec.structs.replace(
+                    previous, record=change.record, row={**previous.row, **change.row}
+                )
             rows[change.key] = change
     targets = _referenced_first(latest, lambda target: _referenced_tables(target, latest))
     writes: list[Change] = []

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from streamlog.connectors.databases.databases import Database, RowConflictError
 from streamlog.connectors.databases.entries import Fields
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, TRUNCATE, UPSERT, Change, runs
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, TRUNCATE, UPDATE, UPSERT, Change, runs
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
+
+DELETES_MAX: Final = 500
+"""The maximum number of keys in one DELETE statement."""
 
 _Failure = tuple[Change, ValueError]
 
@@ -30,9 +33,9 @@ class RowWriter:
             target, operation = run[0].target, run[0].operation
             if operation == TRUNCATE:
                 self._connection.execute(self._sa.delete(target.table))
-            elif operation == MOVE:
+            elif operation in (MOVE, UPDATE):
                 for change in run:
-                    self._update(target, change.row, change.new_key or {})
+                    self._update(target, change.row, change.new_key or change.row)
             elif operation == DELETE:
                 self._delete(target, [change.row for change in run])
             else:
@@ -94,6 +97,14 @@ class RowWriter:
     def _delete(self, target: Target, rows: list[Fields]) -> None:
         if not target.keys:
             return
+        if self._database.dialect == "postgresql":  # it checks foreign keys at the end of the statement
+            columns = self._sa.tuple_(*(target.table.columns[name] for name in target.keys))
+            for start in range(0, len(rows), DELETES_MAX):
+                values = [
+                    tuple(row[name] for name in target.keys) for row in rows[start : start + DELETES_MAX]
+                ]
+                self._connection.execute(self._sa.delete(target.table).where(columns.in_(values)))
+            return
         keys = {f"key_{index}": name for index, name in enumerate(target.keys)}
         where = [target.table.columns[name] == self._sa.bindparam(alias) for alias, name in keys.items()]
         parameters = [{alias: row[name] for alias, name in keys.items()} for row in rows]
@@ -125,7 +136,11 @@ class RowWriter:
         if is_upsert and self._database.dialect == "mysql" and (target.has_unique_columns or has_percent):
             self._insert_or_update(target, rows)
         else:
-            self._connection.execute(self._sa.insert(target.table) if upsert is None else upsert, rows)
+            statement = self._sa.insert(target.table) if upsert is None else upsert
+            if self._database.dialect == "postgresql" and len(rows) > 1:
+                # RETURNING makes SQLAlchemy send one statement. psycopg's `executemany` logs each failure.
+                statement = statement.returning(self._sa.literal_column("1"))
+            self._connection.execute(statement, rows)
 
     def _insert_or_update(self, target: Target, rows: list[Fields]) -> None:
         """Upsert by primary key only. MySQL's own upsert would overwrite any row with the same unique value."""

@@ -87,6 +87,8 @@ class Target:
             if column.primary_key or not column.nullable or column.server_default is not None
         ]
         """The columns that are left to the database if a row omits them. The others are set to NULL."""
+        self.required = {str(one.name) for one in writable if not one.nullable and one.server_default is None}
+        """The columns without which a row cannot be inserted."""
         self.shape = shape_of(sa, table, self.converters) if database.dialect == "postgresql" else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]

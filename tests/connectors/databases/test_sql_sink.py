@@ -10,7 +10,7 @@ import streamlog
 from streamlog import Record, TopicPartition, connectors
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import run_and_kill
-from tests.connectors.databases.helpers import dead_letters, export, run, sa, send
+from tests.connectors.databases.helpers import dead_letters, export, run, sa, send, send_records
 
 
 def test_table_mirrors_the_topic(cluster, url: str) -> None:
@@ -253,3 +253,15 @@ def test_field_names_with_punctuation(cluster, url: str) -> None:
         send(cluster, "t", *((b"%d" % number, row) for number in range(120)), (b"7", None))
         export(cluster, url, "t", max_poll_records=60)
         assert {found[1:] for found in run(url, "SELECT * FROM t")} == {tuple(row.values())}
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+def test_row_with_an_unavailable_required_value_only_updates(cluster, url: str, batch: int) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT, note TEXT NOT NULL)")
+    send(cluster, "t", (b"1", {"n": 1, "note": "large"}), (b"2", None))
+    headers = (("__unavailable", b'["note"]'),)
+    send_records(
+        cluster, "t", *(Record(key=key, value=b'{"n": 2}', headers=headers) for key in (b"1", b"2", b"3"))
+    )
+    export(cluster, url, "t", max_poll_records=batch)
+    assert run(url, "SELECT * FROM t") == [(1, 2, "large")]

@@ -134,11 +134,13 @@ def test_changed_key_keeps_the_referencing_rows(cluster, url: str) -> None:
     assert run(url, "SELECT * FROM buyers, orders, items") == [(2, "a", 1, 2, 1, 1)]
 
 
-def test_captured_cycle_is_applied_without_checks(cluster, url: str, caplog) -> None:
+def test_captured_row_may_precede_the_row_it_references(cluster, url: str, caplog) -> None:
     run(url, "CREATE TABLE pair (id INT PRIMARY KEY, other INT, FOREIGN KEY (other) REFERENCES pair (id))")
-    send_records(cluster, "t", captured(put("pair", 1, other=2)), captured(put("pair", 2, other=1)))
+    send_records(cluster, "t", captured(put("pair", 1, other=2)), captured(put("pair", 3, other=1)))
     export(cluster, url, "t")
-    assert run(url, "SELECT * FROM pair ORDER BY id") == [(1, 2), (2, 1)]
+    send_records(cluster, "t", captured(put("pair", 2, other=1)))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM pair ORDER BY id") == [(1, 2), (2, 1), (3, 1)]
     assert "without foreign key checks" in caplog.text
 
 
@@ -326,9 +328,34 @@ def test_bulk_load_stores_the_same_values_as_single_rows(cluster, url: str) -> N
     values = [
         b'{"f": 1, "d": 1.5, "doc": {"a": [1.10, null]}, "at": "2026-01-02T03:04:05+02:00", "s": "a,b"}',
         b'{"f": 1.0E-7, "doc": "text", "span": "03:04", "id": "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"}',
-        b'{"f": null, "d": null, "doc": null}',
+        b'{"f": null, "d": null, "doc": null, "s": ""}',
         b"{}",
     ]
     send(cluster, "t", *((None, value) for value in values * 30))
     export(cluster, url, "t", max_poll_records=60)
     assert run(url, "SELECT count(*) FROM t GROUP BY t::text") == [(30,)] * 4
+
+
+@only_postgresql
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        ("UUID", ["a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a1" + digit for digit in "123"]),
+        ("TIMESTAMPTZ", [f"2026-01-0{day}T00:00:00Z" for day in "123"]),
+        ("mood", ["a", "b", "c"]),
+        ("CHAR(3)", ["a  ", "b  ", "c  "]),
+        ("REAL", [0.1, 0.2, 0.3]),
+        ("BYTEA", ["AA==", "AQ==", "Ag=="]),
+        ("INET", ["127.0.0.1", "127.0.0.2", "127.0.0.3"]),
+    ],
+)
+def test_tombstones_for_typed_keys(cluster, url: str, kind: str, values: list) -> None:
+    run(
+        url,
+        "CREATE TYPE mood AS ENUM ('a', 'b', 'c')",
+        f"CREATE TABLE t (a {kind}, b INT, PRIMARY KEY (a, b))",
+    )
+    keys = [json.dumps({"a": value, "b": 1}).encode() for value in values]
+    send(cluster, "t", *((one, one) for one in keys), (keys[0], None), (keys[1], None))
+    export(cluster, url, "t", max_poll_records=3)
+    assert run(url, "SELECT count(*) FROM t") == [(1,)]
