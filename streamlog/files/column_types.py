@@ -51,7 +51,11 @@ INTEGERS: Final = range(-(1 << 63), 1 << 63)
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
-MISSING: Final = frozenset({"", "-", "na", "n/a", "#n/a", "nan", "null", "none", "\\n"})
+_FORMULA_ERRORS: Final = (
+    *("#n/a", "#div/0!", "#value!", "#ref!", "#num!", "#name?", "#null!", "#error!"),
+    *("#nv", "#wert!", "#bezug!", "#zahl!"),  # German Excel
+)
+MISSING: Final = frozenset({"", "-", "na", "n/a", "nan", "null", "none", "\\n", *_FORMULA_ERRORS})
 """Cells, in lower case, that mean null in a column that is not a string."""
 _ALL_BOOLEANS: Final = {**BOOLEANS, "t": True, "f": False, "y": True, "n": False, "1": True, "0": False}
 

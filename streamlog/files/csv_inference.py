@@ -45,6 +45,7 @@ _SHORT_DASHED: Final = re.compile(r"\s*\d\d-\d\d-\d\d(?!\d)")
 _DATE_NAME: Final = re.compile(r"dat(?:e|um)|(?<![a-z])(?:day|at|on|timestamp)$", re.IGNORECASE)
 _SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
 """The days from 1954 to 2064, counted from 1900."""
+_VERSION_NAME: Final = re.compile(r"(?:(?<![A-Za-z])(?i:ver|version|firmware|revision)|Version)$")
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
 _FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
 
@@ -191,6 +192,8 @@ class Inference:
             if len(units) == 1 and None not in units and len(sample) > 1:
                 self._warn_of(name, f"with units, such as {sample[0]!r:.40}, which is read as strings")
             return "string"
+        if family == "number" and self._are_versions(name, cells):
+            return "string"
         if _DATE_NAME.search(name) and all(map(_SERIAL_DATE.fullmatch, sample)):
             self._warn_of(
                 name,
@@ -198,6 +201,26 @@ class Inference:
                 "format the column as dates and export it again",
             )
         return family
+
+    def _are_versions(self, name: str, cells: Sequence[str]) -> bool:
+        """Return whether a column of numbers holds versions, for which 1.10 is not 1.1. Warn if it might."""
+        if _VERSION_NAME.search(name) and (example := next((cell for cell in cells if "." in cell), None)):
+            self._warn_of(
+                name,
+                f"with version numbers such as {example!r:.40}, which remain strings; use "
+                f"--types {quote(f'{name}=double')} to read them as numbers",
+            )
+            return True
+        distinct = set(cells)
+        for cell in sorted(cell for cell in distinct if cell.endswith(".10")):
+            if cell[:-1] in distinct or f"{cell[:-2]}9" in distinct:
+                self._warn_of(
+                    name,
+                    f"in which {cell!r:.40} is read as the number {cell[:-1]:.40}; if it holds versions or codes, "
+                    f"use --types {quote(f'{name}=string')}",
+                )
+                break
+        return False
 
     # -- spellings -------------------------------------------------------------------------------------------
 
@@ -262,10 +285,14 @@ class Inference:
             column, misfits = _read(family, before, spelling, cells)
             if misfits and not before.kind:
                 self.columns[name] = _STRING
+                reason, effect = f"is not a {family} like its other values", "convert the others"
+                number = parse_number(misfits[0], spelling or ".") if family == "number" else None
+                if number is not None and column.unit not in ("", number.unit):
+                    reason, effect = f"is not in {column.unit} like its other values", "mix the units"
                 self._warn_of(
                     name,
-                    f"that is read as strings because {misfits[0]!r:.40} is not a {family} like its other values; use "
-                    f"--types {quote(f'{name}={column.kind}')} to convert the others, or "
+                    f"that is read as strings because {misfits[0]!r:.40} {reason}; use "
+                    f"--types {quote(f'{name}={column.kind}')} to {effect}, or "
                     f"--types {quote(f'{name}=string')} to confirm",
                 )
                 return []

@@ -53,7 +53,8 @@ def detect_layout(head: Sequence[str], options: CsvOptions, warn: Warn) -> tuple
     delimiter, table = max(tables.items(), key=lambda item: _commonest_width(item[1])[1])
     if not any(map(any, table)):
         return Layout(delimiter, list(options.columns or ["value"])), first
-    start = 0 if options.header is False else _table_start(table)
+    is_given = options.header is False or options.skip_rows is not None
+    start = 0 if is_given else _header_after_summary(table) or _table_start(table)
     has_header = options.header
     if has_header is None:
         has_header = _is_header(table[start], table[start + 1 :], options, warn)
@@ -64,7 +65,10 @@ def detect_layout(head: Sequence[str], options: CsvOptions, warn: Warn) -> tuple
         start = next((index for index in range(start) if len(table[index]) >= width), start)
         names = _names([f"column_{number}" for number in range(1, width + 1)])
     if skipped := [cells for cells in table[:start] if sum(map(bool, cells)) > 1]:
-        warn(f"has rows above its table that were skipped, such as {delimiter.join(skipped[0])!r:.80}")
+        warn(
+            f"has rows above its table that were skipped, such as {delimiter.join(skipped[0])!r:.80}; use "
+            "--skip-rows to choose where the table starts"
+        )
     if options.columns is not None:
         if len(options.columns) != len(names):
             warn(f"has {len(names)} columns, but --columns names {len(options.columns)}")
@@ -86,6 +90,27 @@ def _used_width(cells: Sequence[str]) -> int:
     return width
 
 
+def _header_after_summary(table: Table) -> int:
+    """Return the index of a header that follows a narrower summary and an empty row, or 0 if there is none.
+
+    Bank statements start with such a summary, which can have more rows than the table.
+    """
+    widest = 0
+    for index, cells in enumerate(table[:_NEARBY_ROWS]):
+        width = _used_width(cells)
+        if 0 < widest < width and not any(table[index - 1]) and all(cells[:width]) and _has_only_names(cells):
+            below = [row for row in table[index + 1 : index + 1 + _NEARBY_ROWS] if any(row)]
+            is_wide = sum(len(row) >= width for row in below) * 2 > len(below)
+            if is_wide and any(_column_families(below, width)):
+                return index
+        widest = max(widest, width)
+    return 0
+
+
+def _has_only_names(cells: Sequence[str]) -> bool:
+    return not any(family_of(cell) or cell.lower() in MISSING for cell in cells if cell)
+
+
 def _table_start(table: Table) -> int:
     """Return the index of the first row that is not a title, a comment or a detail of the export."""
     width, _ = _commonest_width(table)
@@ -101,9 +126,8 @@ def _table_start(table: Table) -> int:
         cells = table[index]
         if len(cells) == width and counts[index] >= median:
             is_apart = not counts[index - 1] or table[start][0].startswith("#")
-            has_names = not any(family_of(cell) or cell.lower() in MISSING for cell in cells if cell)
             is_clear = is_apart or any(_column_families(table[index + 1 :], width))
-            return index if has_names and is_clear else start
+            return index if is_clear and _has_only_names(cells) else start
     return start
 
 

@@ -11,6 +11,7 @@ from streamlog.files.column_types import DATE_ORDERS, DECIMAL_MARKS, TYPES, is_s
 DELIMITERS: Final = "\t;|,"
 """The delimiters that are detected. The first wins a tie; the comma is last because it appears in numbers."""
 ALL_COLUMNS: Final = "*"
+SKIP_ROWS_MAX: Final = 1_000
 _TABS: Final = ("tab", "\\t")
 _TYPE_ALIASES: Final = {
     "varchar": "string",
@@ -34,6 +35,7 @@ class CsvOptions(NamedTuple):
     decimal: str | None = None
     date_order: str | None = None
     types: Mapping[str, str] | None = None
+    skip_rows: int | None = None
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:
@@ -50,6 +52,10 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
         _check_encoding(options.encoding)
     if options.header is not None and not isinstance(options.header, bool):
         raise _invalid("header", options.header, "true or false")
+    if options.skip_rows is not None and (
+        type(options.skip_rows) is not int or not 0 <= options.skip_rows <= SKIP_ROWS_MAX
+    ):
+        raise _invalid("skip_rows", options.skip_rows, f"an integer from 0 to {SKIP_ROWS_MAX:,}")
     if options.decimal not in (None, *DECIMAL_MARKS):
         raise _invalid("decimal", options.decimal, "'.' or ','")
     if options.date_order not in (None, *DATE_ORDERS):

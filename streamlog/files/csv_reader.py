@@ -114,9 +114,12 @@ class CsvReader:
         if has_mac_line_ends:
             content = content.replace(b"\r", b"\n")
         rows, _ = self._rows(content, self._options.delimiter or DELIMITERS, takes_line, takes_record)
-        blank = next((index for index, row in enumerate(rows) if row.strip(_BLANK.encode())), 0)
+        skipped = self._options.skip_rows or 0
+        blank = next((i for i in range(skipped, len(rows)) if rows[i].strip(_BLANK.encode())), skipped)
         head = self._decode(rows[blank : blank + HEAD_ROWS])
         if sum(bool(row.strip(_BLANK)) for row in head) < (1 if takes_record else 2):
+            if skipped and takes_record and rows:
+                self._warn_once("skipped", f"has no rows after the {skipped} that --skip-rows skips")
             return None  # this may be only a title
         layout, start = detect_layout(head, self._options, self._warn)
         self._state["layout"] = list(layout._replace(has_mac_line_ends=has_mac_line_ends))
@@ -189,7 +192,7 @@ class CsvReader:
             self._warn_once(
                 "long",
                 f"has {len(cells)} cells {self._at(line)} but {len(names)} columns; extra cells are named "
-                f"column_{len(names) + 1} and so on. Check the quoting and --delimiter",
+                f"column_{len(names) + 1} and so on. Check the quoting, --delimiter and --skip-rows",
             )
         return True
 

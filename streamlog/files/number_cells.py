@@ -3,6 +3,7 @@
     1,234.50   1.234,50   1 234,50   1'234.50   12,34,567     digit groups
     -5   (5)   5-                                             negative numbers
     $5   5 €   EUR 5   5%                                     units; 5% is 0.05
+    $-   - €                                                  zero in a spreadsheet's accounting format
 
 A cell with a leading zero (007) or the shape of an international phone number is an identifier, not a number.
 """
@@ -19,6 +20,7 @@ _CURRENCY: Final = (
     r"(?:(?:US|[ACR])?\$|[€£¥₹₩₽₺₪]|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|SEK|NOK|DKK|PLN|kr\.?|zł|Kč)"
 )
 _IDENTIFIER: Final = re.compile(r"[+-]?0[0-9]|\+[0-9 ]{8,}\Z")
+_ACCOUNTING_ZERO: Final = re.compile(rf"({_CURRENCY})[{_SPACES}]*-|-[{_SPACES}]*({_CURRENCY})")
 
 
 def _pattern(decimal: str, group: str) -> re.Pattern[str]:
@@ -51,6 +53,8 @@ def is_identifier(cell: str) -> bool:
 
 def parse_number(cell: str, decimal: str) -> Number | None:
     """Parse a cell with the decimal mark `decimal`. Return None if it is not a number."""
+    if "-" in cell and (zero := _ACCOUNTING_ZERO.fullmatch(cell.strip())):
+        return Number("0", zero[1] or zero[2])
     found = _PATTERNS[decimal].fullmatch(cell.strip())
     if found is None:
         return None
