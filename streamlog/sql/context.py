@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.errors import IllegalStateError, NonEmptyGroupError
+from streamlog.client.rows import ResultWarning
+from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGroupError
 from streamlog.runtime import new_lock
+from streamlog.sql.execution import warn
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue import TOPIC, Catalogue, Entry
 from streamlog.sql.persistent.catching_up import CatchUp
@@ -67,8 +69,12 @@ class Context:
         if entry.is_paused:
             return "paused"
         worker = self.workers.get(entry.name)
-        if (worker is not None and worker.is_running) or self.group(entry).runners():
-            return "running"
+        try:
+            if (worker is not None and worker.is_running) or self.group(entry).runners():
+                return "running"
+        except AuthorizationError:
+            message = f"query {entry.name} may be running elsewhere: this user may not describe its group"
+            warn([ResultWarning(message, 0)])
         return "waiting" if self.status_of(entry).error is None else "failed"
 
     def status_of(self, entry: Entry) -> Status:

@@ -12,8 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 import streamlog
-from streamlog.errors import SqlError, StreamProcessingError
+from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessingError
 from streamlog.sql.functions.functions import FUNCTIONS
+from streamlog.sql.persistent.query_group import QueryGroup
 from tests.waiting import until
 
 COUNT = "TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
@@ -215,6 +216,15 @@ def test_statement_starts_over_if_another_client_changes_its_entry(local, monkey
     for client in (local.service, local.other, local.reader):
         assert client.sql("DESCRIBE orders")[0].column == "cents"
     assert b"cents" in local.owner.topic("_sql")[0].read()[-1].value, "compaction keeps the effective entry"
+
+
+def test_show_queries_warns_if_the_group_may_not_be_described(local, monkeypatch):
+    def denied(group):
+        raise GroupAuthorizationError("not allowed")
+
+    local.service.sql(f"CREATE {SLOW} 1")
+    monkeypatch.setattr(QueryGroup, "runners", denied)
+    assert "may be running elsewhere" in local.other.sql("SHOW QUERIES").warnings[0].message
 
 
 SERVICE = """
