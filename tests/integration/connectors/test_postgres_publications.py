@@ -80,12 +80,11 @@ def test_large_values_are_read_only_from_published_rows(cluster, tables: Tables)
     tables.run("UPDATE t SET id = 1 WHERE id = 11")
     assert replayed(copy(cluster, tables.url, "t", publication="p"), "t") == [(1, 0, "a" * 9000)]
     tables.run(
-        "ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE part REPLICA IDENTITY FULL",
-        "ALTER PUBLICATION p SET TABLE t WHERE (n < 5)",
-        "ALTER TABLE t REPLICA IDENTITY DEFAULT",
-        "UPDATE t SET n = 7, big = repeat('secret', 9000)",
+        "UPDATE t SET n = 1",
+        "ALTER PUBLICATION p SET TABLE t WHERE (id > 100)",
+        "UPDATE t SET big = repeat('secret', 9000)",
     )
-    assert not any(b"secret" in (one.value or b"") for one in copy(cluster, tables.url, "t", publication="p"))
+    assert summary(copy(cluster, tables.url, "t", publication="p")) == [("u", b'{"id":1}', b'{"id":1,"n":1}')]
 
 
 def test_large_value_is_kept_if_only_the_partitioned_table_has_full_identity(cluster, tables: Tables) -> None:
