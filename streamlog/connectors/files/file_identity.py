@@ -111,6 +111,11 @@ class Logs:
             self.set_head(found, head[: min((size for size, _ in log["marks"] if size), default=0)])
         return found
 
+    def has_replaced_another(self, number: str) -> bool:
+        """Return whether a log has the path of an earlier one that was overwritten rather than renamed."""
+        others = (self[other] for other in self._by_path[self[number]["path"]] if other != number)
+        return any(log["marks"][-1][0] and log["inode"] not in self.live for log in others)
+
     def set_head(self, number: str, content: bytes) -> None:
         """Index a log by its first bytes, all of which must have been consumed."""
         size = min(len(content), HEAD_BYTES)

@@ -57,6 +57,7 @@ def files(
     complete: bool = False,
     encoding: str | None = None,
     header: bool | None = None,
+    skip_rows: int | None = None,
     columns: Sequence[str] | None = None,
     delimiter: str | None = None,
     decimal: str | None = None,
@@ -84,6 +85,8 @@ def files(
         encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
             Windows-1252, which covers Latin-1.
         header: Whether the first row of a CSV file names its columns. Detected by default.
+        skip_rows: The number of rows above the table of a CSV file, including empty ones. Detected by
+            default.
         columns: The column names, for a CSV file without a header row or to replace its names.
         delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
         decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
@@ -105,6 +108,7 @@ def files(
     layout: dict[str, Any] = {
         "encoding": encoding,
         "header": header,
+        "skip_rows": skip_rows,
         "columns": columns,
         "delimiter": delimiter,
     }
@@ -293,6 +297,11 @@ class FileSource:
         rules = Rules(split, bytes_max, options.complete, is_quiet, skips_holes=options.format != "csv")
         reader = FileReader(file, self._logs, number, rules, self._reports)
         is_first = not reader.start
+        if is_first and options.format == "csv" and self._logs.has_replaced_another(number):
+            self._reports.warn(
+                path,
+                "was replaced, so it is copied from its start; the rows copied before remain in the topic",
+            )
         for segment in reader.segments():
             if is_first and options.format != "csv":
                 self._check_first_line(path, segment.content, split is lines)

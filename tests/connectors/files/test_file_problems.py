@@ -181,6 +181,16 @@ def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, nam
     assert len(records) == len(position.changed) == len(positions.changes(position)) == 1
 
 
+def test_overwritten_csv_file_causes_a_warning(copy, caplog) -> None:
+    source = connectors.files("logs", format="csv", skip_rows=1)
+    save("bank.csv", b"account,main\nid,amount\n1,5\n")
+    assert copy(source) == ([b'{"id":"1","amount":"5"}'], [])
+    assert "was replaced" not in caplog.text
+    save("bank.csv", b"account,main\nid,amount\n2,7\n1,5\n")
+    assert len(copy(source)[0]) == 2
+    assert "logs/bank.csv was replaced" in caplog.text
+
+
 def test_position_without_heads_survives_rotation() -> None:
     save("app.log", b"one\ntwo\n")
     _, position = next(connectors.files("logs")(None))
