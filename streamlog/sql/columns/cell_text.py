@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
 from streamlog.sql.columns.topic_source import TopicSource
@@ -113,12 +114,16 @@ class _Rewriter:
         return self.rewrite(node) if column is None else replace(node, name=column[0].text_column(column[1]))
 
     def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
-        """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A'."""
+        """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A' or '007'."""
         column = self._find(node)
         values = [self._constant(one) for one in others]
         if column is None or not all(isinstance(value, str) for value in values):
             return False
-        return any(parse_constant(value, column[2]) is None for value in values)
+        type = column[2]
+        return any(
+            parse_constant(value, type) is None or (type.is_number and is_identifier(value))
+            for value in values
+        )
 
     def _constant(self, node: syntax.Expression) -> Any:
         if isinstance(node, syntax.Parameter) and node.number < len(self._parameters):

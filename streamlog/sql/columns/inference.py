@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.files.column_types import types_of
+from streamlog.files.number_cells import parse_number
 from streamlog.sql.columns import log_lines
 from streamlog.sql.columns.decoding import json_values
 from streamlog.sql.columns.value_formats import JsonValues, LineValues, Values, line_of
@@ -72,6 +74,12 @@ class Inference:
         self._fields: dict[str, SqlType | None] = {}
         """The JSON fields. None means that only NULLs have been seen."""
         self._from_text: set[str] = set()
+        self._without_strings: dict[str, SqlType | None] = {}
+        """The types that the fields would have without their strings."""
+        self._counts: Counter[tuple[str, type]] = Counter()
+        """The number of values of each field and Python type, from the first batch with CSV types on."""
+        self._numeric_strings: set[str] = set()
+        """The fields with strings such as '02134', which a file has declared to be identifiers."""
         self._lines: list[bytes] = []
         self._values = self._objects = 0
 
@@ -89,6 +97,12 @@ class Inference:
         examples = {(name, type(value)): value for row in objects for name, value in row.items()}
         for (name, _), value in examples.items():
             self._fields[name] = _widened(self._fields.get(name), value)
+            if not isinstance(value, str):
+                self._without_strings[name] = _widened(self._without_strings.get(name), value)
+            elif value.isdigit() or parse_number(value, ".") or parse_number(value, ","):
+                self._numeric_strings.add(name)
+        if self._has_cell_types:
+            self._counts.update((name, type(value)) for row in objects for name, value in row.items())
         present = [value for value in part.values or () if value is not None]
         self._values, self._objects = self._values + len(present), self._objects + len(objects)
         self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
@@ -117,9 +131,22 @@ class Inference:
 
     def _type(self, name: str) -> SqlType:
         found = self._fields[name] or UNKNOWN
+        if found == UNKNOWN and name in self._from_text and self._counts[name, str]:
+            found = self._mixed_type(name)
         if name in self._from_text and (found.is_number or found.name in TEMPORAL):
             return replace(found, is_from_text=True)
         return found
+
+    def _mixed_type(self, name: str) -> SqlType:
+        """Return the type of a CSV column that is a string in some records only.
+
+        A few cells such as 'approx. 12' leave the type as it is. Otherwise the files disagree, as with ZIP codes
+        of which only some have leading zeros, and every cell is read as it was written.
+        """
+        typed = sum(self._counts[name, kind] for kind in _KINDS if kind is not str)
+        found = self._without_strings.get(name) or UNKNOWN
+        has_few = typed > self._counts[name, str] and name not in self._numeric_strings
+        return found if has_few and (found.is_number or found.name in TEMPORAL) else STRING
 
 
 def _widened(known: SqlType | None, value: Any) -> SqlType | None:

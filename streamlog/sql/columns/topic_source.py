@@ -38,6 +38,7 @@ from streamlog.sql.columns.record_batches import (
     selected_records,
     with_origins,
 )
+from streamlog.sql.columns.sample_warnings import SampleWarnings
 from streamlog.sql.columns.value_formats import JsonValues, LineValues, Report, Values
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
@@ -132,6 +133,8 @@ class TopicSource:
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
         self._inference = Inference(remembered, semantics)
+        self._is_stored = semantics is not None
+        self._warnings = SampleWarnings()
         if layout is None:
             self._sample()
         else:
@@ -231,8 +234,13 @@ class TopicSource:
             if name in self._in_values or name in self._renamed:
                 fields |= self._layout.values.fields(self._renamed.get(name, name))
             elif (field := self._field(name)) is not None:
-                fields.add(field)
+                fields |= {field, "value"} if self._may_hide_field(name) else {field}
         return fields
+
+    def _may_hide_field(self, name: str) -> bool:
+        """Return whether a pseudo-column would have been replaced by a field that the sample missed."""
+        is_open = self.is_sample and not self._is_stored and bool(self.inferred_fields)
+        return is_open and name in OVERRIDABLE and name in self._pseudo
 
     # -- inference ---------------------------------------------------------------------------------------
 
@@ -366,6 +374,11 @@ class TopicSource:
     def block(self, part: Columns, names: Sequence[str]) -> Block:
         """Decode the named columns from a batch of records."""
         block = self._decode(part, names, partial(self._report, part))
+        for name in () if self.is_declared or part.partition == NO_PARTITION else names:
+            if self._may_hide_field(name):
+                self._warnings.check_hidden_field(name, part)
+            elif self.columns.get(name, UNKNOWN).is_from_text:
+                self._warnings.check_cells(name, self.columns[name], block[name], part)
         provenance.announce(
             None
             if part.partition == NO_PARTITION
