@@ -46,6 +46,7 @@ _DATE_NAME: Final = re.compile(r"dat(?:e|um)|(?<![a-z])(?:day|at|on|timestamp)$"
 _SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
 """The days from 1954 to 2064, counted from 1900."""
 _VERSION_NAME: Final = re.compile(r"(?:(?<![A-Za-z])(?i:ver|version|firmware|revision)|Version)$")
+_IP_ADDRESS: Final = re.compile(r"[0-9]{1,3}(?:\.(?:1[0-9][0-9]|2[0-4][0-9]|25[0-5]|[0-9]{1,2})){3}")
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
 _FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
 
@@ -185,6 +186,8 @@ class Inference:
             sample = list(_spread(list(filterfalse(_is_missing, cells))))
         if not sample:
             return ""
+        if all(map(_IP_ADDRESS.fullmatch, sample)):
+            return "string"  # 192.168.100.200 is also a number with digit groups
         counts = Counter(filter(None, map(family_of, sample)))
         family, count = counts.most_common(1)[0] if counts else ("string", 0)
         if count * 2 < len(sample):

@@ -26,6 +26,12 @@ _NEARBY_ROWS: Final = 20
 _SEP_LINE: Final = re.compile(r'sep=([^"\r\x80-\U0010ffff])\s*', re.IGNORECASE)
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 _ADDRESS: Final = re.compile(r"\S+@\S+\.\w+|https?://\S+")
+_TOTAL: Final = re.compile(
+    r"(?:\S.{0,40} |sub-?)?totals?:?|total .{1,20}|sum:?|(?:zwischen|end)?summe:?|(?:ins)?gesamt\w*:?",
+    re.IGNORECASE,
+)
+_FOOTER_ROWS: Final = 5
+"""The number of last rows that can be totals, since notes may follow them."""
 
 Table = Sequence[list[str]]
 Warn = Callable[[str], object]
@@ -74,6 +80,18 @@ def detect_layout(head: Sequence[str], options: CsvOptions, warn: Warn) -> tuple
             warn(f"has {len(names)} columns, but --columns names {len(options.columns)}")
         names = _names([*options.columns, *names[len(options.columns) :]])
     return Layout(delimiter, names), first + start + has_header
+
+
+def totals_row(table: Table) -> int | None:
+    """Return the index of a row at either end of some data rows that seems to hold totals, or None."""
+    for index in (*range(len(table))[: -_FOOTER_ROWS - 1 : -1], *range(len(table))[:1]):
+        label, *others = filter(None, table[index])
+        if others and _TOTAL.fullmatch(label.strip()):
+            return index
+    is_unlabeled = len(table) > 2 and not table[-1][0] and all(cells[0] for cells in table[:-1])
+    if is_unlabeled and all(family_of(cell) == "number" for cell in table[-1] if cell):
+        return len(table) - 1
+    return None
 
 
 def _commonest_width(table: Table) -> tuple[int, int]:

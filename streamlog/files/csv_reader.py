@@ -20,7 +20,7 @@ import msgspec
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.binary_files import reject_other_than_csv
 from streamlog.files.csv_inference import Column, Inference
-from streamlog.files.csv_layout import HEAD_ROWS, Layout, detect_layout
+from streamlog.files.csv_layout import HEAD_ROWS, Layout, detect_layout, totals_row
 from streamlog.files.csv_options import DELIMITERS, CsvOptions
 from streamlog.files.csv_rows import ROW_BYTES_MAX, split_cells, split_rows
 
@@ -31,7 +31,6 @@ WESTERN: Final = "cp1252"
 _BLANK: Final = f'{DELIMITERS} \r"'
 _MAC_LINE: Final = re.compile(rb"[^\r\n]*\r(?!\n|\Z)")
 """Matches a first line that ends in a bare carriage return."""
-_TOTAL: Final = re.compile(r"(?:grand |sub)?totals?:?|sum:?|summe:?|gesamt:?", re.IGNORECASE)
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -171,11 +170,12 @@ class CsvReader:
             kept = [index for index, cells in enumerate(table) if self._is_data(cells, lines[index], names)]
             table = [table[index] + [""] * (width - len(table[index])) for index in kept]
             lines = [lines[index] for index in kept]
-        if table and width > 1 and _TOTAL.fullmatch(label := next(filter(None, table[-1])).strip()):
+        if width > 1 and (index := totals_row(table)) is not None:
+            label = next(filter(None, table[index])).strip()
             self._warn_once(
                 "total",
-                f"has a row labeled {label!r} {self._at(lines[-1])}, which was copied like the others; if it "
-                "holds totals, exclude it from sums",
+                f"has a row {'labeled' if table[index][0] else 'that starts with'} {label!r:.40} "
+                f"{self._at(lines[index])}, which was copied like the others; if it holds totals, exclude it from sums",
             )
         return table, lines
 

@@ -84,3 +84,29 @@ def test_mixed_units_are_named(cells: list[str], reason: str) -> None:
     reading = column(cells)
     assert reading.x == cells
     assert reason in reading.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("rows", "line"),
+    [
+        ("a,5\nb,6\nTotal amount,11\n", 4),
+        ("a,5\nb,6\nEast Total,11\n", 4),
+        ("a,5\nb,6\nGesamtergebnis,11\n", 4),
+        ("a,5\nb,6\nTotal,11\nSource: survey,\n", 4),
+        ("a,5\nb,6\n,11\n", 4),
+        ("Total,9\n" + "a,1\n" * 9, 2),
+    ],
+)
+def test_totals_row_gets_a_warning(rows: str, line: int) -> None:
+    [warning] = Reading("name,x\n" + rows).warnings
+    assert f"on line {line}, which was copied like the others; if it holds totals" in warning
+
+
+@pytest.mark.parametrize("rows", ["a,5\nTotally,6\n", ",5\na,6\n,11\n"])
+def test_ordinary_last_row_is_not_taken_for_totals(rows: str) -> None:
+    assert not Reading("name,x\n" + rows).warnings
+
+
+def test_ip_addresses_are_not_numbers_with_digit_groups() -> None:
+    assert column(["192.168.100.200", "10.100.200.100"]).x == ["192.168.100.200", "10.100.200.100"]
+    assert column(["1.000.000.000", "2.100.200.100"]).x == [1_000_000_000, 2_100_200_100]

@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import Any, Final
 
-_CSV_OPTIONS: Final = ("columns", "delimiter", "decimal", "date_order", "encoding")
+_CSV_OPTIONS: Final = ("skip_rows", "columns", "delimiter", "decimal", "date_order", "encoding")
 
 
 def add_file_arguments(parser: argparse.ArgumentParser) -> None:
@@ -15,6 +15,12 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
         "--header-row",
         choices=("yes", "no"),
         help="CSV: whether the first row names the columns (default: detect)",
+    )
+    parser.add_argument(
+        "--skip-rows",
+        type=int,
+        metavar="N",
+        help="CSV: the number of rows above the table, including empty ones (default: detect)",
     )
     parser.add_argument(
         "--columns",

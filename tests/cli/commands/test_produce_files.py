@@ -52,6 +52,16 @@ def test_connect_reports_that_new_options_do_not_change_copied_rows(cli: Any, tm
     assert "copy it to a new topic" in cli(*command, "--date-order", "dmy").err
 
 
+def test_skip_rows(cli: Any, tmp_path: Path) -> None:
+    path = tmp_path / "statement.csv"
+    path.write_text("account,main\n\nname,x\na,b\n")
+    flags = ("--format", "csv", "--skip-rows")
+    cli("produce", "a", str(path), "--create", *flags, "2")
+    cli("connect", str(path), "b", *flags, "2")
+    assert records(cli, "a") == records(cli, "b") == [('{"name":"a","x":"b"}', None)]
+    assert "no rows after the 4" in cli("produce", "a", str(path), *flags, "4").err
+
+
 def test_csv_errors_name_the_line(cli: Any) -> None:
     content = b'a,b\n1,"x\ny"\n2,' + b"z" * 2000 + b"\n"
     flags = ("--create", "--config", "max.message.bytes=1000", "--format", "csv")
