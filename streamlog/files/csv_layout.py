@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 from streamlog.files.column_types import MISSING
@@ -84,7 +85,8 @@ def detect_layout(head: Sequence[str], options: CsvOptions, warn: Warn) -> tuple
 
 def totals_row(table: Table) -> int | None:
     """Return the index of a row at either end of some data rows that seems to hold totals, or None."""
-    for index in (*range(len(table))[: -_FOOTER_ROWS - 1 : -1], *range(len(table))[:1]):
+    indexes = range(len(table))
+    for index in chain(reversed(indexes[-_FOOTER_ROWS:]), indexes[:1]):
         label, *others = filter(None, table[index])
         if others and _TOTAL.fullmatch(label.strip()):
             return index
