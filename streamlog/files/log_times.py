@@ -1,6 +1,7 @@
 """Find and parse timestamps as they are written in log lines.
 
     2026-01-05T10:00:01.120+02:00    2026/01/05 10:00:01    20260105-10:00:01:120    1767607201.120
+    2026-01-05-10.00.01.120000
     05/Jan/2026:10:00:01 +0200       Jan 5, 2026 10:00:01 AM                         Mon Jan  5 10:00:01 2026
     Jan  5 10:00:01                  01-05 10:00:01.120     the year comes from the time of reading
     05.01.2026 10:00:01              01/05/26 10:00:01      the order of day, month and year must be known
@@ -21,6 +22,7 @@ _ZONE_HOURS: Final = {
     "Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "MSK": 3,
     "HKT": 8, "SGT": 8, "JST": 9, "KST": 9, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13,
     "EST": -5, "EDT": -4, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7,
+    "AKST": -9, "AKDT": -8, "HST": -10, "SAST": 2, "WIB": 7, "AWST": 8, "ACST": 9.5, "ACDT": 10.5,
 }  # fmt: skip
 _AMBIGUOUS_ZONES: Final = ("CST", "CDT", "IST", "BST", "AST", "ADT")
 
@@ -33,7 +35,8 @@ _CLOCK: Final = (
     r"(?::(?P<second>\d\d)(?:(?:[.,]|:(?=\d{3}\b))(?P<fraction>\d+))?)?(?!\d)"
     r"(?:[ \u202f]?(?P<half>[AP]M|[ap]m)\b)?"
     rf"(?: ?(?P<zone>{'|'.join([*_ZONE_HOURS, *_AMBIGUOUS_ZONES])})\b)?"
-    r"(?P<offset> ?[+-][01]\d:?[0-5]\d(?!\d)|[+-][01]\d(?![\w:])| [+-][01]\d(?= \[|\Z))?"
+    r"(?P<offset> ?[+-](?:0\d|1[0-4]):?(?:00|30|45)(?!\d)|[+-][01]\d(?::?[0-5]\d(?!\d)|(?![\w:]))"
+    r"| [+-][01]\d(?= \[| 20\d\d|\Z))?"
 )
 _SHAPES: Final = tuple(
     re.compile(shape, re.ASCII)
@@ -41,7 +44,13 @@ _SHAPES: Final = tuple(
         rf"{_YEAR}[-/.](?P<month>\d\d?|[A-Z][a-z][a-z])[-/.]{_DAY}(?:[-T_:\u00a0]|,? +| - |\t){_CLOCK}",
         rf"{_WEEKDAY}{_DAY}[-/ ]{_MONTH}[-/ ]{_YEAR}(?::|,? +){_CLOCK}",
         rf"{_WEEKDAY}{_MONTH} +{_DAY},? {_YEAR},? +{_CLOCK}",
-        rf"{_WEEKDAY}{_MONTH} +{_DAY} +{_CLOCK}(?: {_YEAR}(?![\w.:-]))?",
+        # The year of ctime and date(1). Its range excludes numbers such as 2048 at the start of a message.
+        rf"{_WEEKDAY}{_MONTH} +{_DAY} +{_CLOCK}"
+        r"(?:(?: [A-Z]{2,4}T)? (?P<year>(?:19[7-9]|20[0-3])\d)(?![\w.:-]))?",
+        rf"{_YEAR}-(?P<month>\d\d)-{_DAY}-(?P<hour>\d\d)\.(?P<minute>\d\d)\.(?P<second>\d\d)"
+        r"(?:\.(?P<fraction>\d+))?",
+        rf"{_YEAR}(?P<month>\d\d)(?P<day>\d\d)-(?P<hour>\d\d?):(?P<minute>\d\d?):(?P<second>\d\d?)"
+        r":(?P<millis>\d{1,3})(?!\d)",
         rf"{_YEAR}(?P<month>\d\d)(?P<day>\d\d)[-T ]{_CLOCK}",
         rf"(?P<numeric>\d\d?[-/.]\d\d?[-/.](?:\d{{4}}|\d\d))(?:T|,? +| - ){_CLOCK}",
     )
@@ -63,6 +72,9 @@ _EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)
 _NUMERIC_DATE: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)[-/.](\d{4}|\d\d)(?!\d)", re.ASCII)
 _ISO_LENGTHS: Final = (19, 23, 26)
 _LEAP_YEARS_APART_MAX: Final = 8
+_FIRST_SHORT_YEAR: Final = 1969
+"""The earliest year that two digits can mean, as in POSIX."""
+ORDERS: Final = ("ymd", "dmy", "mdy")
 
 
 def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
@@ -70,8 +82,8 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
 
     Args:
         text: The timestamp.
-        order: "dmy", "mdy" or "ymd" for dates that are all digits. If empty, dates with dots are day first
-            and others with a two-digit year are year first.
+        order: "dmy", "mdy" or "ymd" for dates that are all digits. If empty, such a date is parsed only if
+            it has a single valid reading. Dates with dots are never month first.
         today: The day on which the line was read. A date without a year is its latest occurrence up to the
             following day, which allows for time zones ahead of UTC.
     """
@@ -98,19 +110,18 @@ def needs_order(text: str) -> bool:
     return _NUMERIC_DATE.match(text) is not None
 
 
-def date_order(timestamps: Iterable[str]) -> str | None:
-    """Return the `order` with which to parse some timestamps, or None if day and month cannot be told apart."""
+def date_orders(timestamps: Iterable[str]) -> list[str]:
+    """Return the orders that fit the all-digit dates among some timestamps best. There is at least one."""
     dates = {found[0] for text in timestamps if (found := _NUMERIC_DATE.match(text))}
+    readings = {order: [day for one in dates if (day := _in_order(one, order))] for order in ORDERS}
+    most = max(map(len, readings.values()))
+    orders = [order for order in ORDERS if len(readings[order]) == most]
+    # 13/01/26 and 14/01/26 are consecutive days, not the same day in two years.
+    return [order for order in orders if not _differ_only_in_year(readings[order])] or orders
 
-    def count_valid(order: str) -> int:
-        return sum(_numeric_date(one, order) is not None for one in dates)
 
-    default, dmy, mdy = map(count_valid, ("", "dmy", "mdy"))
-    if default >= max(dmy, mdy):
-        return ""
-    if dmy != mdy:
-        return "dmy" if dmy > mdy else "mdy"
-    return None
+def _differ_only_in_year(days: list[date]) -> bool:
+    return len({day.year for day in days}) > 1 and len({(day.month, day.day) for day in days}) == 1
 
 
 def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | None:
@@ -128,7 +139,8 @@ def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | No
     hour = int(fields["hour"])
     if half := fields.get("half"):
         hour = hour % 12 + (12 if half[0] in "Pp" else 0)
-    clock = hour, int(fields["minute"]), int(fields["second"] or 0), _micros(fields.get("fraction", ""))
+    micros = _micros(fields.get("fraction") or fields.get("millis", "").zfill(3))
+    clock = hour, int(fields["minute"]), int(fields["second"] or 0), micros
     value = datetime(day.year, day.month, day.day, *clock)
     if offset := fields.get("offset", "").strip().replace(":", ""):
         minutes = int(offset[1:3]) * 60 + int(offset[3:] or 0)
@@ -137,10 +149,16 @@ def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | No
 
 
 def _numeric_date(text: str, order: str) -> date | None:
+    readings = {day for one in ([order] if order else ORDERS) if (day := _in_order(text, one))}
+    return readings.pop() if len(readings) == 1 else None
+
+
+def _in_order(text: str, order: str) -> date | None:
     found = _NUMERIC_DATE.match(text)
     assert found is not None
     first, separator, second, third = found.groups()
-    order = order or ("dmy" if separator == "." else "ymd")
+    if (separator == "." and order == "mdy") or (order == "ymd" and len(first) == 1):
+        return None
     fields = dict(zip(order, (first, second, third), strict=True))
     try:
         return date(_full_year(fields["y"]), int(fields["m"]), int(fields["d"]))
@@ -161,7 +179,8 @@ def _latest(month: int, day: int, limit: date) -> date | None:
 
 
 def _full_year(digits: str) -> int:
-    return int(digits) + (2000 if len(digits) <= 2 else 0)
+    year = int(digits)
+    return year if len(digits) > 2 else _FIRST_SHORT_YEAR + (year - _FIRST_SHORT_YEAR) % 100
 
 
 def _micros(fraction: str) -> int:

@@ -4,8 +4,11 @@
      time                             level  component message
 
 Both must be in the line's header: the part in which everything else is bracketed, set off by separators or
-shaped like an identifier, apart from one plain word. So the `ERROR` in `10:00:01 retrying after ERROR 7` is
-not a level.
+shaped like an identifier. So the `ERROR` in `10:00:01 retrying after ERROR 7` is not a level.
+
+One line cannot show whether `10:00:01 shop ERROR no reply` has a level and `10:00:01 got ERROR from db` has
+none. Such headers, which read like a sentence, are accepted only with `loose`. The caller sets it if they are
+the rule in a topic.
 
 A level that is a word is returned as written. Single letters, symbols and syslog priorities are spelled out.
 """
@@ -41,7 +44,7 @@ _PRIORITIES: Final = {
 }
 _ANY_CASE: Final = f"(?i:{LEVEL_WORDS})"
 _LEVEL: Final = re.compile(
-    rf"[\[<(|\t] *(?:\w+:)?(?P<enclosed>{_ANY_CASE}|{_UPPER_CASE_LEVELS}|Note|System) *[\]>)|\t]"
+    rf"[\[<(|\t] *(?:\w+:)?(?P<enclosed>{_ANY_CASE}|{_UPPER_CASE_LEVELS}|Note|System|DEPRECATION) *[\]>)|\t]"
     rf"|\[(?P<letter>[{''.join(_LETTERS)}])\]"
     rf"|(?<![\w=/'\"])(?P<upper>{LEVEL_WORDS}|{_UPPER_CASE_LEVELS})(?![\w=]|\.\w)(?:/[\w-]+(?=\]))?"
     r"|(?<![^ ])(?P<postgres>LOG|DETAIL|HINT|STATEMENT|CONTEXT|QUERY|DEBUG[1-5])(?=:  )"
@@ -51,7 +54,12 @@ _LEVEL: Final = re.compile(
 )
 _LEVEL_WORD: Final = re.compile(_ANY_CASE)
 _FIELDS_MAX: Final = 10
-_CLOCK: Final = re.compile(r"\d:\d\d", re.ASCII)
+_CLOCK: Final = re.compile(r"\d:\d|\d-\d\d\.\d\d\.\d\d", re.ASCII)
+_DATE: Final = re.compile(r"(?<![^ ])\d{4}[-./]\d\d[-./]\d\d(?= )", re.ASCII)
+_WITHOUT_YEAR: Final = re.compile(r"[A-Za-z]{3} +\d\d? (\d\d:\d\d:\d\d)", re.ASCII)
+_BASIC_CONFIG: Final = re.compile(rf"(?:{LEVEL_WORDS}):[\w.]+:\[?")
+"""The default header of Python's `logging`, which has no time."""
+_NEXT_LEVEL: Final = re.compile(rf"\| *({LEVEL_WORDS}) *\||\] ?\[({LEVEL_WORDS}) *\]|\w ({LEVEL_WORDS}) ")
 _DATE_CHARACTERS_MAX: Final = 36
 _CLOCK_ONLY: Final = re.compile(r"\[?\d\d?:\d\d:\d\d(?:[.,]\d+)?", re.ASCII)
 _EPOCH: Final = re.compile(r"(?<=\[)1\d{9}(?:\.\d+)?(?=\])|^1\d{9}\.\d+(?= )", re.ASCII)
@@ -108,7 +116,7 @@ _SECOND_LINE: Final = re.compile(rf"\n({LEVEL_WORDS}|{_UPPER_CASE_LEVELS}): ")
 """java.util.logging writes the level on the line after the time."""
 
 
-def fields_of(record: str) -> Fields | None:
+def fields_of(record: str, loose: bool = False) -> Fields | None:
     """Return the `time`, `level`, `component` and `message` of a record, or None if it has no header."""
     if not record or record[0] in ' \t{"':
         return None
@@ -118,25 +126,27 @@ def fields_of(record: str) -> Fields | None:
     if _PAIRS_START.match(record):
         return _pairs(record)
     head = record[:HEADER_CHARACTERS_MAX].partition("\n")[0]
-    time = _find_time(head)
+    time = _find_time(head, loose)
     if time is None:
         clock = _CLOCK_ONLY.match(head)
-        fields = _with_level(record, clock.end() if clock else 0, plain_words_max=1 if clock else 0)
+        fields = _with_level(record, clock.end() if clock else 0, 1 if clock else 0, loose)
         return {**fields, "time": None} if fields and clock else fields
-    if level := _find_level(head[: time.start()], 0, plain_words_max=1):
-        return {"time": time[0], "level": level[0], **_after_level(record, time.end())}
-    if fields := _with_level(record, time.end(), plain_words_max=1):
-        return {**fields, "time": time[0]}
+    before, written = head[: time.start()], time[0]
+    if (day := _DATE.search(before)) and (clock := _WITHOUT_YEAR.fullmatch(written)):
+        written = f"{day[0]} {clock[1]}"
+    if level := _find_level(before, 0, 1, loose):
+        return {"time": written, "level": level[0], **_after_level(record, time.end())}
+    if fields := _with_level(record, time.end(), 1, loose):
+        return {**fields, "time": written}
     after = _AFTER_TIME.match(record, time.end())
-    before = head[: time.start()]
     if after is None or before.endswith((",", ";", ',"', ';"')):  # a row of CSV
         return None
     message = record[after.end() :]
     if _PAIRS_START.match(message) and (fields := _pairs(message)):
-        return {**fields, "time": time[0]}
-    if time[0][0].isalpha() and (second := _SECOND_LINE.match(record, len(head))):
-        return {"time": time[0], "level": second[1], "message": record[second.end() :]}
-    return {"time": time[0], "message": record if _WORD.search(before) else message}
+        return {**fields, "time": written}
+    if written[0].isalpha() and (second := _SECOND_LINE.match(record, len(head))):
+        return {"time": written, "level": second[1], "message": record[second.end() :]}
+    return {"time": written, "message": record if _WORD.search(before) else message}
 
 
 def level_field(records: Sequence[str]) -> int | None:
@@ -161,31 +171,38 @@ def level_at(record: str, index: int) -> Fields:
     return {}
 
 
-def _with_level(record: str, start: int = 0, plain_words_max: int = 0) -> Fields | None:
+def _with_level(record: str, start: int, plain_words_max: int, loose: bool) -> Fields | None:
     """Return the `level`, `component` and `message` of a record whose header from `start` has a level."""
-    level = _find_level(record[: start + HEADER_CHARACTERS_MAX].partition("\n")[0], start, plain_words_max)
+    head = record[: start + HEADER_CHARACTERS_MAX].partition("\n")[0]
+    level = _find_level(head, start, plain_words_max, loose)
     return level and {"level": level[0], **_after_level(record, level[1])}
 
 
-def _find_time(head: str) -> re.Match[str] | None:
+def _find_time(head: str, loose: bool) -> re.Match[str] | None:
     clock = _CLOCK.search(head)
     if clock is None:
         return _EPOCH.search(head, 0, _DATE_CHARACTERS_MAX)
     found = TIMESTAMP.search(head, max(0, clock.start() - _DATE_CHARACTERS_MAX))
     if found is None:
         return None
-    before = _LEVEL.sub(" ", head[: found.start()]) if found.start() > 1 else ""
-    return found if _is_header(before, plain_words_max=1) else None
+    if found.start() <= 1:
+        return found
+    if basic := _BASIC_CONFIG.match(head):
+        return found if basic.end() == found.start() else None
+    before, levels = _LEVEL.subn(" ", head[: found.start()])
+    return found if _is_header(before, plain_words_max=1 if loose or not levels else 0) else None
 
 
-def _find_level(head: str, start: int, plain_words_max: int) -> tuple[str, int] | None:
+def _find_level(head: str, start: int, plain_words_max: int, loose: bool) -> tuple[str, int] | None:
     """Return the level and its end, if only header fields are between `start` and it."""
     found = _LEVEL.search(head, start)
     if found is None:
         return None
     kind, gap = found.lastgroup or "", head[start : found.start()]
-    if kind == "bare" and (not start or _WORD.search(gap)):
+    if kind == "bare" and (not loose or not start or _WORD.search(gap)):
         return None
+    if not loose and _is_in_sentence(found):
+        plain_words_max = 0
     if kind == "labelled" and not gap.rstrip().endswith("PHP"):
         plain_words_max = 0
     if kind == "enclosed":
@@ -193,7 +210,21 @@ def _find_level(head: str, start: int, plain_words_max: int) -> tuple[str, int] 
         plain_words_max *= 2
     if not _is_header(gap, plain_words_max) or (not start and ("," in gap or ";" in gap) and " " not in gap):
         return None
+    # In `| trace | INFO |`, the first field is the name of a logger.
+    if found[kind].islower() and kind != "labelled" and (other := _NEXT_LEVEL.match(head, found.end() - 1)):
+        return other[other.lastindex or 0], other.end()
     return _LETTERS[found[kind]] if kind == "letter" else found[kind], found.end()
+
+
+def _is_in_sentence(level: re.Match[str]) -> bool:
+    """Return whether a level follows a word and one space, with no padding or brackets to mark it as a field."""
+    before, after = level.string[: level.start()], level.string[level.end() :]
+    return (
+        (level.lastgroup == "upper" or level[0][0] == "(")
+        and before.endswith(" ")
+        and not before.endswith(("  ", " - ", "| "))
+        and not after.startswith(("  ", ":  ", "\t"))
+    )
 
 
 def _is_header(text: str, plain_words_max: int) -> bool:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import date
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -36,6 +36,10 @@ Report = Callable[[str, Sequence[int], Sequence[Any]], None]
 """Takes the name of a conversion, the indexes of the values that it turned into NULL, and all its inputs."""
 _COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
 """ANSI color escape sequences."""
+_AMBIGUOUS_DATE: Final = (
+    "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
+    "with --pattern and --date-order)"
+)
 
 
 def column_name(name: str, type: SqlType) -> str:
@@ -88,7 +92,8 @@ class LineValues(Values):
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
         times_ms = part.timestamps or [0] * len(part)
-        return list(log_lines.read(_lines(part.values or []), self.format, names, times_ms))
+        lines = _lines(part.values or [])
+        return list(log_lines.read(lines, self.format, names, times_ms, partial(report, _AMBIGUOUS_DATE)))
 
 
 def _lines(values: list[bytes | None]) -> Sequence[str | None]:

@@ -20,7 +20,12 @@ LAYOUTS = {
     "colons": ("2026-01-05 10:00:01,120:ERROR:shop.pay:no reply", MILLI, "ERROR"),
     "dashes": ("2026-01-05 10:00:01,120 - ERROR - no reply", MILLI, "ERROR"),
     "name first": ("2026-01-05 10:00:01,120 shop         ERROR    no reply", MILLI, "ERROR"),
-    "name and colon": ("2026-01-05 10:00:01,120 shop ERROR: no reply", MILLI, "ERROR"),
+    "name like a level": ("2026-01-05 10:00:01,120 | trace | ERROR | no reply", MILLI, "ERROR"),
+    "name with a level": ("2026-01-05 10:00:01,120 [server:error] [INFO] no reply", MILLI, "INFO"),
+    "no-break spaces": ("2026-01-05\xa010:00:01,120\xa0-\xa0shop\xa0-\xa0ERROR\xa0-\xa0no reply", MILLI, "ERROR"),
+    "db2": ("2026-01-05-10.00.01.120000 [ERROR] no reply", MILLI, "ERROR"),
+    "unpadded": ("20260105-10:0:1:12|ERROR|no reply", SECOND.replace(microsecond=12_000), "ERROR"),
+    "date": ("Sun Jan  5 10:00:01 WAT 2025 no reply", SECOND.replace(year=2025), None),
     "thread and name": ("2026-01-05 10:00:01,120 - MainThread - shop - ERROR - no reply", MILLI, "ERROR"),
     "django": ("ERROR 2026-01-05 10:00:01,120 views 31 1402 no reply", MILLI, "ERROR"),
     "level first": ("[ERROR] [2026-01-05 10:00:01] no reply", SECOND, "ERROR"),
@@ -120,6 +125,11 @@ def test_sql_counts_levels_between_stack_traces() -> None:
         "an error occurred",
         "request failed with error: timeout",
         "ERROR_COUNT is 3",
+        "got ERROR from db",
+        "got ERROR: timeout",
+        "loaded CONFIG from disk",
+        "retrying (error) now",
+        "error reading file",
     ],
 )
 def test_level_in_a_message_is_not_the_level(message: str) -> None:
@@ -148,6 +158,54 @@ def test_level_after_plain_words_is_found_by_its_position() -> None:
     assert [(row["level"], row["message"]) for row in rows] == [("ERROR", "no reply"), ("Info", "is up")]
 
 
+@pytest.mark.parametrize(
+    "layout",
+    ["{time} shop {level} {message}", "{time} shop {level}: {message}", "{level} shop {time} {message}"],
+)
+def test_header_like_a_sentence_is_accepted_if_it_is_the_rule(layout: str) -> None:
+    lines = [layout.format(time=SECOND, level="ERROR", message="no reply")] * 6
+    for others in ([], [f"{SECOND} INFO up"] * 10):
+        first = parse(*lines, *others)[0]
+        assert (first["time"], first["level"], first["message"]) == (SECOND, "ERROR", "no reply")
+
+
+def test_log_without_levels_has_no_level_column() -> None:
+    rows = parse(f"{SECOND} up", f"{SECOND} got ERROR from db")
+    assert rows[1] == {"time": SECOND, "message": "got ERROR from db"}
+
+
+@pytest.mark.parametrize("header", ["WARNING:root:", "WARNING: "])
+def test_time_in_a_message_is_not_the_time(header: str) -> None:
+    message = "expires 2030-01-01 10:00:00 soon"
+    row = parse(header + message, header + "up")[0]
+    assert (row.get("time"), row["level"], row["message"]) == (None, "WARNING", message)
+
+
+def test_number_after_the_time_belongs_to_the_message() -> None:
+    for line in ("Jan  5 10:00:01 2048 bytes", "2026-01-05 10:00:01 -1250 items"):
+        assert parse(line) == [{"time": SECOND, "message": line.partition(":01 ")[2]}]
+
+
+def test_year_comes_from_a_date_in_the_header() -> None:
+    assert parse("- 2019.01.05 web1 Jan 5 10:00:01 cron: up")[0]["time"] == SECOND.replace(year=2019)
+
+
+def test_message_keeps_its_no_break_spaces() -> None:
+    assert parse("2026-01-05\xa010:00:01 [INFO] 5\xa0kg")[0]["message"] == "5\xa0kg"
+
+
+@pytest.mark.parametrize("day", ["01/05/26", "01-05-26", "26.01.05", "1/5/2026"])
+def test_ambiguous_date_is_null_with_a_warning(day: str) -> None:
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("logs")
+        with cluster.producer() as producer:
+            producer.send("logs", f"{day} 10:00:01 [INFO] up".encode())
+        rows = cluster.sql("SELECT time, level FROM logs")
+        assert [tuple(row) for row in rows] == [(None, "INFO")]
+        [warning] = map(str, rows.warnings)
+        assert "--date-order" in warning and day in warning
+
+
 def test_order_of_day_and_month_is_never_guessed() -> None:
     def times(*dates: str) -> list[object]:
         return [row.get("time", "no column") for row in parse(*(f"{one} 10:00:01 INFO up" for one in dates))]
@@ -155,7 +213,10 @@ def test_order_of_day_and_month_is_never_guessed() -> None:
     assert times("01/05/2026", "01/13/2026") == [SECOND, SECOND.replace(day=13)]
     assert times("05/01/2026", "13/01/2026") == [SECOND, SECOND.replace(day=13)]
     assert times("01/05/26", "01/13/26") == [SECOND, SECOND.replace(day=13)]
-    assert times("01/05/2026", "01/06/2026") == ["no column"] * 2
+    assert times("01/05/2026", "01/06/2026") == [None] * 2
+    assert times("05/01/26", "06/01/26", "13/01/26") == [SECOND.replace(day=day) for day in (5, 6, 13)]
+    assert times("12/25/98") == [datetime(1998, 12, 25, 10, 0, 1)]
+    assert times("26/01/05", "26/01/05", "13/01/2026")[:2] == [SECOND] * 2
     assert times("2026-01-05", "2026-01-05", "01/06/2026") == [SECOND, SECOND, None]
 
 
