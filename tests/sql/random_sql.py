@@ -16,12 +16,12 @@ COLUMNS = {
     "i": ("INT", [0, 1, 2, -3, 7, 12]),
     "n": ("BIGINT", [0, 1, 7, -40, 3_000_000_000]),
     # Sums and products of these doubles are exact, so they do not depend on the order of the rows.
-    "x": ("DOUBLE", [0.0, 0.5, 2.25, -1.5, 7.0, 1024.125]),
+    "x": ("DOUBLE", [0.0, -0.0, 0.5, 2.25, -1.5, 7.0, 1024.125]),
     "m": (
         "DECIMAL(8, 2)",
         list(map(Decimal, ["0.00", "0.10", "0.20", "7.00", "7.95", "-2.50", "123456.78"])),
     ),
-    "s": ("VARCHAR", ["", "a", "Ab", "a%b", "ba", "ä'b"]),
+    "s": ("VARCHAR", ["", "a", "Ab", "a%b", "ba", "ä'b", "5", "null"]),
     "u": ("VARCHAR", ["a", "ba", "k1"]),
     "b": ("BOOLEAN", [True, False]),
     "d": ("DATE", [date(1969, 12, 31), date(2024, 1, 31), date(2024, 2, 29), date(2024, 12, 30)]),

@@ -160,3 +160,11 @@ def test_pull_and_persistent_queries_agree_with_duckdb(seed, monkeypatch):
         databases.write_half_minute(FIRST_MS + 25_000)
         for name, query in queries.items():
             check(databases, query, name)
+
+
+def test_negative_zero_is_in_the_group_of_zero():
+    with streamlog.open(":memory:") as cluster:
+        cluster.sql("CREATE STREAM s (x DOUBLE); INSERT INTO s VALUES (0e0), (-1e0)")
+        query = "SELECT x * 0 AS zero, COUNT(*) AS n FROM s GROUP BY x * 0"
+        cluster.sql(f"CREATE TABLE t AS {query}")
+        assert list(cluster.sql("SELECT * FROM t")) == list(cluster.sql(query)) == [(0, 2)]

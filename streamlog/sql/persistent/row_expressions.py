@@ -134,6 +134,13 @@ class RowExpressions:
         return Computed(f"[{text}]", several)
 
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
+        compute = self._storable(expression)
+        if self._semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
+            return compute
+        # -0.0 equals 0.0, but would be a different key.
+        return lambda rows: [one + 0.0 if type(one) is float else one for one in compute(rows)]
+
+    def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
             return lambda rows: _fitted(compute(rows), type)

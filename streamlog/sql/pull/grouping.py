@@ -92,9 +92,16 @@ def _argument(rows: Expressions, fold: Folded, block: Block, count: int) -> Sequ
         is_numeric = representatives(column) is not column and not isinstance(column[0], str)
         if not is_numeric or _needs_conversion(fold):
             given[number] = numbers_only(column, fold.types[number])
+    if _skips_strings(fold):
+        given[0] = [None if isinstance(one, str) else one for one in given[0]]
     if len(given) == 1:
         return given[0]
     return [None if None in row else row for row in zip(*given, strict=True)]
+
+
+def _skips_strings(fold: Folded) -> bool:
+    """Return whether an aggregate orders CSV dates or times. The topic warns about cells that remained strings."""
+    return fold.about.compares and fold.types[0].is_from_text and not fold.takes_numbers
 
 
 def _needs_conversion(fold: Folded) -> bool:
@@ -210,7 +217,7 @@ class _Folding:
         arguments: dict[Any, _Argument] = {}
         for fold, partials in zip(folds, self._partials, strict=True):
             if partials is not None:
-                key = shape(fold.arguments), fold.takes_numbers, _needs_conversion(fold)
+                key = shape(fold.arguments), fold.takes_numbers, _needs_conversion(fold), _skips_strings(fold)
                 arguments.setdefault(key, _Argument(fold)).users.append(partials)
         self.arguments = list(arguments.values())
         self._blocks = 0
