@@ -29,7 +29,7 @@ CREATE SCHEMA sales;
 CREATE TABLE sales.lines (
   order_id INT, number INT, product INT NOT NULL, amount NUMERIC(20, 6), PRIMARY KEY (order_id, number)
 );
-CREATE TABLE orders (id INT PRIMARY KEY, customer INT NOT NULL, note TEXT);
+CREATE TABLE orders (id INT PRIMARY KEY, customer INT NOT NULL, note TEXT NOT NULL);
 CREATE TABLE customers (
   id INT PRIMARY KEY, email TEXT NOT NULL UNIQUE,
   referrer INT REFERENCES customers ON DELETE SET NULL ON UPDATE CASCADE
