@@ -125,7 +125,7 @@ class Worker:
             self._add(source.connector(self._cluster, name, parsed(name, options), to))
             return
         if to is None:
-            raise ConfigError(f"connector {name!r}: into which topic? to=...", option="to")
+            raise ConfigError(f"connector {name!r} needs a destination topic; pass it as to=...", option="to")
         is_partitioned = hasattr(source, "partitions")
         self._check(name, source.partitions if is_partitioned else source)
         checked = parsed(name, options)

@@ -219,7 +219,7 @@ def test_unavailable_target_receives_all_records_after_recovery(cluster, caplog)
     send(cluster, "t", b"1", b"2")
     with caplog.at_level(logging.INFO), connectors.Worker(cluster) as worker:
         worker.sink("hook", sink, "t", **FAST)
-        waiting.until(lambda: caplog.text.count("tries again") > 3)
+        waiting.until(lambda: caplog.text.count("will retry") > 3)
         [status] = worker.status()
         assert status.state == "RETRYING"
         assert status.error == "ConnectionError: no way to https://shop:***@example.org/hook?token=***"
@@ -333,7 +333,7 @@ def test_without_dead_letters_a_refused_record_stops_the_connector(cluster) -> N
     send(cluster, "t", b"1", b"bad")
     with connectors.Worker(cluster) as worker:
         worker.sink("s", sink, "t")
-        with pytest.raises(ConnectorError, match=r"t-0@1 was refused .*no number"):
+        with pytest.raises(ConnectorError, match=r"t-0@1 was rejected .*no number"):
             worker.run()
         assert worker.offsets("s") == {}
         worker.sink("tolerant", sink, "t", errors_tolerance="all")

@@ -121,7 +121,7 @@ class MirrorConnector(Connector):
             run.begin()
             self.topics = list(run.topics)
             while not run.at_end:
-                if not self.goes_on():
+                if not self.should_continue():
                     return True
                 if follow and self.is_ending:
                     return False

@@ -175,7 +175,7 @@ class Connector:
         except BaseException as error:
             self._fail(error)
 
-    def goes_on(self) -> bool:
+    def should_continue(self) -> bool:
         """Return whether to continue copying. Block while paused, unless asked to stop or finish."""
         while self.is_paused and not self.is_stopping:
             if self.is_ending:
@@ -219,7 +219,7 @@ class Connector:
         self.error = describe_error(error)
         self.state = RETRYING
         self._log.log(
-            WARNING, "connector %s tries again in %.1f s: %s", self.name, delay_ms / 1000, self.error
+            WARNING, "connector %s will retry in %.1f s: %s", self.name, delay_ms / 1000, self.error
         )
         return delay_ms
 

@@ -82,7 +82,7 @@ def keep_paused(cluster: Cluster, name: str, is_paused: bool) -> None:
         producer.send(TOPIC, b'"PAUSED"' if is_paused else None, key=msgspec.json.encode([name])).result()
 
 
-def begin_behind(cluster: Cluster, other: str, name: str) -> None:
+def copy_position(cluster: Cluster, other: str, name: str) -> None:
     """Copy the position and paused state of connector `other` to `name`, which has not run yet."""
     if TOPIC in cluster.topics:
         wait_until_stable(cluster, other)

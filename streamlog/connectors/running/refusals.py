@@ -96,7 +96,7 @@ class Refusals:
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"
             raise RefusedRecordError(
-                f"{where} was refused ({stage}): {describe_error(error)}. To skip such records, set a dead-letter "
+                f"{where} was rejected ({stage}): {describe_error(error)}. To skip such records, set a dead-letter "
                 "topic (errors_deadletterqueue_topic_name or --dead-letters)"
             ) from error
 
@@ -113,7 +113,7 @@ class Refusals:
     ) -> SendFuture | None:
         """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
         self._log.log(
-            WARNING, "connector %s: a record was refused (%s): %s", self._name, stage, describe_error(error)
+            WARNING, "connector %s: a record was rejected (%s): %s", self._name, stage, describe_error(error)
         )
         topic = self._options.errors_deadletterqueue_topic_name
         if topic is None or producer is None:

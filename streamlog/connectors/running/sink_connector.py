@@ -195,7 +195,7 @@ class SinkConnector(Connector):
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
         self._batch = []
-        while self.goes_on():
+        while self.should_continue():
             is_last_poll = self.is_ending
             found = consumer.poll(POLL_SECONDS, max_records=self._records_max)
             if self._has_new_members:

@@ -76,7 +76,7 @@ class SourceConnector(Connector):
 
     def _copy(self, parts: list[SourcePart]) -> None:
         clock = self._runtime.clock
-        while parts and self.goes_on():
+        while parts and self.should_continue():
             is_last_poll = self.is_ending  # read before polling, or newly arrived data could be missed
             began_ms = clock.monotonic_ms()
             has_records = False

@@ -23,7 +23,7 @@ from streamlog.connectors.files.file_source import files
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
-from streamlog.connectors.running.positions import begin_behind, stored_positions
+from streamlog.connectors.running.positions import copy_position, stored_positions
 from streamlog.connectors.running.redacting import without_passwords
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
@@ -130,7 +130,7 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         return name
     if identifies_endpoint:
         return short
-    begin_behind(cluster, short, name)
+    copy_position(cluster, short, name)
     return name
 
 

@@ -32,7 +32,9 @@ LEVEL_WORDS: Final = (
     "TRACE|DEBUG|INFO|INFORMATION|NOTICE|SUCCESS|WARN|WARNING|ERROR|FATAL|CRITICAL|CRIT|SEVERE|PANIC|EMERG|"
     "EMERGENCY|ALERT|VERBOSE|ERR"
 )
-_UPPER_CASE_LEVELS: Final = "FINE|FINER|FINEST|CONFIG|TRC|VRB|DBG|INF|WRN|FTL|DEBU|ERRO|FATA|DPANIC"
+_UPPER_CASE_LEVELS: Final = (
+    "FINE|FINER|FINEST|CONFIG|TRC|VRB|DBG|INF|WRN|FTL|DEBU|ERRO|FATA|DPANIC|WARNI|CRITI"
+)
 _LETTERS: Final = {
     "V": "VERBOSE", "T": "TRACE", "D": "DEBUG", "I": "INFO", "N": "NOTICE", "W": "WARNING",
     "E": "ERROR", "C": "CRITICAL", "F": "FATAL",
@@ -129,7 +131,7 @@ def fields_of(record: str, loose: bool = False) -> Fields | None:
     time = _find_time(head, loose)
     if time is None:
         clock = _CLOCK_ONLY.match(head)
-        fields = _with_level(record, clock.end() if clock else 0, 1 if clock else 0, loose)
+        fields = _with_level(record, clock.end() if clock else 0, 1 if clock or loose else 0, loose)
         return {**fields, "time": None} if fields and clock else fields
     before, written = head[: time.start()], time[0]
     if (day := _DATE.search(before)) and (clock := _WITHOUT_YEAR.fullmatch(written)):
@@ -179,6 +181,8 @@ def _with_level(record: str, start: int, plain_words_max: int, loose: bool) -> F
 
 
 def _find_time(head: str, loose: bool) -> re.Match[str] | None:
+    if epoch := _EPOCH.match(head, 1 if head.startswith("[") else 0):
+        return epoch
     clock = _CLOCK.search(head)
     if clock is None:
         return _EPOCH.search(head, 0, _DATE_CHARACTERS_MAX)

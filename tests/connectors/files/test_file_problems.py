@@ -55,7 +55,7 @@ def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: fl
     save("b.log", b"new\n")
     reason = "logs/a.gz is truncated: its gzip data ends unexpectedly"
     assert copy() == ([b"new"], [reason])
-    assert caplog.messages == [f"skipped {reason}"]
+    assert caplog.messages == ["skipped logs/a.gz, which is truncated: its gzip data ends unexpectedly"]
     assert copy() == ([], [reason])
     save("a.gz", compressed)
     assert copy() == ([b"old"], [])

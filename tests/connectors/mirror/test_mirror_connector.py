@@ -86,5 +86,5 @@ def test_invalid_options_are_rejected(cluster, source) -> None:
             worker.source("copy", connectors.mirror(source), transform=lambda record: record)
         with pytest.raises(ConfigError, match="mirror that specifies topics"):
             worker.source("copy", connectors.mirror(source, "orders"), to="log-1")
-        with pytest.raises(ConfigError, match="into which topic"):
+        with pytest.raises(ConfigError, match="needs a destination topic"):
             worker.source("numbers", lambda position: [])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from streamlog import Record, connectors
 from streamlog.connectors.running.positions import (
-    begin_behind,
+    copy_position,
     keep_paused,
     paused_connectors,
     stored_positions,
@@ -31,9 +31,9 @@ def test_connector_resumes_from_a_copied_position(cluster) -> None:
 
     assert run("old") == 6
     for end in ("in", "out"):
-        begin_behind(cluster, f"old-{end}", f"new-{end}")
+        copy_position(cluster, f"old-{end}", f"new-{end}")
     assert stored_positions(cluster)["new-in", "numbers"] == {"number": 3}
     assert run("new") == 0 and written == [b"0", b"1", b"2"]
     keep_paused(cluster, "old-in", True)
-    begin_behind(cluster, "old-in", "other")
+    copy_position(cluster, "old-in", "other")
     assert paused_connectors(cluster) == {"old-in", "other"}

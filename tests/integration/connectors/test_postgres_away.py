@@ -34,8 +34,8 @@ def test_sink_retries_until_the_server_is_available(server: Server, caplog: pyte
         with cluster.producer() as producer:
             producer.send("orders", b'{"n":1}', b"1")
         worker.sink("to", connectors.sql(server.url), "orders", errors_retry_delay_max_ms=1_000)
-        waiting.until(lambda: caplog.text.count("tries again in") >= 3, seconds=20)
-        pauses = [record.args[1] for record in caplog.records if "tries again in" in record.msg]
+        waiting.until(lambda: caplog.text.count("will retry in") >= 3, seconds=20)
+        pauses = [record.args[1] for record in caplog.records if "will retry in" in record.msg]
         assert pauses[:3] == [0.3, 0.6, 1.0]
         [status] = worker.status()
         assert status.state == "RETRYING" and "geheim" not in status.error

@@ -23,6 +23,8 @@ LAYOUTS = {
     "name like a level": ("2026-01-05 10:00:01,120 | trace | ERROR | no reply", MILLI, "ERROR"),
     "name with a level": ("2026-01-05 10:00:01,120 [server:error] [INFO] no reply", MILLI, "INFO"),
     "no-break spaces": ("2026-01-05\xa010:00:01,120\xa0-\xa0shop\xa0-\xa0ERROR\xa0-\xa0no reply", MILLI, "ERROR"),
+    "truncated level": ("2026-01-05 10:00:01,120 [MainThread  ] [WARNI]  no reply", MILLI, "WARNI"),
+    "name and level": ("shop - ERROR - no reply", None, "ERROR"),
     "db2": ("2026-01-05-10.00.01.120000 [ERROR] no reply", MILLI, "ERROR"),
     "unpadded": ("20260105-10:0:1:12|ERROR|no reply", SECOND.replace(microsecond=12_000), "ERROR"),
     "date": ("Sun Jan  5 10:00:01 WAT 2025 no reply", SECOND.replace(year=2025), None),
@@ -174,11 +176,12 @@ def test_log_without_levels_has_no_level_column() -> None:
     assert rows[1] == {"time": SECOND, "message": "got ERROR from db"}
 
 
-@pytest.mark.parametrize("header", ["WARNING:root:", "WARNING: "])
+@pytest.mark.parametrize("header", ["WARNING:root:", "WARNING: ", "1767607201.0 WARNING "])
 def test_time_in_a_message_is_not_the_time(header: str) -> None:
     message = "expires 2030-01-01 10:00:00 soon"
     row = parse(header + message, header + "up")[0]
-    assert (row.get("time"), row["level"], row["message"]) == (None, "WARNING", message)
+    assert row.get("time") == (SECOND if header[0].isdigit() else None)
+    assert (row["level"], row["message"]) == ("WARNING", message)
 
 
 def test_number_after_the_time_belongs_to_the_message() -> None:
