@@ -26,7 +26,7 @@ from streamlog.streams.steps.aggregates import Aggregate, Aggregates, sum_
 from streamlog.streams.steps.sessions import session
 
 _NEVER_LATE_MS: Final = 1 << 62
-_BUFFERED_BLOCKS: Final = 16
+_BUFFERED_BLOCKS: Final = 32
 _SMALL_PARTIAL: Final = 64
 _ROWS_PER_GROUP_MIN: Final = 4
 """With fewer rows per group in the buffer, sums are faster to update row by row."""
