@@ -22,6 +22,7 @@ MONTH_NAMES: Final = (
 _PARSED_FIELDS_MAX: Final = 24
 """The maximum number of fields and optional sections in a pattern for parsing. It bounds backtracking."""
 _TOKENS: Final = re.compile(r"'(?P<quoted>(?:[^']|'')*)'|(?P<letter>[A-Za-z])(?P=letter)*|[^A-Za-z'\[\]]+|.")
+_STRFTIME_DIRECTIVE: Final = re.compile(r"%([YymdHMSbBFT])(?!\1)")
 _UP_TO_12: Final = r"1[0-2]|0?\d"
 _UP_TO_24: Final = r"2[0-4]|[01]?\d"
 _UP_TO_59: Final = r"[0-5]?\d"
@@ -141,6 +142,10 @@ def _parts(pattern: str) -> tuple[_Field | _Literal, ...]:
 
 def check_pattern(pattern: str) -> None:
     """Raise `ValueError` if a date pattern is invalid."""
+    if _STRFTIME_DIRECTIVE.search(re.sub(r"'[^']*'", " ", pattern)):
+        raise ValueError(
+            f"{pattern!r:.80} is not a Java date pattern such as 'yyyy-MM-dd'; use STRFTIME or STRPTIME for it"
+        )
     _parts(pattern)
 
 
@@ -178,13 +183,13 @@ def _parser(pattern: str) -> tuple[re.Pattern[str], list[_Field]]:
 def java_parse(text: str, pattern: str, zone: str = "UTC") -> datetime:
     """Parse a string with a Java date pattern, and return a naive timestamp in UTC.
 
-    `zone` applies only if the string has no offset or zone of its own.
+    `zone` applies if the string has no offset or zone of its own, or has an abbreviation of `zone`.
 
     Raises:
         ValueError: The pattern is invalid or the string does not match it.
     """
     local, written_zone = parse_local(text, pattern)
-    return to_utc(local, zone) if written_zone is None else written_to_utc(local, written_zone)
+    return to_utc(local, zone) if written_zone is None else written_to_utc(local, written_zone, zone)
 
 
 def parse_local(text: str, pattern: str) -> tuple[datetime, str | None]:

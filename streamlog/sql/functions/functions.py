@@ -161,7 +161,9 @@ _register_all(
 _BUILT_IN: Final = dict(FUNCTIONS)
 _UNLISTED: Final = {
     **{
-        name: msgspec.structs.replace(FUNCTIONS[name.partition(".")[2]], call=_wrapped(name, function, False))
+        name: msgspec.structs.replace(
+            FUNCTIONS[name.partition(".")[2]], call=_wrapped(name, function, name == "KSQL.TO_JSON_STRING")
+        )
         for name, function in KSQL_FORMS.items()
     },
     **{

@@ -111,12 +111,13 @@ FUNCTIONS: Final[Definitions] = {
 NULL_AWARE: Final[Definitions] = {
     "IS_JSON_STRING": (_is_json, BOOLEAN),
     "JSON_ARRAY_CONTAINS": (_array_contains, BOOLEAN),
-    "TO_JSON_STRING": (_to_json, STRING),
+    "TO_JSON_STRING": (lambda value: msgspec.json.encode(value).decode(), STRING),
 }
 KSQL_FORMS: Final[dict[str, Implementation]] = {
     "JSON_RECORDS": _of(
         dict,
         lambda fields: {key: one if isinstance(one, str) else _to_json(one) for key, one in fields.items()},
-    )
+    ),
+    "TO_JSON_STRING": _to_json,
 }
-"""ksqlDB returns strings without their quotes."""
+"""ksqlDB omits the quotes around strings in JSON_RECORDS, and around decimals in TO_JSON_STRING."""

@@ -20,12 +20,16 @@ _EARTH_RADIUS: Final = {"KM": 6371, "KI": 6371, "MI": 3959}
 
 
 def _rounded(value: Any, places: int | None, rounding: str) -> Any:
-    """Round a number to `places` decimal places, or to an integer if `places` is None."""
+    """Round a number to `places` decimal places, or to an integer if `places` is None.
+
+    A DECIMAL with fewer places is padded with zeros.
+    """
     exact = value if isinstance(value, Decimal) else Decimal(str(value))
     if not exact.is_finite():
         return None if places is None else value
     scale = max(places or 0, _PLACES_MIN)
-    if scale < -int(exact.as_tuple().exponent):
+    is_padded = isinstance(value, Decimal) and scale <= DIGITS_MAX
+    if is_padded or scale < -int(exact.as_tuple().exponent):
         exact = exact.quantize(Decimal((0, (1,), -scale)), rounding, EXACT)
     if isinstance(value, Decimal) and places is not None:
         return EXACT.plus(exact) if scale >= 0 else Decimal(int(exact))

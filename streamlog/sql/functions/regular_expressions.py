@@ -25,8 +25,10 @@ PATTERN_SIZE_MAX: Final = 100_000
 _UNTIMED_STEPS_MAX: Final = 1e8
 
 _TOKENS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\[])*\]|\{(\d+)(?:,\d*)?\}|.", re.DOTALL)
-_NOT_POLYNOMIAL: Final = re.compile(r"\)[*+{]|\(\?(?!:|P<|i\))|\\[0-9gX]|\{[^0-9,]|\{\d*[<a-z]")
+_NOT_POLYNOMIAL: Final = re.compile(r"\)[*+{]|\(\?(?!:|P<|i\))|\\[0-9gX]")
 """Repeated groups, backreferences and extensions, for which there is no simple bound on the number of steps."""
+_FUZZY_BRACE: Final = re.compile(r"\\[NpP]\{[^{}]*\}|\\.|(\{)(?!\d*,\d*\}|\d+\})", re.DOTALL)
+"""Group 1 is a brace that `re` takes literally, but `regex` may read as fuzzy matching, as in `/users/{id}`."""
 _GROUP_REFERENCE: Final = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}", re.DOTALL)
 
 
@@ -49,6 +51,7 @@ def compile_pattern(pattern: str, ignores_case: bool = False) -> _Pattern:
     """
     import regex
 
+    pattern = _FUZZY_BRACE.sub(lambda token: "\\{" if token[1] else token[0], pattern)
     if _expanded_size(pattern) > PATTERN_SIZE_MAX:
         raise ValueError(f"the regular expression expands to more than {PATTERN_SIZE_MAX:,} characters")
     try:

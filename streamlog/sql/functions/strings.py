@@ -36,12 +36,14 @@ def _instr(text: str, part: str, start: int = 1, occurrence: int = 1) -> int:
 
 def _pad(name: str) -> Implementation:
     def pad(text: Any, length: int, padding: Any) -> Any:
-        if length < 0 or not padding:
+        if length <= len(text):
+            return text[:length] if length >= 0 else None
+        if not padding:
             return None
         check_length(name, length)
-        missing = max(0, length - len(text))
+        missing = length - len(text)
         filling = (padding * (missing // len(padding) + 1))[:missing]
-        return (filling + text if name == "LPAD" else text + filling)[:length]
+        return filling + text if name == "LPAD" else text + filling
 
     return pad
 

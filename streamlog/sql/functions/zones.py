@@ -17,7 +17,9 @@ _REGIONS: Final = {
         "Europe/London": "BST", "Europe/Lisbon": "WET WEST", "Europe/Paris": "CET CEST",
         "Europe/Helsinki": "EET EEST", "Europe/Moscow": "MSK", "Africa/Johannesburg": "SAST", "Asia/Kolkata": "IST",
         "Asia/Hong_Kong": "HKT", "Asia/Tokyo": "JST", "Asia/Seoul": "KST", "Australia/Sydney": "AEST AEDT",
-        "Pacific/Auckland": "NZST NZDT",
+        "Pacific/Auckland": "NZST NZDT", "America/St_Johns": "NST NDT", "America/Halifax": "AST ADT",
+        "Australia/Adelaide": "ACST ACDT", "Australia/Perth": "AWST", "Asia/Singapore": "SGT", "Asia/Jakarta": "WIB",
+        "Asia/Karachi": "PKT", "Africa/Lagos": "WAT", "Africa/Maputo": "CAT", "Africa/Nairobi": "EAT",
     }.items()
     for abbreviation in abbreviations.split()
 }  # fmt: skip
@@ -55,8 +57,12 @@ def to_utc(local: datetime, zone: str) -> datetime:
     return local - (zone_of(zone).utcoffset(local) or timedelta())
 
 
-def written_to_utc(local: datetime, zone: str) -> datetime:
-    """Convert a local time that was written with its zone. An abbreviation resolves a repeated hour."""
-    region = _REGIONS.get(zone.upper(), zone)
+def written_to_utc(local: datetime, zone: str, preferred: str = "UTC") -> datetime:
+    """Convert a local time that was written with its zone. An abbreviation resolves a repeated hour.
+
+    Abbreviations are ambiguous: CST is used in Chicago and in Shanghai. The zone `preferred` is tried first.
+    """
     second = local.replace(fold=1)
+    is_preferred = zone.upper() in map(zone_of(preferred).tzname, (local, second))
+    region = preferred if is_preferred else _REGIONS.get(zone.upper(), zone)
     return to_utc(second if zone_of(region).tzname(second) == zone.upper() else local, region).replace(fold=0)

@@ -179,7 +179,7 @@ def time_literal(parser: ExpressionParser, at: int, width: int) -> Expression | 
 
 
 def interval(parser: ExpressionParser, at: int, width: int) -> Expression | None:
-    """Parse `INTERVAL 2 HOURS`, `INTERVAL '2' HOURS` or `INTERVAL '2 hleft'`."""
+    """Parse `INTERVAL 2 HOURS`, `INTERVAL '2' HOURS` or `INTERVAL '2 hours'`."""
     count = parser._words[parser._place + 1]
     if count.kind not in ("text", "number"):
         return None

@@ -73,3 +73,9 @@ def test_parse_date_keeps_the_written_day(sql):
 def test_invalid_literal_is_an_error(sql, call, message):
     with pytest.raises(SqlError, match=message):
         sql(f"SELECT {call}")
+
+
+def test_strftime_directives_are_rejected_unless_quoted(sql):
+    with pytest.raises(SqlError, match="use STRFTIME or STRPTIME"):
+        sql("SELECT FORMAT_DATE(DATE '2026-01-05', '%Y-%m-%d')")
+    assert sql("SELECT FORMAT_DATE(DATE '2026-01-05', ?)", "yyyy%MM'%d'") == [("2026%01%d",)]
