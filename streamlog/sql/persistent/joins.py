@@ -322,9 +322,10 @@ class Joined:
         """Return the expression that computes a side's join key, and record the columns it uses."""
         if self._computed is not None:
             self._computed[number - 1].update(self._expressions.used(half.by))
-        return RowExpressions(self._text, self._expressions, half.flow.shape, self._parameters).key(
-            half.by, is_of_join=True
-        )
+        semantics = self._sides[0].source.semantics
+        return RowExpressions(
+            self._text, self._expressions, half.flow.shape, self._parameters, semantics
+        ).key(half.by, is_of_join=True)
 
     def _keys(self, kind: str, first: Half, second: Half) -> frozenset[str]:
         """Return the columns that equal the result's key, excluding those of a side that may be missing."""
