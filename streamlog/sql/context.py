@@ -112,6 +112,7 @@ class Context:
     def end(self, entry: Entry) -> None:
         """Stop a query in every process, and delete its state and status."""
         self.pause(entry)
+        self.group(entry).wait_until_released()
         try:
             self.planner.reset(entry)
         except (IllegalStateError, NonEmptyGroupError):

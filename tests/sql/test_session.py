@@ -303,7 +303,7 @@ def test_push_query_yields_changes_as_they_occur(cluster):
     cluster.sql("CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page")
     assert rows(cluster, "SELECT ms FROM clicks WHERE ms > 5 EMIT CHANGES LIMIT 2") == [(12,), (8,)]
     changes = iter(cluster.sql("SELECT page, n FROM per_page WHERE page = '/cart' EMIT CHANGES"))
-    assert tuple(next(changes)) == ("/cart", 2)
+    assert ("/cart", 2) in map(tuple, changes)  # An update with n = 1 can come first.
     cluster.sql("INSERT INTO clicks VALUES ('eve', '/cart', 100)")
     assert tuple(next(changes)) == ("/cart", 3)
     assert len(cluster.sql("SELECT * FROM per_page")) == 2, "while a push query follows it"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import UnknownTopicOrPartitionError
+from streamlog.runtime import new_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -57,12 +58,13 @@ EMPTY: Final = Snapshot("", 0, {}, {}, frozenset())
 
 
 class CatalogueLog:
-    """Reads the topic incrementally and writes to it. Snapshots are immutable, so no lock is needed."""
+    """Reads the topic incrementally and writes to it. Any thread may use it."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.latest = EMPTY
-        """The result of the last `read`."""
+        """The newest result of `read`."""
+        self._lock = new_lock()
 
     def read(self) -> Snapshot:
         """Return the current contents."""
@@ -70,10 +72,14 @@ class CatalogueLog:
         if known is EMPTY and TOPIC not in self._cluster.topics:
             return EMPTY
         try:
-            self.latest = known = self._refreshed(known)
+            found = self._refreshed(known)
         except UnknownTopicOrPartitionError:
-            self.latest = known = EMPTY
-        return known
+            found = EMPTY
+        if found is not known:
+            with self._lock:  # A slow thread must not replace the newer snapshot of another.
+                if self.latest is known or self.latest.end < found.end:
+                    self.latest = found
+        return found
 
     def _refreshed(self, known: Snapshot) -> Snapshot:
         topic = self._cluster.topic(TOPIC)

@@ -83,7 +83,8 @@ class CatchUp:
             while not self._catch_up(entry.name):
                 pass
             worker = self.workers.get(entry.name)
-            if self.statuses.existed(entry.name) or (worker is not None and worker.has_unpublished):
+            # In this order, counts that are just being published are found in one place or the other.
+            if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
                 warn(self.workers.status_of(entry.name).warnings(entry.name))
 
     def _catch_up(self, name: str) -> bool:
@@ -103,6 +104,8 @@ class CatchUp:
             wait = _Wait(self, entry, revision, group, resources)
             if not wait.until_processed():
                 return self.catalogue.revision(name) == revision
+            if (worker := self.workers.get(name)) is not None:
+                worker.wait_until_applied()
             assignment = None if wait.owner is None else (wait.owner, wait.owner.assignments)
             is_known = assignment is not None and known is not None and known.assignment == assignment
             if (is_known and not self.workers.is_remote) or wait.until_visible():

@@ -242,7 +242,7 @@ def _run(engine: Engine, following: Following) -> None:
     engine.expect_no_more_input()
     idle = 0
     while idle < 2 and not following.is_closed:  # The first step may only have joined the consumer group.
-        idle = 0 if engine.step(0.0 if engine.tasks else 0.05) else idle + 1
+        idle = 0 if engine.step(0.0 if engine.tasks else 0.05) or not engine.tasks else idle + 1
 
 
 class Copying:

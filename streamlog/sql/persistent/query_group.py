@@ -14,6 +14,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
+from streamlog.streams.running.running import claimant
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -36,6 +37,12 @@ def polling(cluster: Cluster) -> Iterator[int]:
         pause_ms = min(1 + waited_ms // 4, PAUSE_MS_MAX)
         waiter.wait(pause_ms)
         waited_ms += pause_ms
+
+
+def is_claimed(name: str, cluster: Cluster) -> bool:
+    """Return whether a query has a worker in this process, through any `Cluster` object for its directory."""
+    program = claimant(name, cluster)
+    return program is not None and program.on_assigned is not None
 
 
 class QueryGroup:
@@ -102,6 +109,12 @@ class QueryGroup:
                     f"query {self.name} is paused, but client {runners[0].client_id!r} has not stopped it "
                     f"within {STOP_MS_MAX // 1000} s; stop that process and repeat the statement"
                 )
+
+    def wait_until_released(self) -> None:
+        """Wait for a local worker that has not joined the group yet, and so could still create topics."""
+        waits = polling(self.cluster)
+        while is_claimed(self.name, self.cluster) and next(waits) < START_MS_MAX:
+            pass
 
 
 class Backlog:

@@ -20,6 +20,7 @@ from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogE
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.bad_records import QueryFaults
+from streamlog.sql.persistent.query_group import polling
 from streamlog.sql.persistent.status import HEALTHY, Status, Statuses
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.running import give_back, opened, release_results, step, topics_read, wake
@@ -83,6 +84,14 @@ class Worker:
     @property
     def is_running(self) -> bool:
         return not self.has_exited
+
+    @property
+    def has_all_stores(self) -> bool:
+        """Whether the application's stores hold the committed state of all partitions."""
+        if self.is_inline:
+            return self.owns_all and (self.is_running or self.is_complete)
+        engine = self.app.program.engine
+        return engine is not None and engine.owns_all_partitions
 
     # -- running ---------------------------------------------------------------------------------------------
 
@@ -229,6 +238,18 @@ class Worker:
             return not self.has_exited and waiter.wait(CHECK_MS) and not self.has_exited
         finally:
             self._asking.pop(waiter, None)
+
+    def wait_until_applied(self) -> None:
+        """Wait until the stores and the counts include every batch that has been committed so far.
+
+        Other threads see the offsets of a batch slightly earlier.
+        """
+        engine = self.app.program.last_engine
+        if engine is None:
+            return
+        sent, waits = engine.batches_sent, polling(self._cluster)
+        while engine.batches_applied < sent and not self.has_exited:
+            next(waits)
 
     def check_requests(self) -> None:
         """Wake the worker if another process has asked for the results that it holds back."""

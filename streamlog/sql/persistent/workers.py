@@ -19,9 +19,9 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.sql.persistent.catalogue import TOPIC
-from streamlog.sql.persistent.query_group import START_MS_MAX, polling
+from streamlog.sql.persistent.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.worker import PUBLISH_MS, Worker
-from streamlog.streams.running.running import Signals, claim, claimant, give_back
+from streamlog.streams.running.running import Signals, claimant, give_back, name_in_use, try_claim
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.status import Status, Statuses
     from streamlog.streams.app import Streams
 
-SLEEP_MS: Final = 10_000
+SLEEP_MS: Final = 500
+"""Python handles a signal that arrives just before a wait only when that wait ends."""
 RETRY_MS: Final = 1_000
 
 
@@ -143,7 +144,7 @@ class Workers:
         Call this after catching up, which has just read the catalogue.
         """
         worker = self.get(name)
-        if worker is None or not worker.owns_all or not (worker.is_running or worker.is_complete):
+        if worker is None or not worker.has_all_stores:
             return None
         return worker.app if worker.revision == self._catalogue.log.latest.offsets.get(name.upper()) else None
 
@@ -246,17 +247,18 @@ class Workers:
         entry, revision = self._catalogue.versioned(key)
         if entry is None or not is_runnable(entry):
             return None
-        other = claimant(entry.name, self._cluster)
-        if (other is not None and other.on_assigned is not None) or (
-            key in self._workers and self._workers[key].is_running
-        ):
-            return None  # The worker may belong to another `Cluster` object for the same directory.
+        if is_claimed(entry.name, self._cluster) or (key in self._workers and self._workers[key].is_running):
+            return None
         app = self._application(entry)
         if self._catalogue.revision(key) != revision:  # A migration or another client has changed the entry.
             return self._new_worker(key)
         worker = Worker(app, entry, revision, self._catalogue, self._statuses)
-        claim(app.program, self._cluster)
-        return worker
+        other = try_claim(app.program, self._cluster)
+        if other is app.program:
+            return worker
+        if other.on_assigned is None:
+            raise name_in_use(other)
+        return None  # Another `Cluster` object for the same directory was faster.
 
     def run_inline(self, name: str, is_processed: Callable[[], bool]) -> Worker | None:
         """Process a query's existing records in this thread, and return the worker unless none could start."""

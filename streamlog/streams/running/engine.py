@@ -70,6 +70,8 @@ class Engine:
         restoring: The task that was restored last.
         wall_ms: Returns the wall-clock time. Tests replace it.
         batch_size: Limits the duration of batches, unless it is set to None.
+        batches_sent: The number of batches whose commit has begun.
+        batches_applied: The number of those that the stores and `faults` reflect, or that have failed.
     """
 
     def __init__(
@@ -88,6 +90,7 @@ class Engine:
         self.faults = program.faults or Faults(cluster, program.on_error, program.dead_letters)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
+        self.batches_sent = self.batches_applied = 0
         self._seen_offsets: dict[TopicPartition, int] = {}
         self._seen_ms = self.clock.monotonic_ms()
         """When `_seen_offsets`, the group's committed offsets, last changed."""
@@ -225,7 +228,7 @@ class Engine:
         self._timers_due |= {
             key: [timer.kept_ms for timer in task.timers] for key, task in self.tasks.items() if task.timers
         }
-        self.tasks = {}
+        self.tasks, self.batches_applied = {}, self.batches_sent
         self._open()
 
     def pause(self, ms: int) -> None:
@@ -346,12 +349,14 @@ class Engine:
         latency_us = self._runner.take_latency_us()
         if taken and self.batch_size is not None:
             self.batch_size.measure(max(counts), worked_us - begun_us, latency_us)
+        self.batches_sent += 1
         self._commit()
         self._traffic.stepped(taken.values(), worked_us - begun_us, self.clock.monotonic_us() - worked_us)
         self._records_max = min(2 * self._records_max, self.program.commit_records)
         self.faults.finish_batch()
         for task in self.tasks.values():
             task.commit()
+        self.batches_applied = self.batches_sent
         self._is_consistent = True
         self._maintain()
         has_advanced = self._has_advanced()

@@ -66,11 +66,21 @@ def claim(program: Program, cluster: Cluster) -> None:
 
     Two applications with the same name would take over each other's partitions and transactions.
     """
-    if _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program) is not program:
-        raise IllegalStateError(
-            f"another application called {program.name!r} runs in this process; give each a unique name. To "
-            "share one application's work, use more processes: streamlog streams run PROGRAM --workers 4"
-        )
+    if try_claim(program, cluster) is not program:
+        raise name_in_use(program)
+
+
+def try_claim(program: Program, cluster: Cluster) -> Program:
+    """Reserve the application's name if it is free, and return the application that has it."""
+    return _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program)
+
+
+def name_in_use(program: Program) -> IllegalStateError:
+    """Build the error for two applications with the same name in one process."""
+    return IllegalStateError(
+        f"another application called {program.name!r} runs in this process; give each a unique name. To "
+        "share one application's work, use more processes: streamlog streams run PROGRAM --workers 4"
+    )
 
 
 def claimant(name: str, cluster: Cluster) -> Program | None:

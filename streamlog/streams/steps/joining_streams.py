@@ -19,6 +19,7 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.rows import Rows
@@ -89,6 +90,8 @@ class StreamJoin:
             self._emit_overdue(position)
         before_ms, after_ms = self._spans_ms[side]
         matches = buffer.between(1 - side, key, timestamp - before_ms, timestamp + after_ms)
+        if matches:
+            check_cancelled()  # the number of pairs in a batch can be quadratic
         for match in matches:
             self._emit(position, side, key, value, match.value, max(timestamp, match.timestamp), headers)
             buffer.settle(match)

@@ -49,6 +49,22 @@ def test_deletion_is_noticed_even_if_its_tombstone_was_removed(cluster):
     assert reader.read().values == {"kept": b"2"}
 
 
+def test_slow_read_does_not_replace_a_newer_snapshot(cluster, monkeypatch):
+    log = CatalogueLog(cluster)
+    CatalogueLog(cluster).update("key", lambda value: b"old")
+    refreshed = log._refreshed
+
+    def overtaken(known):
+        monkeypatch.undo()
+        found = refreshed(known)
+        log.update("key", lambda value: b"new")
+        return found
+
+    monkeypatch.setattr(log, "_refreshed", overtaken)
+    log.read()
+    assert log.latest.values == {"key": b"new"}
+
+
 def test_deleted_topic_is_empty(cluster):
     log = CatalogueLog(cluster)
     log.update("key", lambda value: b"1")

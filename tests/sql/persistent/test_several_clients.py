@@ -147,6 +147,21 @@ def test_worker_of_an_old_revision_processes_nothing(local):
     assert rows(local.other, "SELECT * FROM slow") == []
 
 
+def test_two_handles_can_start_a_query_at_the_same_time(local, monkeypatch):
+    local.owner.sql(f"CREATE {COUNT}")
+    local.owner.sql.close()
+    workers = local.service.sql._context.workers
+    application = workers._application
+
+    def overtaken(entry):
+        local.other.sql("RESUME per_page")
+        return application(entry)
+
+    monkeypatch.setattr(workers, "_application", overtaken)
+    click(local.owner, "/")
+    assert rows(local.service, "SELECT * FROM per_page") == [("/", 1)]
+
+
 def test_final_results_are_released_for_other_clients(local):
     local.service.sql("""
         CREATE TABLE closed AS SELECT id, COUNT(*) AS n FROM clicks

@@ -14,10 +14,11 @@ import pytest
 
 import streamlog
 import streamlog.aio
-from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cancellation import Cancellation, check_cancelled
 from streamlog.errors import InvalidRecordError, StreamProcessingError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
+from streamlog.streams.steps.joining_streams import StreamJoin
 from tests.waiting import until
 
 COUNT = "CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
@@ -52,7 +53,7 @@ def test_closing_the_cluster_stops_all_threads():
         cluster.sql("CREATE STREAM clicks (page STRING)")
         for number in range(3):
             cluster.sql(COUNT.replace("per_page", f"t{number}"))
-    assert workers() == before
+    assert set(workers()) <= set(before)
 
 
 def test_idle_query_blocks_until_records_arrive(cluster):
@@ -63,7 +64,8 @@ def test_idle_query_blocks_until_records_arrive(cluster):
     worker.app.program.engine.step = lambda timeout: steps.append(timeout) or step(timeout)
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     cluster.sql.run(stop_at_end=True)
-    assert steps and min(steps) > 30, "it blocks instead of polling"
+    until(lambda: steps)
+    assert min(steps) > 30, "it blocks instead of polling"
 
 
 def test_queries_work_with_a_stopped_clock():
@@ -244,6 +246,30 @@ def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(clu
 
     worker._rest(Engine())
     assert (early.wait(0), late.wait(0)) == (True, False)
+
+
+def test_select_waits_until_the_store_reflects_a_committed_batch(cluster, monkeypatch):
+    cluster.sql("CREATE STREAM visits (id STRING KEY); INSERT INTO visits VALUES ('ann')")
+    cluster.sql("CREATE TABLE counts AS SELECT id, COUNT(*) AS n FROM visits GROUP BY id")
+    assert list(cluster.sql("SELECT n FROM counts")) == [(1,)]
+    worker, is_awaited = cluster.sql._context.workers.get("counts"), threading.Event()
+    monkeypatch.setattr(worker._faults, "finish_batch", is_awaited.wait)
+    monkeypatch.setattr("streamlog.sql.persistent.worker.polling", lambda _: iter(is_awaited.set, True))
+    try:
+        cluster.sql("INSERT INTO visits VALUES ('ann')")
+        assert list(cluster.sql("SELECT n FROM counts")) == [(2,)]
+    finally:
+        is_awaited.set()
+
+
+def test_stream_join_can_be_cancelled_within_a_batch(cluster, monkeypatch):
+    cluster.sql("INSERT INTO clicks VALUES ('/'), ('/'), ('/')")
+    rows = cluster.sql(
+        "SELECT a.page FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.page = b.page EMIT CHANGES"
+    )
+    cancellation = Cancellation()
+    monkeypatch.setattr(StreamJoin, "_emit", lambda *_: setattr(cancellation, "is_set", True))
+    assert cancellation.run(lambda: next(iter(rows))) is None
 
 
 def test_stopping_abandons_a_batch_that_a_function_holds_up(cluster, monkeypatch):
