@@ -71,11 +71,21 @@ nav:
       - asyncio: asyncio.md
       - Streams, windows and event time: streams.md
       - Operating streams applications: streams-operations.md
-      - SQL and persistent queries: sql.md
+      - SQL:
+          - Overview and pull queries: sql.md
+          - Streams, tables and formats: sql-streams.md
+          - Persistent and push queries: sql-persistent.md
+          - Functions, types and limits: sql-functions.md
+          - Differences from ksqlDB: sql-differences.md
       - Columns, Arrow and state stores: columns.md
-      - Connectors: connectors.md
-      - Sources, sinks and change data capture (CDC): sources-and-sinks.md
-      - Kafka Connect: kafka-connect.md
+      - Connectors:
+          - Running connectors: connectors.md
+          - Log files: log-files.md
+          - CSV and JSON files: csv.md
+          - Databases: databases.md
+          - PostgreSQL change data capture (CDC): postgresql-cdc.md
+          - File sinks, Parquet, search and HTTP: sources-and-sinks.md
+          - Kafka Connect: kafka-connect.md
       - Kafka clients, authentication and TLS: listener.md
       - Running on Apache Kafka: kafka.md
       - Replication and failover: replication.md
@@ -89,6 +99,7 @@ nav:
           - api/aio.md
           - api/testing.md
           - api/streams.md
+          - api/sql.md
           - api/connectors.md
           - api/utilities.md
       - Command line: command-line.md
