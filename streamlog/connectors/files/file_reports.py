@@ -67,8 +67,6 @@ class Reports:
             self._unlogged.add(path)
         if not may_recover and path in self._unlogged:
             self._unlogged.remove(path)
-            for verb in ("is", "has"):
-                description = description.replace(f"{path} {verb} ", f"{path}, which {verb} ", 1)
             self._logger.log(WARNING, "skipped %s", description)
 
     def clear_file(self, path: str) -> None:

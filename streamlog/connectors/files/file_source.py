@@ -265,10 +265,10 @@ class FileSource:
         return position
 
     def _skip(self, file: ListedFile, error: Exception) -> None:
-        reason = reason_of(error)
-        description = reason if reason.startswith(file.path) else f"{file.path}: {reason}"
+        reason = reason_of(error).removeprefix(f"{file.path} ")
         if reason.startswith(("is ", "has ")):
-            description = f"{file.path} {reason}"
+            reason = f"it {reason}"
+        description = reason if reason.startswith(file.path) else f"{file.path}: {reason}"
         if isinstance(error, StreamlogError) or not isinstance(error, OSError):
             is_quiet = self._is_older(file, QUIET_MS)  # otherwise it may be in the middle of compression
             self._reports.skip_file(file.path, description, may_recover=not is_quiet)

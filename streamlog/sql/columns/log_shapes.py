@@ -240,6 +240,8 @@ def _is_header(text: str, plain_words_max: int) -> bool:
 
 
 def _after_level(record: str, start: int) -> Fields:
+    if record.startswith(":  ", start):  # PostgreSQL, where `duration: 12 ms` is the message
+        return {"component": None, "message": record[start + 1 :].lstrip(" ")}
     found = _AFTER_LEVEL.match(record, start)
     assert found is not None
     return {"component": found["glued"] or found["component"], "message": record[found.end() :]}

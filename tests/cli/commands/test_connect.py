@@ -214,7 +214,7 @@ def test_skipped_input_sets_the_exit_code_and_the_status(cli: Any, folder: Path)
     result = cli("connect", "more/", "t")
     assert (result.code, result.text) == (1, "copied 2 records from more/ to t\n")
     status = cli("connect", "status").text
-    for item in ("skipped more/a.log.gz, which is truncated", "skipped more/b.log, line 2: 2000000 bytes"):
+    for item in ("skipped more/a.log.gz: it is truncated", "skipped more/b.log, line 2: 2000000 bytes"):
         assert item in result.err and item in status
     assert "2 files or lines were skipped" in result.err
     result = cli("connect", "more/", "t", "--quiet")

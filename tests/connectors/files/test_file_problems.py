@@ -53,9 +53,9 @@ def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: fl
     compressed = gzip.compress(b"old\n")
     save("a.gz", compressed[:-9], modified=modified)
     save("b.log", b"new\n")
-    reason = "logs/a.gz is truncated: its gzip data ends unexpectedly"
+    reason = "logs/a.gz: it is truncated: its gzip data ends unexpectedly"
     assert copy() == ([b"new"], [reason])
-    assert caplog.messages == ["skipped logs/a.gz, which is truncated: its gzip data ends unexpectedly"]
+    assert caplog.messages == [f"skipped {reason}"]
     assert copy() == ([], [reason])
     save("a.gz", compressed)
     assert copy() == ([b"old"], [])

@@ -193,6 +193,10 @@ def test_year_comes_from_a_date_in_the_header() -> None:
     assert parse("- 2019.01.05 web1 Jan 5 10:00:01 cron: up")[0]["time"] == SECOND.replace(year=2019)
 
 
+def test_postgres_message_keeps_its_label() -> None:
+    assert parse(f"{SECOND} UTC [31] LOG:  duration: 12 ms")[0]["message"] == "duration: 12 ms"
+
+
 def test_message_keeps_its_no_break_spaces() -> None:
     assert parse("2026-01-05\xa010:00:01 [INFO] 5\xa0kg")[0]["message"] == "5\xa0kg"
 
