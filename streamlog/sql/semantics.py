@@ -6,6 +6,7 @@ Version   Changes
           A literal such as 7.95 is exact in arithmetic with a DECIMAL.
           The key formats JSON and DELIMITED differ from the default format.
           Windows use a column named `rowtime`, and CSV column types are applied.
+          Quotients and some functions have other types or spellings; see `functions.first_version`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,16 @@ def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     """Rewrite a stored query so that it computes the types that its state was built with."""
     if semantics > FIRST_SEMANTICS:
         return query
-    rewritten: syntax.Query = changed(
-        query, lambda node: replace(node, digits="") if isinstance(node, syntax.Literal) else None
-    )
+    rewritten: syntax.Query = changed(query, _as_first_version)
     return rewritten
+
+
+def _as_first_version(node: syntax.Node) -> syntax.Node | None:
+    if isinstance(node, syntax.Literal):
+        return replace(node, digits="")
+    if isinstance(node, syntax.Call):
+        return replace(node, arguments=changed(node.arguments, _as_first_version), is_first_version=True)
+    if isinstance(node, syntax.Binary) and node.operator == "/":
+        left, right = changed((node.left, node.right), _as_first_version)
+        return replace(node, left=left, right=right, is_first_version=True)
+    return None

@@ -45,6 +45,8 @@ class Star(Node, frozen=True):
 class Call(Node, frozen=True):
     name: str
     arguments: tuple[Expression, ...]
+    is_first_version: bool = False
+    """Whether the node belongs to a query that was stored with the first version of the rules."""
 
 
 class Unary(Node, frozen=True):
@@ -56,6 +58,8 @@ class Binary(Node, frozen=True):
     operator: str
     left: Expression
     right: Expression
+    is_first_version: bool = False
+    """Whether the node belongs to a query that was stored with the first version of the rules."""
 
 
 class Between(Node, frozen=True):

@@ -25,6 +25,7 @@ from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
+from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
 from streamlog.sql.functions.like import like_pattern
@@ -188,7 +189,8 @@ class Compiler:
         if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
             call = f"{self.value(divide_parts)}({{}}, {{}})".format
         elif sign == "/" and type.scale is not None:
-            call = f"{self.value(divide_decimals)}({{}}, {{}}, {self.value(type)})".format
+            divide = first_version.divide_decimals if node.is_first_version else divide_decimals
+            call = f"{self.value(divide)}({{}}, {{}}, {self.value(type)})".format
         return self._made(both, call, type, makes_null=True)
 
     def constant(self, node: syntax.Expression) -> object:
@@ -379,7 +381,7 @@ class Compiler:
         self._calls.append(node)
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
-        found = find_function(node.name, [argument.type for argument in arguments])
+        found = find_function(node.name, [argument.type for argument in arguments], node.is_first_version)
         if isinstance(found, str):
             raise self.scope.error(node, found)
         self._check_constants(name, given)

@@ -20,6 +20,7 @@ from streamlog.sql.functions import (
     arrays,
     binary,
     conditionals,
+    first_version,
     json_functions,
     numeric,
     regular_expressions,
@@ -205,13 +206,20 @@ def wrong_argument_count(name: str, least: int, most: int | None, count: int) ->
     return f"{name} takes {expected} argument{'' if (most or least) == 1 else 's'}, not {count}"
 
 
-def find_function(name: str, arguments: Sequence[SqlType]) -> Found | str:
-    """Resolve a function for the given argument types, or return an error message if the call is invalid."""
+def find_function(name: str, arguments: Sequence[SqlType], is_first_version: bool = False) -> Found | str:
+    """Resolve a function for the given argument types, or return an error message if the call is invalid.
+
+    `is_first_version` selects the results that a query stored with the first version of the rules expects.
+    """
     function = _lookup(name)
     if function is None:
         return unknown_function(name)
     if message := wrong_argument_count(name, function.least, function.most, len(arguments)):
         return message
+    if is_first_version and function is _BUILT_IN.get(function.name):
+        type = first_version.RESULT_TYPES.get(function.name, function.type)(arguments)
+        call = first_version.implementation(function.name, function.call)
+        return Found(call, type, isinstance(function.returns, SqlType))
     if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
     return Found(function.call, function.type(arguments), isinstance(function.returns, SqlType))

@@ -1,9 +1,15 @@
-"""SQL functions on JSON strings. Numbers keep the digits with which they were written."""
+"""SQL functions on JSON strings.
+
+A fraction is respelled as a DOUBLE, so that 1.50 becomes 1.5, unless that would change its value. The `ksql.`
+forms keep every number as it was written.
+"""
 
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from collections.abc import Callable
+from decimal import Decimal
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -11,7 +17,21 @@ import msgspec
 from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, INTEGER, STRING, cast
 
-_decode: Final = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+Decode = Callable[[Any], Any]
+
+
+def _fraction(text: str) -> float | msgspec.Raw:
+    """Return a JSON number as a float if that keeps its value, and otherwise as it was written."""
+    number = float(text)
+    try:
+        is_exact = repr(number) == text or Decimal(repr(number)) == Decimal(text)
+    except ArithmeticError:  # The exponent is beyond even the range of Decimal.
+        is_exact = False
+    return number if is_exact else msgspec.Raw(text)
+
+
+_decode: Final = msgspec.json.Decoder(float_hook=_fraction).decode
+_decode_as_written: Final = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 _STEP: Final = re.compile(
     r"""
@@ -49,9 +69,9 @@ def parse_path(path: str) -> tuple[str | int, ...]:
     return tuple(steps)
 
 
-def _extract(document: Any, path: str) -> Any:
+def _extract(decode: Decode, document: Any, path: str) -> Any:
     """Return the value at a JSON path as a string, or None if there is no such value."""
-    found = _decode(document) if isinstance(document, (str, bytes)) else document
+    found = decode(document) if isinstance(document, (str, bytes)) else document
     for step in parse_path(path):
         if isinstance(step, int):
             found = found[step] if isinstance(found, list) and 0 <= step < len(found) else None
@@ -66,14 +86,14 @@ def _to_json(value: Any) -> str:
 
 def _is_json(text: str | None) -> bool:
     try:
-        _decode("" if text is None else text)
+        _decode_as_written("" if text is None else text)
     except msgspec.DecodeError:
         return False
     return True
 
 
-def _concat(*documents: str) -> str:
-    values = [_decode(document) for document in documents]
+def _concat(decode: Decode, *documents: str) -> str:
+    values = [decode(document) for document in documents]
     if all(isinstance(value, dict) for value in values):
         return _to_json({key: one for value in values for key, one in value.items()})
     return _to_json([one for value in values for one in (value if isinstance(value, list) else [value])])
@@ -92,14 +112,14 @@ def _array_contains(document: str | None, wanted: Any) -> bool | None:
     )
 
 
-def _of(kind: type, function: Implementation) -> Implementation:
+def _of(kind: type, function: Implementation, decode: Decode = _decode) -> Implementation:
     """Return a function of a JSON document that is NULL unless the document is an array or object (`kind`)."""
-    return lambda document: function(value) if isinstance(value := _decode(document), kind) else None
+    return lambda document: function(value) if isinstance(value := decode(document), kind) else None
 
 
 FUNCTIONS: Final[Definitions] = {
-    "EXTRACTJSONFIELD": (_extract, STRING),
-    "JSON_CONCAT": (_concat, STRING),
+    "EXTRACTJSONFIELD": (partial(_extract, _decode), STRING),
+    "JSON_CONCAT": (partial(_concat, _decode), STRING),
     "JSON_ARRAY_LENGTH": (_of(list, len), INTEGER),
     "JSON_KEYS": (_of(dict, list), STRING_ARRAY),
     "JSON_RECORDS": (
@@ -117,7 +137,11 @@ KSQL_FORMS: Final[dict[str, Implementation]] = {
     "JSON_RECORDS": _of(
         dict,
         lambda fields: {key: one if isinstance(one, str) else _to_json(one) for key, one in fields.items()},
+        _decode_as_written,
     ),
+    "EXTRACTJSONFIELD": partial(_extract, _decode_as_written),
+    "JSON_CONCAT": partial(_concat, _decode_as_written),
+    "JSON_ITEMS": _of(list, lambda items: list(map(_to_json, items)), _decode_as_written),
     "TO_JSON_STRING": _to_json,
 }
-"""ksqlDB omits the quotes around strings in JSON_RECORDS, and around decimals in TO_JSON_STRING."""
+"""ksqlDB also omits the quotes around strings in JSON_RECORDS, and around decimals in TO_JSON_STRING."""

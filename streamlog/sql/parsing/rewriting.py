@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from streamlog.sql.lexer import error_at
 from streamlog.sql.syntax import Binary, Expression, Field, Lambda, Name, Node, Parameter, Query, Source
 
-_NOT_COMPARED = ("at", "width", "digits")
+_NOT_COMPARED = ("at", "width", "digits", "is_first_version")
 
 
 def parts_of(node: Node) -> Iterator[Node]:

@@ -1,0 +1,41 @@
+"""Queries that were stored with the first version of the rules keep their keys and column types."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sql.columns.test_names import store_old_entry
+from tests.sql.typed_records import memory_cluster, rows, stored
+
+
+@pytest.fixture
+def cluster():
+    with memory_cluster() as cluster:
+        cluster.sql("CREATE STREAM t (price DECIMAL(6, 2), n INT); INSERT INTO t VALUES (7.95, 3)")
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("expression", "type", "key"),
+    [
+        ("price / 3", "DECIMAL(17, 13)", "2.65"),
+        ("ABS(price / 7)", "DECIMAL(17, 13)", "1.135714285714285714285714286"),
+        ("ROUND(n, 1)", "INTEGER", "3.0"),
+        ("ROUND(n, 0)", "INTEGER", "3"),
+    ],
+)
+def test_group_keys_keep_their_spelling(cluster, expression, type, key):
+    query = f"SELECT {expression} AS k, COUNT(*) AS c FROM t GROUP BY {expression}"
+    store_old_entry(cluster, "old", f"CREATE TABLE old (k {type} PRIMARY KEY, c BIGINT)", query)
+    assert stored(cluster, "old") == [(key, '{"c":1}')]
+
+
+def test_query_can_be_replaced_by_itself(cluster):
+    query = (
+        "SELECT ROUND(price, 1) AS a, CEIL(price) AS b, MOD(price, 2) AS c, AS_MAP(ARRAY['n'], ARRAY[n]) AS d, "
+        "ENTRIES(MAP('n' := n), TRUE) AS e FROM t"
+    )
+    columns = "a DECIMAL(6, 2), b DECIMAL(6, 2), c DECIMAL(6, 2), d MAP<STRING, ANY>, e ARRAY<ANY>"
+    store_old_entry(cluster, "old", f"CREATE STREAM old ({columns})", query)
+    cluster.sql(f"CREATE OR REPLACE STREAM old AS {query}")
+    assert rows(cluster, "SELECT a, b, d FROM old") == [(8, 8, {"n": 3})]
