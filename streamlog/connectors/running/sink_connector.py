@@ -281,25 +281,29 @@ class SinkConnector(Connector):
     def _write(self, records: list[Record], letters: Producer | None, may_wait: bool = False) -> bool:
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         refused: list[Refusal] = []
-        pairs = list(self.refusals.changed(records, refused))
+        made: list[Record] = []
+        originals: list[Record] = []  # a list of pairs would trigger full garbage collections
+        for result, original in self.refusals.changed(records, refused):
+            made.append(result)
+            originals.append(original)
         self._refuse(letters, refused, TRANSFORMATION)
-        made = [record for record, _ in pairs]
         if self._keeps_positions:
-            return self._write_with_positions(records, pairs, letters, may_wait)
+            return self._write_with_positions(records, made, originals, letters, may_wait)
         if made:
             try:
                 if hasattr(self._sink, "write_from"):
-                    self._sink.write_from(made, self._origins([record for _, record in pairs]))
+                    self._sink.write_from(list(made), self._origins(originals))
                 else:
-                    self._sink(made)
+                    self._sink(list(made))  # the function may modify its argument
             except Refused as error:
-                self._refuse(letters, _with_originals(error, pairs), PUT)
+                self._refuse(letters, _with_originals(error, made, originals), PUT)
         return True
 
     def _write_with_positions(
         self,
         records: list[Record],
-        pairs: list[tuple[Record, Record]],
+        made: list[Record],
+        originals: list[Record],
         letters: Producer | None,
         may_wait: bool,
     ) -> bool:
@@ -308,16 +312,19 @@ class SinkConnector(Connector):
         while True:
             try:
                 if may_wait:
-                    return bool(self._sink.write_if_complete([record for record, _ in pairs], positions))
-                self._sink.write([record for record, _ in pairs], positions)
+                    return bool(self._sink.write_if_complete(list(made), positions))
+                self._sink.write(list(made), positions)
                 return True
             except Refused as error:
-                refused = _with_originals(error, pairs)
+                refused = _with_originals(error, made, originals)
                 if not refused:
                     raise ValueError("the sink raised Refused but names no record") from error
                 self._refuse(letters, refused, PUT)
                 gone = {id(record) for record, _ in refused}
-                pairs = [pair for pair in pairs if id(pair[1]) not in gone]
+                made = [
+                    one for one, original in zip(made, originals, strict=True) if id(original) not in gone
+                ]
+                originals = [original for original in originals if id(original) not in gone]
 
     def _refuse(self, letters: Producer | None, refused: list[Refusal], stage: str) -> None:
         """Report rejected records and flush their dead letters before any later position is stored."""
@@ -386,16 +393,16 @@ def _place_of(record: Record) -> tuple[str, int, int]:
     return record.topic, record.partition, record.offset
 
 
-def _with_originals(error: Refused, pairs: list[tuple[Record, Record]]) -> list[Refusal]:
+def _with_originals(error: Refused, made: list[Record], originals: list[Record]) -> list[Refusal]:
     """Map the records that a sink rejected to the originals, as they were before the transform.
 
     Raise `ValueError` if the sink rejected a record that it was not given.
     """
-    originals = {id(made): record for made, record in pairs}
-    by_place = {_place_of(record): record for _, record in pairs}
+    by_id = dict(zip(map(id, made), originals, strict=True))
+    by_place = {_place_of(record): record for record in originals}
     refused = []
     for record, why in error.refusals:
-        found = originals.get(id(record)) or by_place.get(_place_of(record))
+        found = by_id.get(id(record)) or by_place.get(_place_of(record))
         if found is None:
             raise ValueError(f"the sink rejected {record!r}, which was not in its batch") from error
         refused.append((found, why))
