@@ -11,6 +11,7 @@ value as well.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 from streamlog.sql import syntax
@@ -159,7 +160,7 @@ class Groups:
             if fold.about.of_nothing is not None and has_none(column):
                 column = [fold.about.of_nothing if one is None else one for one in column]
             found[f"aggregate {number}"] = column
-        values = self._encode([plan.results.compute(one, found, size) for one in self._values], size)
+        values = self._encode([self._result(one, found, size) for one in self._values], size)
         if plan.having is not None:
             chosen = plan.results.compute(plan.having, found, size)
             values = [value if one is True else None for value, one in zip(values, chosen, strict=True)]
@@ -169,6 +170,15 @@ class Groups:
         if has_none(states):
             return [None if state is None else value for value, state in zip(values, states, strict=True)]
         return values
+
+    def _result(self, expression: syntax.Expression, found: dict[str, Any], size: int) -> Sequence[Any]:
+        """Compute a result column. The average of decimals is written as a string, or as a number if rounded."""
+        results = self._plan.results
+        column = results.compute(expression, found, size)
+        is_rounded = isinstance(expression, syntax.Call) and expression.name == "ROUND"
+        if is_rounded and results.check(expression).type.name == "DOUBLE":
+            return [float(one) if isinstance(one, Decimal) else one for one in column]
+        return column
 
     def _column(self, states: list[Any], name: str) -> Sequence[Any]:
         """Extract one named component from each state."""

@@ -39,3 +39,8 @@ def test_query_can_be_replaced_by_itself(cluster):
     store_old_entry(cluster, "old", f"CREATE STREAM old ({columns})", query)
     cluster.sql(f"CREATE OR REPLACE STREAM old AS {query}")
     assert rows(cluster, "SELECT a, b, d FROM old") == [(8, 8, {"n": 3})]
+
+
+def test_rounded_average_of_decimals_is_written_as_a_number(cluster):
+    cluster.sql("CREATE TABLE means AS SELECT n, ROUND(AVG(price), 2) AS mean FROM t GROUP BY n")
+    assert stored(cluster, "means") == [("3", '{"mean":7.95}')]
