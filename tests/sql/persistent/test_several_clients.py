@@ -154,7 +154,7 @@ def test_two_handles_can_start_a_query_at_the_same_time(local, monkeypatch):
     application = workers._application
 
     def overtaken(entry):
-        local.other.sql("RESUME per_page")
+        local.other.sql._context.workers.start([entry])
         return application(entry)
 
     monkeypatch.setattr(workers, "_application", overtaken)
