@@ -25,6 +25,7 @@ from streamlog.sql.parsing.rewriting import changed, name_of, parts_of
 
 _ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
 """The functions in which any argument can be the string."""
+_STRING_AGGREGATES = ("STRING_AGG", "STRING_AGG_DISTINCT", "GROUP_CONCAT", "LISTAGG")
 
 
 def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Sequence[Any]) -> syntax.Query:
@@ -39,7 +40,7 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Se
     topics = [
         (source.alias or source.name, table)
         for source, table in zip(sources, tables, strict=True)
-        if isinstance(table, TopicSource) and any(type.is_from_text for type in table.columns.values())
+        if isinstance(table, TopicSource) and any(map(table.has_text, table.columns))
     ]
     if not topics:
         return query
@@ -82,7 +83,8 @@ class _Rewriter:
             return replace(node, operand=self._string(node.operand))
         if isinstance(node, syntax.Call):
             name = SYNONYMS.get(node.name, node.name)
-            count = len(node.arguments) if name in _ONLY_STRINGS else int(name in STRING_FUNCTIONS)
+            is_first_string = name in STRING_FUNCTIONS or name in _STRING_AGGREGATES
+            count = len(node.arguments) if name in _ONLY_STRINGS else int(is_first_string)
             strings = map(self._string, node.arguments[:count])
             return replace(node, arguments=(*strings, *self.rewrite(node.arguments[count:])))
         if isinstance(node, syntax.Binary) and node.operator == "||":
@@ -106,7 +108,7 @@ class _Rewriter:
             if name.upper() == node.name.upper()
         ]
         matches = [one for one in matches if one[1] == node.name] or matches
-        return matches[0] if len(matches) == 1 and matches[0][2].is_from_text else None
+        return matches[0] if len(matches) == 1 and matches[0][0].has_text(matches[0][1]) else None
 
     def _string(self, node: syntax.Expression) -> Any:
         """Rewrite an operand that is used as a string."""

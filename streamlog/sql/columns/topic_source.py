@@ -172,6 +172,12 @@ class TopicSource:
             return field not in ("rowkey", "rowvalue")
         return field not in OVERRIDABLE
 
+    def has_text(self, column: str) -> bool:
+        """Return whether a column was inferred from CSV cells, whose text `text_column` can provide."""
+        type, values = self.columns[column], self._layout.values
+        is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
+        return type.is_from_text or (is_csv and type.name == "BOOLEAN")
+
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, and return its name."""
         name = f"{field} (as text)"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from decimal import Context
 from typing import Any, Final
 
-from streamlog.sql.functions.signatures import Implementation, TypeRule, first_type
+from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, SqlType
 
 _QUOTIENT_DIGITS: Final = 28
@@ -26,15 +26,3 @@ RESULT_TYPES: Final[dict[str, TypeRule]] = {
 def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
     """Divide exact numbers, without rounding or padding the quotient to the scale of its type."""
     return Context(prec=_QUOTIENT_DIGITS).divide(left, right) if right else None
-
-
-def implementation(name: str, call: Implementation) -> Implementation:
-    """Return the first version of a built-in function, given today's."""
-    if name != "ROUND":
-        return call
-
-    def round_to_double(value: Any, *places: Any) -> Any:
-        result = call(value, *places)
-        return float(result) if any(places) and isinstance(result, int) and abs(result) < 2**53 else result
-
-    return round_to_double

@@ -29,7 +29,7 @@ from streamlog.sql.functions import (
     urls,
 )
 from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
-from streamlog.sql.functions.types import BYTES, UNKNOWN, SqlType
+from streamlog.sql.functions.types import BIGINT, BYTES, INTEGER, UNKNOWN, SqlType
 
 
 class Function(msgspec.Struct, frozen=True):
@@ -160,6 +160,7 @@ _register_all(
     sees_null=True,
 )
 _BUILT_IN: Final = dict(FUNCTIONS)
+_ROUND_TO_DOUBLE: Final = _wrapped("ROUND", numeric.round_to_double, False)
 _UNLISTED: Final = {
     **{
         name: msgspec.structs.replace(
@@ -216,13 +217,17 @@ def find_function(name: str, arguments: Sequence[SqlType], is_first_version: boo
         return unknown_function(name)
     if message := wrong_argument_count(name, function.least, function.most, len(arguments)):
         return message
-    if is_first_version and function is _BUILT_IN.get(function.name):
-        type = first_version.RESULT_TYPES.get(function.name, function.type)(arguments)
-        call = first_version.implementation(function.name, function.call)
+    call, rule = function.call, function.type
+    is_built_in = function is _BUILT_IN.get(function.name)
+    is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
+    if is_rounded and (is_first_version or arguments[0] not in (INTEGER, BIGINT)):
+        call = _ROUND_TO_DOUBLE
+    if is_built_in and is_first_version:
+        type = first_version.RESULT_TYPES.get(function.name, rule)(arguments)
         return Found(call, type, isinstance(function.returns, SqlType))
     if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
-    return Found(function.call, function.type(arguments), isinstance(function.returns, SqlType))
+    return Found(call, rule(arguments), isinstance(function.returns, SqlType))
 
 
 def _bytes_overload(function: Function, arguments: Sequence[SqlType]) -> Found | None:

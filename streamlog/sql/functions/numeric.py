@@ -41,6 +41,12 @@ def _round(value: Any, places: int | None = None) -> Any:
     return _rounded(value, places, ROUND_HALF_DOWN if str(value).startswith("-") else ROUND_HALF_UP)
 
 
+def round_to_double(value: Any, places: int) -> Any:
+    """Round a value of a DOUBLE or undeclared column. The result is a float, even for the JSON number 2."""
+    result = _round(value, places)
+    return float(result) if places and isinstance(result, int) and abs(result) < 2**53 else result
+
+
 def _to_integral(function: Callable[[Any], int], rounding: str) -> Implementation:
     """Return CEIL or FLOOR, whose result has the same type as its argument."""
 

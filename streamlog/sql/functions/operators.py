@@ -128,12 +128,13 @@ def _divide(left: Any, right: Any) -> Any:
 
 
 def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
-    """Divide exact numbers, and round the quotient to the scale of its type."""
+    """Divide exact numbers, and round the quotient to the scale of its type. An exact one is not padded."""
     if not right:
         return None
-    return cast(
-        Context(prec=(type.precision or DIGITS_MAX) + 2, rounding=ROUND_DOWN).divide(left, right), type
-    )
+    quotient = Context(prec=(type.precision or DIGITS_MAX) + 2, rounding=ROUND_DOWN).divide(left, right)
+    rounded = cast(quotient, type)
+    is_short = rounded is not None and -(type.scale or 0) <= int(quotient.as_tuple().exponent) <= 0
+    return EXACT.plus(quotient) if is_short else rounded
 
 
 def divide_parts(left: Any, right: Any) -> Any:

@@ -103,3 +103,10 @@ def test_long_decimals_keep_their_digits(cluster):
     assert both_ways(cluster, query, "TABLE") == [
         ("a", Decimal("41.500000000000000327"), Decimal("41.000000000000000327"))
     ]
+
+
+def test_booleans_aggregates_and_hashes_see_the_text_of_cells(sales):
+    query = "SELECT UPPER(paid) AS p FROM t WHERE paid LIKE '%e%' AND paid"
+    assert both_ways(sales, query) == [("TRUE",), ("YES",)]
+    assert rows(sales, "SELECT STRING_AGG(price, ';') FROM t") == [("9,50;1.200;100.25",)]
+    assert rows(sales, "SELECT id FROM t WHERE MD5(n) = MD5('9')") == [("007",)]

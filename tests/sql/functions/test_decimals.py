@@ -42,7 +42,7 @@ def test_parameters_compare_with_decimals(cluster):
 
 def test_arithmetic_keeps_all_digits(cluster):
     cluster.sql(f"CREATE STREAM t (x DECIMAL(30, 18)); INSERT INTO t VALUES ({LONG})")
-    query = "SELECT x, -x AS a, x + 0.1 AS b, x * 2 AS c, x * x AS d, x / 3 AS e, CAST(x - x AS STRING) AS f FROM t"
+    query = "SELECT x, -x AS a, x + 0.1 AS b, x * 2 AS c, x * x AS d, x / 7 AS e, CAST(x - x AS STRING) AS f FROM t"
     square = str(123456789012123456789012345678**2)
     assert both_ways(cluster, query) == [
         (
@@ -51,7 +51,7 @@ def test_arithmetic_keeps_all_digits(cluster):
             Decimal("123456789012.223456789012345678"),
             Decimal("246913578024.246913578024691356"),
             Decimal(f"{square[:-36]}.{square[-36:]}"),
-            Decimal("41152263004.041152263004115226"),
+            Decimal("17636684144.58906525557319223971428571429"),
             "0.000000000000000000",
         )
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sql.columns.test_names import store_old_entry
-from tests.sql.typed_records import memory_cluster, rows, stored
+from tests.sql.typed_records import memory_cluster, rows, stored, write
 
 
 @pytest.fixture
@@ -44,3 +44,9 @@ def test_query_can_be_replaced_by_itself(cluster):
 def test_rounded_average_of_decimals_is_written_as_a_number(cluster):
     cluster.sql("CREATE TABLE means AS SELECT n, ROUND(AVG(price), 2) AS mean FROM t GROUP BY n")
     assert stored(cluster, "means") == [("3", '{"mean":7.95}')]
+
+
+def test_new_queries_spell_quotients_and_rounded_fields_as_before(cluster):
+    assert str(rows(cluster, "SELECT price / 3 FROM t")[0][0]) == "2.65"
+    write(cluster, "u", '{"x":1.25}', '{"x":2}')
+    assert repr(rows(cluster, "SELECT ROUND(x, 1) FROM u")) == "[(1.3,), (2.0,)]"
