@@ -40,9 +40,9 @@ SEEKS = {
 _SEEK_RUNS = 5
 
 
-def _write(count: int, directory: Path) -> None:
-    with common.library().open(directory / "streamlog", sync="off") as cluster:
-        keys, values, times = streams._clicks(count)
+def _write(cell: Cell, directory: Path) -> None:
+    with common.open_cluster(cell, directory) as cluster:
+        keys, values, times = streams._clicks(cell.scaled(RECORDS))
         streams._fill(cluster, "clicks", values, keys, times)
         (directory / "clicks.json").write_bytes(b"\n".join(values))
         keys, values = streams._users()
@@ -55,7 +55,7 @@ def _data(cell: Cell) -> Path:
 
     def build(directory: Path) -> None:
         with ProcessPoolExecutor(1) as pool:
-            pool.submit(_write, cell.scaled(RECORDS), directory).result()
+            pool.submit(_write, cell, directory).result()
 
     return cell.shared("sql-clicks", build)
 

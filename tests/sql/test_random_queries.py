@@ -93,7 +93,7 @@ def normalized(value):
     if isinstance(value, date) and not isinstance(value, datetime):
         value = datetime(value.year, value.month, value.day)
     if isinstance(value, (int, float, Decimal)) and not isinstance(value, bool):
-        return "number", float(f"{float(value):.11g}")
+        return "number", float(f"{round(float(value), 12):.11g}")
     return type(value).__name__, 0 if value is None else value
 
 

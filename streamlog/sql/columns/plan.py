@@ -192,10 +192,7 @@ class Expressions:
     ) -> Sequence[Any]:
         """Evaluate a condition for each row of a block. A value that is not a boolean counts as false."""
         values = self.compute(condition, block, count)
-        is_boolean = isinstance(condition, _PREDICATES) or (
-            isinstance(condition, syntax.Binary) and condition.operator in _BOOLEAN_OPERATORS
-        )
-        return values if is_boolean else [value is True for value in values]
+        return values if is_predicate(condition) else [value is True for value in values]
 
     def _loop(
         self, expression: syntax.Expression, names: Sequence[str], types: Mapping[str, tuple[SqlType, bool]]
@@ -484,6 +481,13 @@ def filtered(
             yield count, block
         elif kept:
             yield kept, {name: list(compress(block[name], mask)) for name in names}
+
+
+def is_predicate(condition: syntax.Expression) -> bool:
+    """Return whether an expression is a boolean or NULL, whatever the values of its columns."""
+    return isinstance(condition, _PREDICATES) or (
+        isinstance(condition, syntax.Binary) and condition.operator in _BOOLEAN_OPERATORS
+    )
 
 
 def is_repeatable(condition: syntax.Expression) -> bool:

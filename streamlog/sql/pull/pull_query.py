@@ -20,14 +20,22 @@ from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.ordering import GroupKeys, ordered
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, Plan, Selected, Table, chosen_rows, is_repeatable
+from streamlog.sql.columns.plan import (
+    WINDOW_COLUMNS,
+    Plan,
+    Selected,
+    Table,
+    chosen_rows,
+    is_predicate,
+    is_repeatable,
+)
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, parts_of
+from streamlog.sql.parsing.rewriting import changed, conditions_of, parts_of
 from streamlog.sql.persistent.explode import exploded
 from streamlog.sql.pull.grouping import grouped
 from streamlog.sql.pull.top_rows import TopRows
@@ -135,15 +143,25 @@ class PullQuery:
         if not isinstance(self._table, Scan) or not expressions or not all(map(is_repeatable, expressions)):
             return
 
+        conditions = [] if where is None else conditions_of(where)
+        if where is not None and not all(map(is_predicate, conditions)):
+            conditions = [where]
+
         def select(block: Block, count: int) -> Sequence[int]:
             kept: Sequence[int] = range(count)
-            if where is not None:
-                kept = list(compress(kept, rows.mask(where, block, count)))
-            if key is None or top is None or not kept:
+
+            def remaining(expression: syntax.Expression) -> Block:
+                if len(kept) == count:
+                    return block
+                return {name: list(map(block[name].__getitem__, kept)) for name in rows.used_by(expression)}
+
+            for one in conditions:
+                kept = list(compress(kept, rows.mask(one, remaining(one), len(kept))))
+                if not kept:
+                    return kept
+            if key is None or top is None:
                 return kept
-            if len(kept) < count:
-                block = {name: [column[row] for row in kept] for name, column in block.items()}
-            return [kept[row] for row in top.candidates(rows.compute(key, block, len(kept)))]
+            return [kept[row] for row in top.candidates(rows.compute(key, remaining(key), len(kept)))]
 
         self._table.prefilter(rows.used(expressions), select)
 
