@@ -113,10 +113,25 @@ class RowWriter:
     def _update(self, target: Target, key: Fields, values: Fields) -> bool:
         """Update the row with this primary key, and return whether it exists."""
         columns = target.table.columns
-        where = [columns[name] == self._sa.literal(key.get(name), columns[name].type) for name in target.keys]
-        return bool(
-            self._connection.execute(self._sa.update(target.table).where(*where).values(values)).rowcount
-        )
+        where = [
+            columns[name] == self._sa.bindparam(f"streamlog_key_{index}", key.get(name), columns[name].type)
+            for index, name in enumerate(target.keys)
+        ]
+        statement = self._sa.update(target.table).where(*where)
+        return bool(self._execute(target, statement, [values]).rowcount)
+
+    def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:
+        """Execute an INSERT or UPDATE that sets the columns which all of the rows have."""
+        if not all(
+            name.isidentifier() for name in rows[0]
+        ):  # SQLAlchemy 2.0 binds `a b` and `a_b` to one value
+            aliases = {name: f"streamlog_{index}" for index, name in enumerate(rows[0])}
+            types = {name: target.table.columns[name].type for name in aliases}
+            statement = statement.values(
+                {name: self._sa.bindparam(aliases[name], type_=types[name]) for name in aliases}
+            )
+            rows = [{aliases[name]: value for name, value in row.items()} for row in rows]
+        return self._connection.execute(statement, rows)
 
     def _write(self, target: Target, rows: list[Fields], is_upsert: bool) -> None:
         names = target.written_columns(rows[0])
@@ -140,7 +155,7 @@ class RowWriter:
             if self._database.dialect == "postgresql" and len(rows) > 1:
                 # RETURNING makes SQLAlchemy send one statement. psycopg's `executemany` logs each failure.
                 statement = statement.returning(self._sa.literal_column("1"))
-            self._connection.execute(statement, rows)
+            self._execute(target, statement, rows)
 
     def _insert_or_update(self, target: Target, rows: list[Fields]) -> None:
         """Upsert by primary key only. MySQL's own upsert would overwrite any row with the same unique value."""
@@ -148,13 +163,13 @@ class RowWriter:
         if len(rows) > 1:
             try:
                 with self._database.errors(), self._connection.begin_nested():
-                    self._connection.execute(insert, rows)
+                    self._execute(target, insert, rows)
                 return
             except RowConflictError:
                 pass
         for row in rows:
             if not self._update(target, row, row):
-                self._connection.execute(insert, row)
+                self._execute(target, insert, [row])
 
 
 def upsert_statement(database: Database, table: Any, names: list[str]) -> Any:

@@ -72,8 +72,9 @@ class Target:
         for column in table.columns:
             if isinstance(column.type, sa.JSON):
                 column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
-            elif database.dialect == "sqlite" and column.name in (widened or ()):
-                column.type = sa.types.NullType()
+            elif widened and column.name in widened:
+                kind = widened[column.name]
+                column.type = kind if isinstance(kind, sa.DateTime) else sa.types.NullType()
             elif database.dialect == "sqlite" and is_number_type(sa, column.type):
                 column.type = sa.types.NullType()  # SQLAlchemy would round large integers to floats
         writable = [column for column in table.columns if column.computed is None]

@@ -246,12 +246,13 @@ def test_topic_with_a_dot_is_one_table_name(cluster, url: str) -> None:
     assert run(url, 'SELECT n FROM "shop.orders"') == [(1,)]
 
 
-def test_field_names_with_punctuation(cluster, url: str) -> None:
+@pytest.mark.parametrize("batch", [40, 60])
+def test_field_names_with_punctuation(cluster, url: str, batch: int) -> None:
     names = ["a b", "a_b", "a.b", "50 %", "50 P", "price (EUR)", "%s", ":x", "?", 'a"b', "key_0"]
     for start in (0, 100):
         row = {name: start + index for index, name in enumerate(names)}
         send(cluster, "t", *((b"%d" % number, row) for number in range(120)), (b"7", None))
-        export(cluster, url, "t", max_poll_records=60)
+        export(cluster, url, "t", max_poll_records=batch)
         assert {found[1:] for found in run(url, "SELECT * FROM t")} == {tuple(row.values())}
 
 

@@ -28,7 +28,7 @@ def served() -> Iterator[str]:
     """Yield the URL of an empty database. The server is not strict and not in UTC, as older ones often are."""
     server = shutil.which("mariadbd", path=f"{os.environ['PATH']}:/usr/sbin")
     if server is None:
-        pytest.skip("mariadb is not installed: apt-get install mariadb-server-core")
+        pytest.skip("mariadb is not installed: apt-get install mariadb-server-core mariadb-client-core")
     with tempfile.TemporaryDirectory(prefix="streamlog-mariadb-") as name:
         folder = Path(name)
         (folder / "setup.sql").write_text(SETUP)
