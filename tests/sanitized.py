@@ -21,6 +21,7 @@ HERE = Path(__file__).resolve().parents[1]
 TESTS = [
     "tests/_native/test_speedups.py",
     "tests/_native/test_columns.py",
+    "tests/_native/test_sql_columns.py",
     "tests/_native/test_interface.py",
     "tests/test_reference_cycles.py",
     "tests/storage/test_records.py",

@@ -10,6 +10,8 @@
    The other source files:
 
        client.c       the per-record work of producers and consumers
+       json_fields.c  decoding fields of JSON objects for SQL
+       vectors.c      filtering, grouping and arithmetic on SQL columns
        lists.c        producing lists of records
        sending.c      sending a batch from the producer
        writing.c      committing a batch on the broker
@@ -466,7 +468,7 @@ PyMODINIT_FUNC PyInit__speedups(void) {
         || prepare_sending() < 0 || prepare_writing() < 0) return NULL;
     PyObject *module = PyModule_Create(&definition);
     PyMethodDef *const others[] = {column_functions, client_functions,    list_functions,    record_functions,  reading_functions,
-                                   consuming_functions, sending_functions, writing_functions};
+                                   consuming_functions, sending_functions, writing_functions, json_functions,    vector_functions};
     for (size_t index = 0; module != NULL && index < sizeof others / sizeof *others; index++)
         if (PyModule_AddFunctions(module, others[index]) < 0) Py_CLEAR(module);
     return module;

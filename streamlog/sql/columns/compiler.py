@@ -16,6 +16,7 @@ See `coercion` for operands of different types.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
@@ -25,6 +26,7 @@ from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
+from streamlog.sql.columns.vectors import operate
 from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
@@ -66,6 +68,8 @@ _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
 _NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
 """The types for which Python's arithmetic operators have SQL semantics."""
 _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
+_ONE_OPERATOR: Final = re.compile(r"\((\w+) ([-+*<>]|[<>=!]=) (\w+)\)")
+"""The source of an operation on two variables or constants that needs no NULL checks or conversions."""
 
 
 class Compiler:
@@ -104,6 +108,9 @@ class Compiler:
         rows = f"zip({', '.join(f'{name}s' for name in sources)})" if len(sources) > 1 else f"{names}s"
         arguments = ", ".join(f"{name}s" for name in sources)
         body = f"[{result} for {names} in {rows}]"
+        if (match := _ONE_OPERATOR.fullmatch(result)) and (match[1] in sources or match[3] in sources):
+            left, right = (f"{one}s" if one in sources else one for one in match.group(1, 3))
+            body = f"{self.value(operate)}({match[2]!r}, {left}, {right}) or {body}"
         if self._conversions:
             body = f"{self.value(reported)}({body}, {self.value(self._conversions)})"
         try:

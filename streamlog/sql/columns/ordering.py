@@ -10,6 +10,7 @@ from types import NoneType
 from typing import Any, Final
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.vectors import is_known_uniform
 from streamlog.sql.functions.identity import are_several, kinds_of, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
 
@@ -19,10 +20,12 @@ _SHORT_STRING: Final = 100
 def representatives(column: Sequence[Any]) -> Sequence[Any]:
     """Return values that have the types of a column's values, which is a single value for most columns.
 
-    Joining strings or adding numbers is several times faster than checking each type. A column of integers and
-    floats is represented by a float, and booleans among numbers count as numbers.
+    Without the C extension, joining strings or adding numbers is several times faster than checking each type. A
+    column of integers and floats is represented by a float, and booleans among numbers count as numbers.
     """
     kind = type(column[0]) if len(column) > 1 else None
+    if kind is not None and is_known_uniform(column):
+        return column[:1]
     try:
         if kind is str and len(column[0]) <= _SHORT_STRING:
             return ["".join(column)]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -22,6 +21,7 @@ from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler
 from streamlog.sql.columns.ordering import representatives
 from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.columns.vectors import masked
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
 from streamlog.sql.functions.functions import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
@@ -480,7 +480,7 @@ def filtered(
         if kept and kept == count:
             yield count, block
         elif kept:
-            yield kept, {name: list(compress(block[name], mask)) for name in names}
+            yield kept, {name: masked(block[name], mask) for name in names}
 
 
 def is_predicate(condition: syntax.Expression) -> bool:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.sql.columns import log_lines
 from streamlog.sql.columns.decoding import (
@@ -40,6 +41,8 @@ _AMBIGUOUS_DATE: Final = (
     "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
     "with --pattern and --date-order)"
 )
+_json_fields = getattr(speedups, "json_fields", None)
+_decode: Final = msgspec.json.Decoder().decode
 
 
 def column_name(name: str, type: SqlType) -> str:
@@ -196,6 +199,27 @@ def _fields(
     values: list[bytes | None], names: tuple[str, ...], is_exact: bool, report: Report
 ) -> list[list[Any]]:
     """Return the named fields of JSON objects as columns. If `is_exact`, fractions are Decimals."""
+    is_supported = not is_exact and len(set(names)) == len(names) and all(map(can_be_field, names))
+    found = _json_fields(values, names, _decode) if _json_fields is not None and is_supported else None
+    if found is None:
+        return _fields_in_python(values, names, is_exact, report)
+    columns: list[list[Any]] = found[0]
+    if rejected := found[1]:
+
+        def report_rejected(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
+            report(what, [rejected[index] for index in indexes], values)
+
+        rest = _fields_in_python([values[row] for row in rejected], names, is_exact, report_rejected)
+        for column, some in zip(columns, rest, strict=True):
+            for row, value in zip(rejected, some, strict=True):
+                column[row] = value
+    return columns
+
+
+def _fields_in_python(
+    values: list[bytes | None], names: tuple[str, ...], is_exact: bool, report: Report
+) -> list[list[Any]]:
+    """Implement `_fields` without the C extension."""
     if not all(map(can_be_field, names)):
         objects = _objects(values, range(len(values)), is_exact, report)
         return [[one.get(name) for one in objects] for name in names]

@@ -5,7 +5,7 @@ Windows and aggregates come from `streams`. All input is available from the star
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
 from types import NoneType
@@ -17,6 +17,7 @@ from streamlog.sql.columns.event_time import milliseconds
 from streamlog.sql.columns.ordering import GroupKeys, representatives
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, Expressions, Folded, Plan
 from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.columns.vectors import append_by_key
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import shape
@@ -171,7 +172,7 @@ class _Argument:
     def __init__(self, fold: Folded) -> None:
         self.fold = fold
         self.users: list[_Partials] = []
-        self.by_key: dict[Any, list[Any]] = defaultdict(list)
+        self.by_key: defaultdict[Any, list[Any]] = defaultdict(list)
         self._has_nulls = False
         self._has_large_groups = True
 
@@ -195,7 +196,7 @@ class _Argument:
         if keys is None:
             self.by_key[()] += column
         else:
-            deque(map(list.append, map(self.by_key.__getitem__, keys), column), 0)
+            append_by_key(self.by_key, keys, column)
 
     def flush(self) -> None:
         """Fold the buffered values into the partials."""

@@ -1,0 +1,308 @@
+/* Decode some fields of JSON objects directly into columns: sql/columns/value_formats.py.
+
+   msgspec is the reference. This scanner accepts only JSON that msgspec accepts with the same result, and lists the
+   other records for the caller to decode. It creates constants, short numbers and unescaped strings itself, and
+   passes the text of any other requested value to msgspec.
+
+   Every scanning function takes a position and returns the position after what it has read, or NULL to reject
+   the record. None needs the end of the buffer, because a bytes object ends with a NUL, which no token contains. */
+#include "speedups.h"
+
+#include <float.h>
+
+enum {
+    DEPTH_MAX = 32,
+    NUMBER_BYTES_MAX = 40,  /* With at most two digits in the exponent, such a number cannot overflow a double. */
+    INTEGER_DIGITS_MAX = 18,
+    EXACT_DIGITS_MAX = 15,  /* These digits and their power of ten are exact doubles, so one division rounds correctly. */
+    SHARED_BYTES_MAX = 32,
+    SHARED_SLOTS_MAX = 4096,
+    REJECTED_MIN = 16,
+};
+
+typedef const unsigned char *Position;
+
+typedef struct {
+    const char *name;
+    Py_ssize_t size;
+    PyObject *column; /* borrowed */
+} Field;
+
+typedef struct {
+    Field *fields;
+    Py_ssize_t field_count;
+    PyObject *decode;
+    /* Recent short strings, by hash. Rows with equal strings share one object, which saves allocating it here and
+       hashing and comparing it in GROUP BY and joins. */
+    PyObject **shared;
+    size_t slots; /* a power of two */
+} Decoder;
+
+/* ---------------------------------------------------------------- scanning */
+
+static inline int is_digit(unsigned char byte) { return byte >= '0' && byte <= '9'; }
+
+static inline Position skip_space(Position at) {
+    while (*at <= ' ' && (*at == ' ' || *at == '\n' || *at == '\r' || *at == '\t')) at++;
+    return at;
+}
+
+static inline Position skip_digits(Position at) {
+    if (!is_digit(*at)) return NULL;
+    while (is_digit(*at)) at++;
+    return at;
+}
+
+#define SIXTEEN(value) value, value, value, value, value, value, value, value, value, value, value, value, value, value, value, value
+/* The ASCII characters that represent themselves in a string: all except controls, the quote and the backslash. */
+static const unsigned char is_literal[256] = {
+    SIXTEEN(0), SIXTEEN(0), 1, 1, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, SIXTEEN(1),
+    SIXTEEN(1), 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1, 1, 1, SIXTEEN(1), SIXTEEN(1),
+};
+
+static inline Position skip_literals(Position at) {
+    while (is_literal[*at]) at++;
+    return at;
+}
+
+/* Return the UTF-16 code unit of a \u escape, or -1 if there is no such escape at this position. */
+static long code_unit(Position at) {
+    if (at[0] != '\\' || at[1] != 'u') return -1;
+    long unit = 0;
+    for (int index = 2; index < 6; index++) {
+        int lower = at[index] | 0x20;
+        if (is_digit(at[index])) unit = unit * 16 + (at[index] - '0');
+        else if (lower >= 'a' && lower <= 'f') unit = unit * 16 + (lower - 'a' + 10);
+        else return -1;
+    }
+    return unit;
+}
+
+static Position skip_escape(Position at) {
+    if (at[1] && strchr("\"\\/bfnrt", at[1]) != NULL) return at + 2;
+    long unit = code_unit(at);
+    if (unit < 0xd800 || unit > 0xdfff) return unit < 0 ? NULL : at + 6;
+    long low = unit < 0xdc00 ? code_unit(at + 6) : -1;
+    return low >= 0xdc00 && low <= 0xdfff ? at + 12 : NULL;
+}
+
+/* Skip one multi-byte UTF-8 character. Overlong forms and surrogates are invalid. */
+static Position skip_character(Position at) {
+    if (*at < 0xc2 || *at > 0xf4) return NULL;
+    int size = *at < 0xe0 ? 2 : *at < 0xf0 ? 3 : 4;
+    int low = *at == 0xe0 ? 0xa0 : *at == 0xf0 ? 0x90 : 0x80, high = *at == 0xed ? 0x9f : *at == 0xf4 ? 0x8f : 0xbf;
+    for (int index = 1; index < size; index++, low = 0x80, high = 0xbf)
+        if (at[index] < low || at[index] > high) return NULL;
+    return at + size;
+}
+
+/* Skip the rest of a string, including its closing quote. */
+static inline Position skip_string(Position at, int *has_escape) {
+    while (*(at = skip_literals(at)) != '"') {
+        *has_escape |= *at == '\\';
+        if ((at = *at == '\\' ? skip_escape(at) : skip_character(at)) == NULL) return NULL;
+    }
+    return at + 1;
+}
+
+static inline Position skip_number(Position start) {
+    Position at = start + (*start == '-');
+    at = *at == '0' ? at + 1 : skip_digits(at);
+    if (at != NULL && *at == '.') at = skip_digits(at + 1);
+    if (at != NULL && (*at == 'e' || *at == 'E')) {
+        Position exponent = at + 1 + (at[1] == '+' || at[1] == '-');
+        if ((at = skip_digits(exponent)) != NULL && at - exponent > 2) return NULL;
+    }
+    return at != NULL && at - start <= NUMBER_BYTES_MAX ? at : NULL;
+}
+
+static inline Position skip_word(Position at, const char *word) {
+    while (*word)
+        if (*at++ != (unsigned char)*word++) return NULL;
+    return at;
+}
+
+static inline Position skip_colon(Position at) {
+    at = skip_space(at);
+    return *at == ':' ? skip_space(at + 1) : NULL;
+}
+
+static Position skip_nested(Position at, int depth);
+
+static inline Position skip_value(Position at, int depth) {
+    int has_escape = 0;
+    switch (*at) {
+    case '"': return skip_string(at + 1, &has_escape);
+    case 't': return skip_word(at, "true");
+    case 'f': return skip_word(at, "false");
+    case 'n': return skip_word(at, "null");
+    case '[':
+    case '{': return depth < DEPTH_MAX ? skip_nested(at, depth + 1) : NULL;
+    default: return skip_number(at);
+    }
+}
+
+/* Skip an array or object. */
+static Position skip_nested(Position at, int depth) {
+    const unsigned char close = *at == '[' ? ']' : '}';
+    if (*(at = skip_space(at + 1)) == close) return at + 1;
+    for (;; at = skip_space(at + 1)) {
+        if (close == '}' && (*at != '"' || (at = skip_value(at, depth)) == NULL || (at = skip_colon(at)) == NULL)) return NULL;
+        if ((at = skip_value(at, depth)) == NULL) return NULL;
+        if (*(at = skip_space(at)) != ',') return *at == close ? at + 1 : NULL;
+    }
+}
+
+/* ---------------------------------------------------------------- values */
+
+static inline PyObject *ascii_string(Decoder *decoder, Position start, Py_ssize_t size) {
+    PyObject **slot = NULL;
+    if (size <= SHARED_BYTES_MAX) {
+        uint32_t hash = 0;
+        for (Py_ssize_t index = 0; index < size; index++) hash = hash * 31 + start[index];
+        slot = &decoder->shared[(hash * 0x9e3779b1u >> 20) & (decoder->slots - 1)];
+        if (*slot != NULL && PyUnicode_GET_LENGTH(*slot) == size && !memcmp(PyUnicode_1BYTE_DATA(*slot), start, (size_t)size))
+            return Py_NewRef(*slot);
+    }
+    PyObject *string = PyUnicode_New(size, 127);
+    if (string == NULL) return NULL;
+    memcpy(PyUnicode_1BYTE_DATA(string), start, (size_t)size);
+    if (slot != NULL && *slot == NULL) *slot = Py_NewRef(string);
+    return string;
+}
+
+/* Convert a valid number. Returns NULL without an error if it has an exponent or too many digits. */
+static inline PyObject *short_number(Position at, Position end) {
+    static const double powers[] = {1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14};
+    const int is_negative = *at == '-';
+    at += is_negative;
+    const Py_ssize_t size = end - at;
+    if (size > INTEGER_DIGITS_MAX) return NULL;
+    int64_t digits = 0;
+    while (at < end && is_digit(*at)) digits = digits * 10 + (*at++ - '0');
+    if (at == end) return PyLong_FromLongLong(is_negative ? -digits : digits);
+    if (*at++ != '.' || size - 1 > EXACT_DIGITS_MAX || FLT_EVAL_METHOD != 0) return NULL;
+    const double power = powers[end - at];
+    while (is_digit(*at)) digits = digits * 10 + (*at++ - '0');
+    return at == end ? PyFloat_FromDouble((double)digits / (is_negative ? -power : power)) : NULL;
+}
+
+/* Read a value into `*value`. An error may be set if NULL is returned. */
+static inline Position read_value(Decoder *decoder, Position start, PyObject **value) {
+    Position end;
+    *value = NULL;
+    if (*start == '"') {
+        Position rest = skip_literals(start + 1);
+        int has_escape = 0;
+        if ((end = skip_string(rest, &has_escape)) == NULL) return NULL;
+        if (*rest == '"') *value = ascii_string(decoder, start + 1, rest - start - 1);
+        else if (!has_escape) *value = PyUnicode_DecodeUTF8((const char *)start + 1, end - start - 2, NULL);
+    } else {
+        if ((end = skip_value(start, 0)) == NULL) return NULL;
+        if (*start == '-' || is_digit(*start)) *value = short_number(start, end);
+        else if (*start != '[' && *start != '{') *value = Py_NewRef(*start == 'n' ? Py_None : *start == 't' ? Py_True : Py_False);
+    }
+    if (*value == NULL && !PyErr_Occurred()) {
+        PyObject *text = PyBytes_FromStringAndSize((const char *)start, end - start);
+        *value = text == NULL ? NULL : PyObject_CallOneArg(decoder->decode, text);
+        Py_XDECREF(text);
+    }
+    return *value == NULL ? NULL : end;
+}
+
+/* ---------------------------------------------------------------- records */
+
+/* Find a field by name. The search begins at `*next`, because records tend to have their fields in one order. */
+static inline Field *find_field(Decoder *decoder, Position name, Py_ssize_t size, Py_ssize_t *next) {
+    for (Py_ssize_t tried = 0, index = *next; tried < decoder->field_count; tried++) {
+        Field *field = &decoder->fields[index];
+        if (++index == decoder->field_count) index = 0;
+        if (field->size == size && (!size || (unsigned char)field->name[0] == name[0]) && !memcmp(field->name, name, (size_t)size)) {
+            *next = index;
+            return field;
+        }
+    }
+    return NULL;
+}
+
+/* Store the fields of a record in the columns. Returns whether the record was accepted. */
+static int read_record(Decoder *decoder, PyObject *record, Py_ssize_t row) {
+    if (!PyBytes_CheckExact(record)) return record == Py_None;
+    Position at = (Position)PyBytes_AS_STRING(record), end = at + PyBytes_GET_SIZE(record);
+    if (*(at = skip_space(at)) != '{') return 0;
+    at = skip_space(at + 1);
+    Py_ssize_t next = 0;
+    for (int has_more = *at != '}'; has_more;) {
+        Position name = at + 1;
+        int has_escape = 0;
+        if (*at != '"' || (at = skip_string(name, &has_escape)) == NULL || has_escape) return 0;
+        Field *field = find_field(decoder, name, at - 1 - name, &next);
+        if ((at = skip_colon(at)) == NULL) return 0;
+        PyObject *value = NULL;
+        if ((at = field == NULL ? skip_value(at, 0) : read_value(decoder, at, &value)) == NULL) return 0;
+        if (field != NULL) Py_SETREF(((PyListObject *)field->column)->ob_item[row], value);
+        if ((has_more = *(at = skip_space(at)) == ',')) at = skip_space(at + 1);
+    }
+    return *at == '}' && skip_space(at + 1) == end;
+}
+
+/* Create a column of `count` Nones for each name. */
+static PyObject *new_columns(Field *fields, PyObject *names, Py_ssize_t count) {
+    PyObject *columns = PyList_New(0);
+    for (Py_ssize_t index = 0; columns != NULL && index < PyTuple_GET_SIZE(names); index++) {
+        Field *field = &fields[index];
+        field->name = PyUnicode_AsUTF8AndSize(PyTuple_GET_ITEM(names, index), &field->size);
+        field->column = field->name == NULL ? NULL : PyList_New(count);
+        for (Py_ssize_t row = 0; field->column != NULL && row < count; row++) PyList_SET_ITEM(field->column, row, Py_NewRef(Py_None));
+        if (field->column == NULL || PyList_Append(columns, field->column) < 0) Py_CLEAR(columns);
+        Py_XDECREF(field->column);
+    }
+    return columns;
+}
+
+/* Read all records, and return the indexes of the rejected ones. Returns NULL without an error if there are so
+   many that scanning them first is a waste. */
+static PyObject *read_records(Decoder *decoder, PyObject *records, Py_ssize_t count) {
+    PyObject *rejected = PyList_New(0);
+    for (Py_ssize_t row = 0; rejected != NULL && row < count; row++) {
+        /* The call of `decode` can run Python code, which could shorten the list. */
+        PyObject *record = Py_NewRef(row < PyList_GET_SIZE(records) ? PyList_GET_ITEM(records, row) : Py_None);
+        int is_accepted = read_record(decoder, record, row);
+        Py_DECREF(record);
+        if (is_accepted) continue;
+        if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_Exception)) PyErr_Clear(); /* The caller decodes it again. */
+        PyObject *index = PyErr_Occurred() || PyList_GET_SIZE(rejected) > REJECTED_MIN + row / 2 ? NULL : PyLong_FromSsize_t(row);
+        if (index == NULL || PyList_Append(rejected, index) < 0) Py_CLEAR(rejected);
+        Py_XDECREF(index);
+    }
+    return rejected;
+}
+
+PyDoc_STRVAR(json_fields_doc,
+             "json_fields(values, names, decode) -> tuple[list[list], list[int]] | None\n\n"
+             "Return a column for each of the distinct names, and the indexes of the values that the caller must decode.");
+
+static PyObject *json_fields(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
+    (void)module;
+    if (nargs != 3) return PyErr_Format(PyExc_TypeError, "json_fields() takes 3 arguments");
+    RETURN_NONE_UNLESS(PyList_CheckExact(args[0]) && PyTuple_CheckExact(args[1]));
+    const Py_ssize_t count = PyList_GET_SIZE(args[0]);
+    Decoder decoder = {NULL, PyTuple_GET_SIZE(args[1]), args[2], NULL, 1};
+    while (decoder.slots < SHARED_SLOTS_MAX && decoder.slots < 2 * (size_t)count) decoder.slots *= 2;
+    decoder.fields = PyMem_Calloc((size_t)decoder.field_count, sizeof(Field));
+    decoder.shared = PyMem_Calloc(decoder.slots, sizeof(PyObject *));
+    PyObject *columns = decoder.fields && decoder.shared ? new_columns(decoder.fields, args[1], count) : PyErr_NoMemory();
+    PyObject *rejected = columns == NULL ? NULL : read_records(&decoder, args[0], count);
+    for (size_t slot = 0; decoder.shared != NULL && slot < decoder.slots; slot++) Py_XDECREF(decoder.shared[slot]);
+    PyMem_Free(decoder.shared);
+    PyMem_Free(decoder.fields);
+    if (rejected != NULL) return Py_BuildValue("NN", columns, rejected);
+    Py_XDECREF(columns);
+    if (PyErr_Occurred()) return NULL;
+    Py_RETURN_NONE;
+}
+
+PyMethodDef json_functions[] = {
+    {"json_fields", (PyCFunction)(void (*)(void))json_fields, METH_FASTCALL, json_fields_doc},
+    {NULL, NULL, 0, NULL},
+};
