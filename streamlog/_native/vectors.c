@@ -30,13 +30,24 @@ static PyObject *masked(PyObject *module, PyObject *const *args, Py_ssize_t narg
     return kept;
 }
 
+/* Return whether a value is certainly no further in a direction than the last element of a list. */
+static inline int is_dominated(PyObject *value, PyObject *list, long direction) {
+    if (!PyList_CheckExact(list) || !PyList_GET_SIZE(list)) return 0;
+    PyObject *last = PyList_GET_ITEM(list, PyList_GET_SIZE(list) - 1);
+    PyObject *low = direction > 0 ? value : last, *high = direction > 0 ? last : value;
+    if (PyFloat_CheckExact(low) && PyFloat_CheckExact(high)) return PyFloat_AS_DOUBLE(low) <= PyFloat_AS_DOUBLE(high);
+    return PyLong_CheckExact(low) && PyLong_CheckExact(high) && PyObject_RichCompareBool(low, high, Py_LE) > 0;
+}
+
 PyDoc_STRVAR(append_by_key_doc,
-             "append_by_key(lists, keys, column) -> True | None\n\n"
+             "append_by_key(lists, keys, column, direction) -> True | None\n\n"
              "Append each element of a column to the list of its key in a dict, creating missing lists.");
 
 static PyObject *append_by_key(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;
-    if (nargs != 3) return PyErr_Format(PyExc_TypeError, "append_by_key() takes 3 arguments");
+    if (nargs != 4) return PyErr_Format(PyExc_TypeError, "append_by_key() takes 4 arguments");
+    const long direction = PyLong_AsLong(args[3]);
+    if (direction == -1 && PyErr_Occurred()) return NULL;
     PyObject *lists = args[0], *keys = args[1], *column = args[2];
     RETURN_NONE_UNLESS(PyDict_Check(lists) && PyList_CheckExact(keys) && PyList_CheckExact(column));
     /* Hashing and comparing a key can run Python code, so check the sizes for each row and own the references. */
@@ -44,7 +55,7 @@ static PyObject *append_by_key(PyObject *module, PyObject *const *args, Py_ssize
         PyObject *key = Py_NewRef(PyList_GET_ITEM(keys, row)), *value = Py_NewRef(PyList_GET_ITEM(column, row));
         PyObject *list = Py_XNewRef(PyDict_GetItemWithError(lists, key));
         if (list == NULL && !PyErr_Occurred() && (list = PyList_New(0)) != NULL && PyDict_SetItem(lists, key, list) < 0) Py_CLEAR(list);
-        int has_failed = list == NULL || PyList_Append(list, value) < 0;
+        int has_failed = list == NULL || (!(direction && is_dominated(value, list, direction)) && PyList_Append(list, value) < 0);
         Py_XDECREF(list);
         Py_DECREF(key);
         Py_DECREF(value);

@@ -134,3 +134,31 @@ def test_operators_match_python_or_decline(sign, name):
 def test_array_parameters_are_not_taken_for_columns():
     with streamlog.open(":memory:", sync="off") as cluster:
         assert [tuple(row) for row in cluster.sql("SELECT ? = ?", [1, 2], [1, 3])] == [(False,)]
+
+
+@pytest.mark.parametrize(("direction", "choose"), [(1, max), (-1, min)])
+def test_append_by_key_keeps_the_extreme(direction, choose):
+    for column in product([1, 1.0, 2, 10**30, 0.0, -0.0, math.nan, True], repeat=4):
+        lists = defaultdict(list)
+        vectors.append_by_key(lists, ["k"] * 4, list(column), direction)
+        assert repr(choose(lists["k"])) == repr(choose(column))
+        assert (math.nan in lists["k"]) == (math.nan in column)
+
+
+@pytest.mark.parametrize(
+    ("aggregates", "expected"),
+    [
+        ("MAX(n)", (9,)),
+        ("MIN(n)", (0,)),
+        ("MIN(n), MAX(n)", (0, 9)),
+        ("MAX(n), COUNT(*)", (9, 20)),
+        ("MAX(n), COUNT(n), SUM(n)", (9, 20, 90)),
+        ("MAX(n), MIN(n + 1), COUNT(*)", (9, 1, 20)),
+    ],
+)
+def test_extremes_do_not_affect_other_aggregates(aggregates, expected):
+    with streamlog.open(":memory:", sync="off") as cluster:
+        cluster.create_topic("t", partitions=1)
+        with cluster.producer() as producer:
+            producer.send_columns("t", [b'{"g":"a","n":%d}' % ((5 + 7 * row) % 10) for row in range(20)])
+        assert [tuple(row) for row in cluster.sql(f"SELECT {aggregates} FROM t GROUP BY g")] == [expected]

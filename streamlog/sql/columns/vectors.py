@@ -21,9 +21,14 @@ def masked(column: Sequence[Any], mask: Sequence[Any]) -> list[Any]:
     return list(compress(column, mask)) if kept is None else kept
 
 
-def append_by_key(lists: defaultdict[Any, list[Any]], keys: Sequence[Any], column: Sequence[Any]) -> None:
-    """Append each value of a column to the list of its key."""
-    if _append_by_key is None or _append_by_key(lists, keys, column) is None:
+def append_by_key(
+    lists: defaultdict[Any, list[Any]], keys: Sequence[Any], column: Sequence[Any], direction: int = 0
+) -> None:
+    """Append each value of a column to the list of its key.
+
+    A `direction` of 1 allows omitting values that cannot be the maximum of their list, and -1 the minimum.
+    """
+    if _append_by_key is None or _append_by_key(lists, keys, column, direction) is None:
         deque(map(list.append, map(lists.__getitem__, keys), column), 0)
 
 

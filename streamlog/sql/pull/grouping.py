@@ -19,11 +19,12 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS, Expressions, Folded, Plan
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.vectors import append_by_key
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
+from streamlog.sql.functions.folds import DoubleMax, DoubleMin
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import shape
 from streamlog.streams.rows.rows import has_none
 from streamlog.streams.rows.windows import TimeWindows, hopping, share_out, tumbling
-from streamlog.streams.steps.aggregates import Aggregate, Aggregates, sum_
+from streamlog.streams.steps.aggregates import Aggregate, Aggregates, _Max, _Min, sum_
 from streamlog.streams.steps.sessions import session
 
 _NEVER_LATE_MS: Final = 1 << 62
@@ -35,6 +36,7 @@ _WINDOWED_ROWS_MAX: Final = 500_000
 """The number of pairs of a row and a hopping window that are in memory at a time."""
 _EXTREMES: Final = ("MIN", "MAX")
 _SUM: Final = type(sum_())
+_DIRECTIONS: Final[dict[type, int]] = {_Max: 1, DoubleMax: 1, _Min: -1, DoubleMin: -1}
 
 
 def grouped(
@@ -185,8 +187,20 @@ class _Argument:
     def is_buffered(self) -> bool:
         return any(map(self._gathers, self.users))
 
-    def add(self, keys: Sequence[Any] | None, column: Sequence[Any]) -> None:
-        """Add rows. `keys` is None if the query has a single group."""
+    @property
+    def _direction(self) -> int:
+        """1 if the aggregates need only the maximum, -1 if they need only the minimum, or else 0."""
+        directions = {_DIRECTIONS.get(type(user.aggregate), 0) for user in self.users}
+        return directions.pop() if len(directions) == 1 else 0
+
+    def add(self, keys: Sequence[Any] | None, column: Sequence[Any], keeps_all: bool) -> None:
+        """Add rows.
+
+        Args:
+            keys: The group of each row, or None if the query has a single group.
+            column: The value of each row.
+            keeps_all: Buffer even the values that no aggregate needs, so that they can be counted.
+        """
         for user in self.users:
             if not self._gathers(user):
                 user.aggregate.add_to(user.latest, [()] * len(column) if keys is None else keys, column)
@@ -196,7 +210,7 @@ class _Argument:
         if keys is None:
             self.by_key[()] += column
         else:
-            append_by_key(self.by_key, keys, column)
+            append_by_key(self.by_key, keys, column, 0 if keeps_all else self._direction)
 
     def flush(self) -> None:
         """Fold the buffered values into the partials."""
@@ -221,6 +235,8 @@ class _Folding:
                 key = shape(fold.arguments), fold.takes_numbers, _needs_conversion(fold), _skips_strings(fold)
                 arguments.setdefault(key, _Argument(fold)).users.append(partials)
         self.arguments = list(arguments.values())
+        self._has_row_count = None in self._partials
+        """Whether the query has COUNT(*). Otherwise the counts only list the groups, and can be too low."""
         self._blocks = 0
 
     @property
@@ -230,10 +246,11 @@ class _Folding:
 
     def add(self, count: int, keys: Sequence[Any] | None, columns: Sequence[Sequence[Any]]) -> None:
         """Add rows, given their group keys and a column for each argument. See `_Argument.add`."""
-        if self._counted is None:
+        counted = self._counted
+        if counted is None:
             self._counts.update({(): count} if keys is None else keys)
         for one, column in zip(self.arguments, columns, strict=True):
-            one.add(keys, column)
+            one.add(keys, column, keeps_all=one is counted and self._has_row_count)
         self._blocks += 1
         if self._blocks % _BUFFERED_BLOCKS == 0:
             self._flush()
