@@ -98,7 +98,9 @@ def column_bytes(column: list[bytes | None]) -> int:
 def record_sizes(keys: list[bytes | None], values: list[bytes | None]) -> list[int]:
     """Return the estimated size of each record in a batch."""
     try:
-        contents = map(add, map(len, keys), map(len, values))  # type: ignore[arg-type]
+        contents: Iterator[int] = map(len, values)  # type: ignore[arg-type]
+        if any(keys):
+            contents = map(add, map(len, keys), contents)  # type: ignore[arg-type]
         return list(map(add, contents, repeat(RECORD_OVERHEAD_BYTES)))
     except TypeError:  # some are None: see `column_bytes`
         return [

@@ -212,9 +212,7 @@ class SearchSink:
                 value = value and _encode_typed(types.convert(_decode_object(value)))
         if key is None and self._timestamp and value and value[:2] == b'{"' and value.find(b"\n") < 0:
             try:
-                if (
-                    _decode_document(value).timestamp is msgspec.UNSET
-                ):  # fast path for the most common records
+                if _decode_document(value).timestamp is msgspec.UNSET:  # fast path for most records
                     return b'%b%d"}}\n%b%b%b\n' % (self._create, record.offset, self._time, ms, value[1:])
             except (msgspec.DecodeError, RecursionError):
                 pass
