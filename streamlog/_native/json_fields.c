@@ -5,7 +5,8 @@
    passes the text of any other requested value to msgspec.
 
    Every scanning function takes a position and returns the position after what it has read, or NULL to reject
-   the record. None needs the end of the buffer, because a bytes object ends with a NUL, which no token contains. */
+   the record. A bytes object ends with a NUL, which no token contains, so only reading several bytes at a time
+   needs `limit`, the position of that NUL. */
 #include "speedups.h"
 
 #include <float.h>
@@ -60,7 +61,18 @@ static const unsigned char is_literal[256] = {
     SIXTEEN(1), 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1, 1, 1, SIXTEEN(1), SIXTEEN(1),
 };
 
-static inline Position skip_literals(Position at) {
+/* Return whether eight bytes are all literal. A subtraction sets the high bit of a byte that was too small. */
+static inline int are_literal(Position at) {
+    const uint64_t ones = 0x0101010101010101u;
+    uint64_t word;
+    memcpy(&word, at, sizeof word);
+    return !((word | (word - ones * ' ') | ((word ^ ones * '"') - ones) | ((word ^ ones * '\\') - ones)) & ones * 0x80);
+}
+
+static inline Position skip_literals(Position at, Position limit) {
+    for (int count = 0; count < 16; count++, at++)
+        if (!is_literal[*at]) return at;
+    while (limit - at >= 16 && (are_literal(at) & are_literal(at + 8))) at += 16;
     while (is_literal[*at]) at++;
     return at;
 }
@@ -97,8 +109,8 @@ static Position skip_character(Position at) {
 }
 
 /* Skip the rest of a string, including its closing quote. */
-static inline Position skip_string(Position at, int *has_escape) {
-    while (*(at = skip_literals(at)) != '"') {
+static inline Position skip_string(Position at, Position limit, int *has_escape) {
+    while (*(at = skip_literals(at, limit)) != '"') {
         *has_escape |= *at == '\\';
         if ((at = *at == '\\' ? skip_escape(at) : skip_character(at)) == NULL) return NULL;
     }
@@ -127,28 +139,28 @@ static inline Position skip_colon(Position at) {
     return *at == ':' ? skip_space(at + 1) : NULL;
 }
 
-static Position skip_nested(Position at, int depth);
+static Position skip_nested(Position at, Position limit, int depth);
 
-static inline Position skip_value(Position at, int depth) {
+static inline Position skip_value(Position at, Position limit, int depth) {
     int has_escape = 0;
     switch (*at) {
-    case '"': return skip_string(at + 1, &has_escape);
+    case '"': return skip_string(at + 1, limit, &has_escape);
     case 't': return skip_word(at, "true");
     case 'f': return skip_word(at, "false");
     case 'n': return skip_word(at, "null");
     case '[':
-    case '{': return depth < DEPTH_MAX ? skip_nested(at, depth + 1) : NULL;
+    case '{': return depth < DEPTH_MAX ? skip_nested(at, limit, depth + 1) : NULL;
     default: return skip_number(at);
     }
 }
 
 /* Skip an array or object. */
-static Position skip_nested(Position at, int depth) {
+static Position skip_nested(Position at, Position limit, int depth) {
     const unsigned char close = *at == '[' ? ']' : '}';
     if (*(at = skip_space(at + 1)) == close) return at + 1;
     for (;; at = skip_space(at + 1)) {
-        if (close == '}' && (*at != '"' || (at = skip_value(at, depth)) == NULL || (at = skip_colon(at)) == NULL)) return NULL;
-        if ((at = skip_value(at, depth)) == NULL) return NULL;
+        if (close == '}' && (*at != '"' || (at = skip_value(at, limit, depth)) == NULL || (at = skip_colon(at)) == NULL)) return NULL;
+        if ((at = skip_value(at, limit, depth)) == NULL) return NULL;
         if (*(at = skip_space(at)) != ',') return *at == close ? at + 1 : NULL;
     }
 }
@@ -188,17 +200,17 @@ static inline PyObject *short_number(Position at, Position end) {
 }
 
 /* Read a value into `*value`. An error may be set if NULL is returned. */
-static inline Position read_value(Decoder *decoder, Position start, PyObject **value) {
+static inline Position read_value(Decoder *decoder, Position start, Position limit, PyObject **value) {
     Position end;
     *value = NULL;
     if (*start == '"') {
-        Position rest = skip_literals(start + 1);
+        Position rest = skip_literals(start + 1, limit);
         int has_escape = 0;
-        if ((end = skip_string(rest, &has_escape)) == NULL) return NULL;
+        if ((end = skip_string(rest, limit, &has_escape)) == NULL) return NULL;
         if (*rest == '"') *value = ascii_string(decoder, start + 1, rest - start - 1);
         else if (!has_escape) *value = PyUnicode_DecodeUTF8((const char *)start + 1, end - start - 2, NULL);
     } else {
-        if ((end = skip_value(start, 0)) == NULL) return NULL;
+        if ((end = skip_value(start, limit, 0)) == NULL) return NULL;
         if (*start == '-' || is_digit(*start)) *value = short_number(start, end);
         else if (*start != '[' && *start != '{') *value = Py_NewRef(*start == 'n' ? Py_None : *start == 't' ? Py_True : Py_False);
     }
@@ -228,22 +240,22 @@ static inline Field *find_field(Decoder *decoder, Position name, Py_ssize_t size
 /* Store the fields of a record in the columns. Returns whether the record was accepted. */
 static int read_record(Decoder *decoder, PyObject *record, Py_ssize_t row) {
     if (!PyBytes_CheckExact(record)) return record == Py_None;
-    Position at = (Position)PyBytes_AS_STRING(record), end = at + PyBytes_GET_SIZE(record);
+    Position at = (Position)PyBytes_AS_STRING(record), limit = at + PyBytes_GET_SIZE(record);
     if (*(at = skip_space(at)) != '{') return 0;
     at = skip_space(at + 1);
     Py_ssize_t next = 0;
     for (int has_more = *at != '}'; has_more;) {
         Position name = at + 1;
         int has_escape = 0;
-        if (*at != '"' || (at = skip_string(name, &has_escape)) == NULL || has_escape) return 0;
+        if (*at != '"' || (at = skip_string(name, limit, &has_escape)) == NULL || has_escape) return 0;
         Field *field = find_field(decoder, name, at - 1 - name, &next);
         if ((at = skip_colon(at)) == NULL) return 0;
         PyObject *value = NULL;
-        if ((at = field == NULL ? skip_value(at, 0) : read_value(decoder, at, &value)) == NULL) return 0;
+        if ((at = field == NULL ? skip_value(at, limit, 0) : read_value(decoder, at, limit, &value)) == NULL) return 0;
         if (field != NULL) Py_SETREF(((PyListObject *)field->column)->ob_item[row], value);
         if ((has_more = *(at = skip_space(at)) == ',')) at = skip_space(at + 1);
     }
-    return *at == '}' && skip_space(at + 1) == end;
+    return *at == '}' && skip_space(at + 1) == limit;
 }
 
 /* Create a column of `count` Nones for each name. */

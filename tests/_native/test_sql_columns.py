@@ -64,6 +64,13 @@ def test_truncated_and_corrupt_records():
         check([record[:at] + record[at + 1 :]])
 
 
+def test_every_byte_at_every_position_of_a_long_string():
+    for before, byte in product(range(14, 50), range(256)):
+        text = b"x" * before + bytes([byte]) + b"y" * 20
+        check([b'{"a":"%b"}' % text, b'{"other":"%b","a":1}' % text])
+    check(b'{"a":"' + b"x" * size for size in range(70))
+
+
 def test_numbers_and_strings_need_no_fallback():
     rng = random.Random(2)
     rows = [
