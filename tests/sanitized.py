@@ -55,6 +55,8 @@ def main() -> int:
             **os.environ,
             "PYTHONPATH": scratch,
             "PYTHONMALLOC": "malloc",  # allocate each object separately, not from pools
+            # Up to GCC 13, this interceptor can misread a thread-local block, which crashes the leak check.
+            "ASAN_OPTIONS": f"intercept_tls_get_addr=0:{os.environ.get('ASAN_OPTIONS', '')}",
             "LD_PRELOAD": f"{library(compiler, 'libasan.so')} {library(compiler, 'libstdc++.so.6')}",
         }
         program = [sys.executable, "-m", "pytest", "-q", "-n", "0", "-p", "no:cacheprovider"]
