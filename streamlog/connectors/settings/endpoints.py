@@ -36,6 +36,10 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "topic:"
+_BOOLEANS: Final = {
+    **dict.fromkeys(("true", "yes", "on", "1"), True),
+    **dict.fromkeys(("false", "no", "off", "0", ""), False),
+}
 _NOT_IN_NAMES: Final = re.compile(r"[^\w.]+", re.ASCII)
 _SIMPLE: Final = re.compile(r"/?[\w.]+(/[\w.]+)*", re.ASCII)
 """Matches topics and paths that convert to a connector name unambiguously."""
@@ -249,8 +253,8 @@ def _split_options(
     own = {option: value for option, value in {**defaults, **options}.items() if option in own_names}
     for option, value in own.items():
         if isinstance(parameters[option].default, bool) and isinstance(value, str):  # "false" is truthy
-            if value.lower() not in ("true", "false"):
+            if value.lower() not in _BOOLEANS:
                 message = f"connector {name!r}: {option}={value!r}; allowed: true, false"
                 raise ConfigError(message, option=option, value=value)
-            own[option] = value.lower() == "true"
+            own[option] = _BOOLEANS[value.lower()]
     return own, {option: value for option, value in options.items() if option not in own_names}

@@ -339,9 +339,9 @@ def test_quoted_booleans_are_converted() -> None:
     def converted(value: str) -> Any:
         return endpoints._split_options("s", connectors.search, {}, {"key_ignore": value})[0]["key_ignore"]
 
-    assert converted("False") is False and converted("true") is True
+    assert converted("False") is False and converted("yes") is True
     with pytest.raises(ConfigError, match="allowed: true, false"):
-        converted("off")
+        converted("never")
 
 
 @pytest.mark.parametrize(("first", "second", "expected"), [("5", "9", 5), ("9", "5", 5), ("9", "-1", 9)])
