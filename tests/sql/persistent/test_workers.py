@@ -168,7 +168,7 @@ def test_results_are_written_once_if_a_program_exits_or_forks(tmp_path, program)
     fork_warning = "ignore:This process:DeprecationWarning"  # Python 3.12 warns about fork() with threads.
     command = [sys.executable, "-W", fork_warning, "-c", program.format(path=path, count=COUNT)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
     assert done.stdout == ("" if program is ENDS_AT_ONCE else "Row(page='/', n=1)\n")
     with streamlog.open(path) as cluster:
         assert [row.state for row in cluster.sql("SHOW QUERIES")] == ["waiting"]
