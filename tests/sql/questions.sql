@@ -1,4 +1,4 @@
--- One query per line. DuckDB runs the same text, or the next line if it starts with =>. See the differences in docs/sql.md.
+-- One query per line. DuckDB runs the same text, or the next line if it starts with =>. See the differences in docs/sql-functions.md.
 
 -- weather
 SELECT COUNT(*) FROM weather

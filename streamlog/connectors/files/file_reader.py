@@ -27,7 +27,7 @@ HOLE: Final = bytes(512)
 
 
 class Rules(NamedTuple):
-    """How to read a file."""
+    """The options for reading a file."""
 
     split: Split
     bytes_max: int

@@ -17,7 +17,7 @@ TYPES = {"n": BIGINT, "d": DOUBLE, "s": STRING, "b": BOOLEAN}
 
 
 def result(expression, *parameters, types=TYPES):
-    """What an expression gives for the row above."""
+    """Evaluate an expression for the row above."""
     text = f"SELECT {expression} FROM t"
     (query,) = parse(text)
     known = [

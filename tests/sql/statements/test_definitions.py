@@ -141,12 +141,12 @@ def test_query_writes_keys_in_kafka_format(cluster):
 
 
 def test_source_streams_are_read_only(cluster):
-    cluster.sql("CREATE SOURCE STREAM theirs (n INT)")
-    assert_rejected(cluster, "INSERT INTO theirs VALUES (1)", "whose topic is read-only")
-    assert_rejected(cluster, "INSERT INTO theirs SELECT ms FROM clicks", "whose topic is read-only")
-    assert_rejected(cluster, "DROP STREAM theirs DELETE TOPIC", "DROP it without DELETE TOPIC")
-    cluster.sql("DROP STREAM theirs")
-    assert "theirs" in cluster.topics
+    cluster.sql("CREATE SOURCE STREAM external (n INT)")
+    assert_rejected(cluster, "INSERT INTO external VALUES (1)", "whose topic is read-only")
+    assert_rejected(cluster, "INSERT INTO external SELECT ms FROM clicks", "whose topic is read-only")
+    assert_rejected(cluster, "DROP STREAM external DELETE TOPIC", "DROP it without DELETE TOPIC")
+    cluster.sql("DROP STREAM external")
+    assert "external" in cluster.topics
 
 
 def test_a_table_that_fills_another_deletes_its_rows(cluster):
@@ -227,7 +227,9 @@ def test_replacement_keeps_aggregate_state(cluster):
 )
 def test_incompatible_replacement_is_rejected(cluster, statement, message):
     assert_rejected(cluster, f"CREATE OR REPLACE {statement}", message)
-    assert rows(cluster, "SELECT * FROM per_page ORDER BY page") == [("/", 1), ("/cart", 1)], "it goes on"
+    assert rows(cluster, "SELECT * FROM per_page ORDER BY page") == [("/", 1), ("/cart", 1)], (
+        "the query continues"
+    )
 
 
 def test_if_not_exists_keeps_the_definition(cluster):
@@ -381,7 +383,7 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
 )
 def test_invalid_statements_suggest_a_fix(cluster, statement, message):
     assert_rejected(cluster, statement, message, "^")
-    assert [row.name for row in cluster.sql("SHOW QUERIES")] == ["per_page"], "nothing was made"
+    assert [row.name for row in cluster.sql("SHOW QUERIES")] == ["per_page"], "nothing was created"
 
 
 def test_explode_produces_a_row_per_element(cluster):
