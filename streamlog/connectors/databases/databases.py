@@ -116,6 +116,8 @@ class Database:
             return ValueError
         if not isinstance(error, (driver.OperationalError, driver.InterfaceError, self.sa.exc.TimeoutError)):
             return ConnectorError
+        if state == "55000" and "ON CONFLICT" in message:  # the table's primary key is deferrable
+            return ConnectorError
         if self.dialect == "sqlite":
             is_transient = bool(_SQLITE_TRANSIENT.search(message))
         else:

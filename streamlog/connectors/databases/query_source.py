@@ -116,8 +116,10 @@ class _Reader:
         self._count: int | None = None
         """The number of rows with that value when they were last read."""
         self._is_unique = column.lower() == ID
+        self._is_statement = not is_table_name(select)
+        """Whether the rows come from a statement, whose expressions may differ each time they are read."""
         with database.transaction() as connection:
-            if is_table_name(select):
+            if not self._is_statement:
                 table = resolve(database, connection, select, NameSource.OPTION)
                 self._from = sa.table(table.name, schema=table.schema)
                 inspector = sa.inspect(connection)
@@ -179,7 +181,8 @@ class _Reader:
                 "%d rows have the value %r in column %r, and the stored position counts all of them as copied",
                 *(count, self._after, self._name),
             )
-        if not self._seen or count == len(self._seen) == 1:
+        is_same_row = count == len(self._seen) == 1 and (self._is_unique or self._is_statement)
+        if not self._seen or is_same_row:
             return False
         return bool(count != previous or is_advancing)  # the count stays equal if one row replaces another
 

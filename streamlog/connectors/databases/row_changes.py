@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from streamlog.connectors.databases.entries import Entry, Fields
+from streamlog.connectors.databases.entries import Entry, Fields, is_captured
 from streamlog.connectors.databases.tables import Target
 from streamlog.record import Record
 
@@ -74,20 +74,17 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
             rows[object()] = change
         else:
             previous = rows.pop(change.key, None)  # keep the order of the last changes
-            if change.operation == UPDATE and previous is not None:
-                change = msgspec.structs.replace(
-                    previous, record=change.record, row={**previous.row, **change.row}
-                )
-            rows[change.key] = change
+            combined = change if previous is None else _combined(previous, change)
+            if combined is None:
+                return None
+            rows[change.key] = combined
     targets = _referenced_first(latest, lambda target: _referenced_tables(target, latest))
     writes: list[Change] = []
     deletes: list[Change] = []
     for target in targets:
         written = [change for change in latest[target].values() if change.operation != DELETE]
         deleted = [change for change in latest[target].values() if change.operation == DELETE]
-        if deleted and not {_folded(one.key) for one in deleted}.isdisjoint(
-            _folded(one.key) for one in written
-        ):
+        if deleted and written and _may_share_a_row(target, deleted, written):
             return None
         writes += _referenced_rows_first(target, written)
         deletes[:0] = deleted
@@ -119,6 +116,36 @@ def runs(changes: list[Change]) -> Iterator[list[Change]]:
             keys.add(change.key)
     if run:
         yield run
+
+
+def _combined(previous: Change, change: Change) -> Change | None:
+    """Return one change with the effect of two changes to a row, or `None` if there is no such change."""
+    if change.operation == UPDATE:
+        return msgspec.structs.replace(previous, record=change.record, row={**previous.row, **change.row})
+    if change.operation == DELETE:
+        return change
+    target = change.target
+    omitted = [name for name in target.defaulted if name not in change.row and name not in target.required]
+    if previous.operation == DELETE:
+        # The delete restores defaults and may cascade. Change data capture has records for cascaded changes.
+        may_cascade = target.is_referenced and not is_captured(previous.record)
+        return None if omitted or may_cascade else change
+    kept = {name: previous.row[name] for name in omitted if name in previous.row}
+    return msgspec.structs.replace(change, row={**kept, **change.row}) if kept else change
+
+
+def _may_share_a_row(target: Target, deleted: list[Change], written: list[Change]) -> bool:
+    """Return whether the table's collation may consider a deleted key equal to a written one."""
+    if target.may_equate_characters and not all(_is_plain(one.key) for one in (*deleted, *written)):
+        return True
+    return not {_folded(one.key) for one in deleted}.isdisjoint(_folded(one.key) for one in written)
+
+
+def _is_plain(key: object) -> bool:
+    """Return whether all strings in a key consist of printable ASCII characters."""
+    if isinstance(key, tuple):
+        return all(map(_is_plain, key))
+    return not isinstance(key, str) or (key.isascii() and key.isprintable())
 
 
 def _folded(key: object) -> object:

@@ -55,6 +55,8 @@ class Target:
         self.types.update(widened or {})
         self.is_inferred = INFERRED in (table.comment, *(one.name for one in table.constraints))
         """Whether the sink chose the column types."""
+        self.may_equate_characters = database.dialect == "mysql" and not self.is_inferred
+        """Whether the collation may equate unrelated characters, as `utf8mb4_general_ci` does all emoji."""
         self.has_unique_columns = any(index.unique for index in table.indexes)
         """Whether a MySQL table has a unique index besides its primary key."""
         self.foreign_keys: list[dict[str, Any]] = []
@@ -70,6 +72,7 @@ class Target:
                 f"Convert it: ALTER TABLE {database.qualified(table)} ENGINE = InnoDB"
             )
         for column in table.columns:
+            column.type = _encoded_type(sa, column.type)
             if isinstance(column.type, sa.JSON):
                 column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
             elif widened and column.name in widened:
@@ -169,6 +172,20 @@ def _hashable(value: Any) -> object:
 
 
 def _base_type(sa: Any, kind: Any) -> Any:
-    """Return the type underlying a numeric PostgreSQL domain, or else `kind`."""
-    base = getattr(kind, "data_type", None)
-    return base if is_number_type(sa, base) else kind
+    """Return the type underlying a PostgreSQL domain whose values need conversion, or else `kind`."""
+    base = _without_domains(kind)
+    return base if is_number_type(sa, base) else _encoded_type(sa, kind)
+
+
+def _encoded_type(sa: Any, kind: Any) -> Any:
+    """Return the type underlying a domain of bytes, JSON or arrays, or else `kind`."""
+    base = _without_domains(kind)
+    if isinstance(base, sa.ARRAY) and (item := _encoded_type(sa, base.item_type)) is not base.item_type:
+        return sa.ARRAY(item)
+    return base if isinstance(base, (sa.LargeBinary, sa.JSON, sa.ARRAY)) else kind
+
+
+def _without_domains(kind: Any) -> Any:
+    while hasattr(kind, "data_type"):
+        kind = kind.data_type
+    return kind

@@ -137,3 +137,13 @@ def test_too_many_equal_values_are_an_error(url: str, monkeypatch) -> None:
     insert(url, (1, 1), (2, 1), (3, 1))
     with pytest.raises(ConnectorError, match="more than 2 rows have the value 1"):
         read(url, None, column="version")
+
+
+def test_row_that_replaces_the_only_one_with_the_latest_value_is_copied(url: str) -> None:
+    run(url, "CREATE TABLE t (n INT PRIMARY KEY, changed DATE)")
+    insert(url, (1, "2026-01-05"))
+    _, position = read(url, None, column="changed")
+    assert read(url, position, column="changed")[0] == []
+    run(url, "DELETE FROM t")
+    insert(url, (2, "2026-01-05"))
+    assert read(url, position, column="changed")[0] == [2]

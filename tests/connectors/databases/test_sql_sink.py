@@ -266,3 +266,17 @@ def test_row_with_an_unavailable_required_value_only_updates(cluster, url: str, 
     )
     export(cluster, url, "t", max_poll_records=batch)
     assert run(url, "SELECT * FROM t") == [(1, 2, "large")]
+
+
+@pytest.mark.parametrize(
+    ("values", "state"), [([None, {"n": 1}], "new"), ([{"state": "paid"}, {"n": 0}, {"n": 1}], "paid")]
+)
+def test_omitted_column_with_a_default_does_not_depend_on_batching(cluster, url: str, values, state) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, state VARCHAR(9) DEFAULT 'new', n INT)",
+        "INSERT INTO t VALUES (1, 'old', 0)",
+    )
+    send(cluster, "t", *((b"1", value) for value in values))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(1, state, 1)]

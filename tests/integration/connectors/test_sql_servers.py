@@ -69,7 +69,50 @@ def captured(record: Record) -> Record:
     return Record(key=record.key, value=record.value, headers=(("__op", b"c"), ("__schema", b"public")))
 
 
+@only_postgresql
+@pytest.mark.parametrize("count", [1, 60])
+def test_domains_of_bytes_json_and_arrays(cluster, url: str, count: int) -> None:
+    run(
+        url,
+        "CREATE DOMAIN digest AS BYTEA",
+        "CREATE DOMAIN document AS JSONB",
+        "CREATE DOMAIN numbers AS INT[]",
+        "CREATE TABLE t (id INT PRIMARY KEY, a digest, b document, c numbers, d digest[])",
+    )
+    engine = engine_for(url)  # early SQLAlchemy 2.0 releases reflect an array of a domain as a scalar
+    has_array = isinstance(sa.inspect(engine).get_columns("t")[-1]["type"], sa.ARRAY)
+    engine.dispose()
+    row = {"a": "AP8=", "b": {"n": 1}, "c": [1, 2], "d": ["AP8="] if has_array else None}
+    send(cluster, "t", *((b"%d" % id, row) for id in range(count)))
+    export(cluster, url, "t")
+    found = run(url, "SELECT encode(a, 'hex'), CAST(b AS TEXT), c[2], encode(d[1], 'hex') FROM t")
+    assert found == [("00ff", '{"n": 1}', 2, "00ff" if has_array else None)] * count
+
+
+@only_postgresql
+def test_deferrable_primary_key_stops_the_sink(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY DEFERRABLE, n INT)")
+    send(cluster, "t", (b"1", {"n": 1}))
+    with pytest.raises(ConnectorError, match="deferrable"):
+        export(cluster, url, "t")
+
+
+@only_mariadb
+def test_delete_precedes_write_of_a_key_that_collates_equally(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id VARCHAR(9) COLLATE utf8mb4_general_ci PRIMARY KEY, n INT)")
+    send(cluster, "t", ("😀".encode(), None), ("😁".encode(), {"n": 2}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [("😁", 2)]
+
+
 # -- foreign keys and unique columns -------------------------------------------------------------------------
+
+
+def test_delete_cascades_although_the_row_is_written_again(cluster, url: str) -> None:
+    run(url, *SHOP, "INSERT INTO buyers VALUES (1, 'a')", "INSERT INTO orders VALUES (1, 1), (2, 1)")
+    send_records(cluster, "t", delete("buyers", 1), put("buyers", 1, mail="b"), put("orders", 2, buyer=1))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM orders") == [(2, 1)]
 
 
 @pytest.mark.parametrize("batch", [1, 7, 2_000])
