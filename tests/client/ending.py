@@ -15,10 +15,15 @@ HANDLING_SECONDS = 0.2
 
 @contextmanager
 def ended_by(number: int) -> Iterator[Callable[[], None]]:
-    """Yield a function that signals the main thread and then keeps the calling handler busy for a while."""
-    main, finished = threading.get_ident(), threading.Event()
+    """Yield a function that signals the main thread and then keeps the calling handler busy for a while.
+
+    Only its first call has an effect, because a second signal would end the wait for the workers.
+    """
+    main, finished, first = threading.get_ident(), threading.Event(), threading.Lock()
 
     def end() -> None:
+        if not first.acquire(blocking=False):
+            return
         signal.pthread_kill(main, number)
         assert not finished.wait(HANDLING_SECONDS), "it did not wait for the record in hand"
 

@@ -225,7 +225,7 @@ def test_run_interrupted_by_a_signal_waits_for_its_workers(
     with ended_by(ending) as end:
 
         def handler(record: Record) -> None:
-            if len(handled) == 50:
+            if len(handled) >= 50:
                 end()
             handled.append(record)
 

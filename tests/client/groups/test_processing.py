@@ -378,7 +378,7 @@ def test_process_interrupted_by_a_signal_waits_for_its_workers(
     with ended_by(ending) as end:
 
         def handler(record: Record) -> bytes | None:
-            if len(handled) == 50:
+            if len(handled) >= 50:
                 end()
             handled.append(record)
             return record.value
