@@ -1,8 +1,8 @@
 """A process that keeps working while its parent repeatedly sends it SIGINT.
 
-    python interrupted_worker.py DIRECTORY [tell]
+    python interrupted_worker.py DIRECTORY
 
-It prints "ready", works until standard input is closed, and then prints one line of JSON. With `tell`, it
+It prints "ready", works until standard input is closed, and then prints one line of JSON. It
 also prints an empty line for each interrupt that it has handled.
 
 It produces, creates topics, and polls and commits as a group member. It continues after each
@@ -64,7 +64,7 @@ class Worker:
             self.consumer = self.group.consumer(on_lost=self.lost.append)
             self.consumers += 1
 
-    def work(self, stopping: threading.Event, tells: bool) -> None:
+    def work(self, stopping: threading.Event) -> None:
         while not stopping.is_set():
             try:
                 self.is_working = True
@@ -74,8 +74,7 @@ class Worker:
             except KeyboardInterrupt:
                 self.is_working = False
                 self.interrupts += 1
-                if tells:
-                    os.write(1, b"\n")
+                os.write(1, b"\n")
 
     def struck(self, number: int, frame: Any) -> None:
         """Raise KeyboardInterrupt, unless the worker is still recovering from the previous one."""
@@ -83,7 +82,7 @@ class Worker:
             signal.default_int_handler(number, frame)
 
 
-def main(path: str, tells: bool) -> None:
+def main(path: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     stopping = threading.Event()
 
@@ -96,7 +95,7 @@ def main(path: str, tells: bool) -> None:
         worker = Worker(cluster)
         print("ready", flush=True)
         signal.signal(signal.SIGINT, worker.struck)
-        worker.work(stopping, tells)
+        worker.work(stopping)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         worker.producer.close()
         worker.consumer.close()
@@ -114,4 +113,4 @@ def main(path: str, tells: bool) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2:] == ["tell"])
+    main(sys.argv[1])

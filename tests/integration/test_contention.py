@@ -16,6 +16,7 @@ from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadedRuntime
 from tests.broker.builders import in_thread
 from tests.integration.judging import read_dense
+from tests.waiting import until
 
 LOST_SECONDS = 60.0
 """A wait this long means a lost wake-up, because a hand-off takes microseconds and nothing polls."""
@@ -176,6 +177,7 @@ def close_in_the_middle(path: Path, seconds: float) -> None:
     threads = [in_thread(lambda number=number: produce(number)) for number in range(8)]
     threads += [in_thread(consume), in_thread(consume), in_thread(wait_for_nothing)]
     started.wait()
+    until(lambda: acked, "no record was acknowledged")
     time.sleep(seconds)
     in_thread(cluster.close).result()
     for thread in threads:

@@ -40,7 +40,7 @@ from tests.broker.interrupting import (
     places,
     raise_in,
 )
-from tests.waiting import until
+from tests.waiting import SECONDS_MAX, until
 
 pytestmark = pytest.mark.storm
 
@@ -388,6 +388,11 @@ def test_interrupt_at_every_point(kind: type[Case]) -> None:
 # -- storms: threads interrupted at random times -------------------------------------------------------------
 
 
+def has_finished(end: float, has_enough_interrupts: bool) -> bool:
+    """Return whether to stop interrupting. A busy machine gets extra time to handle enough interrupts."""
+    return time.monotonic() >= end + (0 if has_enough_interrupts else SECONDS_MAX)
+
+
 class Storm:
     """Worker threads, and one thread that interrupts them."""
 
@@ -472,6 +477,9 @@ class Storm:
                 self.errors.append(f"{name}: {error!r}")
                 self.stopping = True
 
+    def has_enough_interrupts(self) -> bool:
+        return sum(self.interrupts.values()) > 20 * self.seconds
+
     def run(self, seed: int) -> None:
         chance = random.Random(seed)
         steps = {
@@ -489,7 +497,7 @@ class Storm:
         for thread in threads:
             thread.start()
         end = time.monotonic() + self.seconds
-        while time.monotonic() < end:
+        while not has_finished(end, self.stopping or self.has_enough_interrupts()):
             pause = time.monotonic() + chance.random() * 0.004
             while time.monotonic() < pause:
                 time.sleep(0)
@@ -503,7 +511,7 @@ class Storm:
 
     def judge(self) -> None:
         assert not self.errors, self.errors
-        assert sum(self.interrupts.values()) > 20 * self.seconds, self.interrupts
+        assert self.has_enough_interrupts(), self.interrupts
         assert self.lost == [], "the member was evicted"
         self.producer.flush()
         found: dict[bytes, list[tuple[int, int]]] = {}
@@ -565,8 +573,6 @@ def sigint(path: Path, seconds: float) -> None:
 
     root = Path(__file__).resolve().parent.parent.parent
     command = [sys.executable, str(Path(__file__).with_name("interrupted_worker.py")), str(path)]
-    if _SKIPS_FINALLY:
-        command.append("tell")
     chance = random.Random(SEED)
     print(f"seed {SEED}")
     with subprocess.Popen(
@@ -576,20 +582,20 @@ def sigint(path: Path, seconds: float) -> None:
         assert worker.stdout is not None and worker.stderr is not None and worker.stdin is not None
         first = worker.stdout.readline()
         assert first == "ready\n", worker.stderr.read()
-        told = b""
+        reported = b""  # one byte for each interrupt that the worker has handled
         end = time.monotonic() + seconds
-        while time.monotonic() < end and worker.poll() is None:
+        while not has_finished(end, len(reported) > 10 * seconds) and worker.poll() is None:
             time.sleep(0.002 + chance.random() * 0.006)
             worker.send_signal(signal.SIGINT)
-            if _SKIPS_FINALLY and select.select([worker.stdout], [], [], INTERRUPT_MET_S)[0]:
-                told += os.read(worker.stdout.fileno(), 4_096)
+            if select.select([worker.stdout], [], [], INTERRUPT_MET_S if _SKIPS_FINALLY else 0)[0]:
+                reported += os.read(worker.stdout.fileno(), 4_096)
         try:
             output, errors = worker.communicate(timeout=20)
         except subprocess.TimeoutExpired:
             worker.kill()
             raise AssertionError("the worker hangs") from None
     assert worker.returncode == 0, errors
-    facts = json.loads(told.decode() + output)
+    facts = json.loads(reported.decode() + output)
     print(
         {name: facts[name] for name in ("attempted", "interrupts", "consumers")},
         len(facts["acked"]),

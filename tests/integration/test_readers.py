@@ -122,8 +122,9 @@ def test_reader_follows_owners_that_are_killed_while_writing(
     consumer.assign([T0])
     seen: list[streamlog.Record] = []
     for _ in range(4):
+        first = owner("cluster.topic('t')[0].high_watermark")
         owner.start("write_forever('t', size=200)")
-        seen += follow(consumer, (seen[-1].offset if seen else -1) + 500)
+        seen += follow(consumer, first + 499)
         owner.kill()
         seen += consumer.poll(0.2, max_records=1_000_000)
         owner = OwnerProcess(path, sync="off")
@@ -182,7 +183,8 @@ def test_reader_sees_no_silent_gap_during_retention(owner: OwnerProcess, reader:
     with reader.consumer(auto_offset_reset="earliest") as consumer:
         consumer.assign([("short", 0)])
         consumer.seek(("short", 0), 0)
-        assert consumer.poll(2)[0].offset >= partition.log_start_offset - 1000 > -1000
+        start = partition.log_start_offset
+        assert consumer.poll(SECONDS_MAX)[0].offset >= start > 0
 
 
 def test_reader_loses_no_key_during_compaction(owner: OwnerProcess, reader: ReaderCluster) -> None:

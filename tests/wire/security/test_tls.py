@@ -10,6 +10,8 @@ import pytest
 
 import streamlog
 from streamlog.errors import ConfigError
+from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.wire.security.tls import _name
 from tests.wire.tls_files import TlsFiles
 from tests.wire.wire_client import WireClient, batch, fetch, produce
@@ -68,11 +70,13 @@ def test_distinguished_names_follow_rfc_4514() -> None:
     assert _name(subject) == r"CN=\ L#\+\ +UID=\#7,O=Isode\, Ltd,C=GB"
 
 
-def test_partial_handshake_or_garbage_is_disconnected_in_time(
-    cluster: streamlog.Cluster, tls_files: TlsFiles
-) -> None:
+def test_partial_handshake_or_garbage_is_disconnected_in_time(tls_files: TlsFiles) -> None:
     options = {"certificate": tls_files.certificate, "key": tls_files.key, "authentication_timeout_ms": 300}
-    with cluster.listen(**options) as listener:
+    clock = ManualClock()
+    with (
+        streamlog.open(":memory:", sync="off", runtime=ThreadedRuntime(clock)) as cluster,
+        cluster.listen(**options) as listener,
+    ):
         address = ("127.0.0.1", listener.port)
         for garbage in (
             b"",
@@ -84,6 +88,7 @@ def test_partial_handshake_or_garbage_is_disconnected_in_time(
                 sock.sendall(garbage)
                 with TlsClient(listener.bootstrap_servers, tls_files) as client:
                     client.call("ApiVersions", 3)  # the other connection does not block this one
+                clock.advance(301)
                 while True:
                     try:
                         if not sock.recv(100):  # an alert comes first

@@ -203,7 +203,7 @@ def test_pipelined_produce_requests_get_backpressure_from_slow_followers(
             sending = Thread(target=lambda: [client.send("Produce", 9, **fields) for _ in range(20)])
             fields = produce_fields("orders", batch(b"x" * 300_000), timeout_ms=600_000)
             sending.start()
-            until(lambda: [one._events for one in listener.endpoints[leader].connections] == [0])
+            until(lambda: [one._events for one in list(listener.endpoints[leader].connections)] == [0])
             cluster.brokers[1 - leader].resume()
             responses = [client.receive()["responses"][0]["partition_responses"][0] for _ in range(20)]
             sending.join()

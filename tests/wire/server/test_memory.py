@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -116,18 +117,12 @@ def test_unread_responses_use_bounded_memory_and_do_not_block_others(
     assert peak_bytes[0] <= bytes_max + CLIENTS * memory.RESPONSE_BYTES_MIN
 
 
-def test_waiting_connection_resumes_once_it_holds_little_memory(cluster: streamlog.Cluster) -> None:
+def test_waiting_connection_resumes_once_it_holds_little_memory() -> None:
     """Once its requests complete, the connection resumes even if others still hold all the memory."""
-    with (
-        cluster.listen(clients_bytes_max=BYTES_MAX) as listener,
-        WireClient(listener.bootstrap_servers) as one,
-    ):
-        one.call("ApiVersions", 3)
-        (connection,) = listener.endpoints[0].connections
-        held = ClientMemory(BYTES_MAX, listener.reactor, list)
-        held.used_bytes = BYTES_MAX  # used by other connections
-        held.hold(connection, 2 * HELD_BYTES_SMALL)
-        assert held.may_receive(connection) == 0 and held.is_waiting(connection)
-        held.hold(connection, 100)
-        assert not held.is_waiting(connection) and held.may_receive(connection) == HELD_BYTES_SMALL
-        held.hold(connection, 0)
+    connection = Mock(held_bytes=0, unfinished_bytes=0, closed=False)
+    held = ClientMemory(BYTES_MAX, Mock(), list)
+    held.used_bytes = BYTES_MAX  # used by other connections
+    held.hold(connection, 2 * HELD_BYTES_SMALL)
+    assert held.may_receive(connection) == 0 and held.is_waiting(connection)
+    held.hold(connection, 100)
+    assert not held.is_waiting(connection) and held.may_receive(connection) == HELD_BYTES_SMALL

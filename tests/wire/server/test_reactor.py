@@ -9,6 +9,7 @@ from selectors import EVENT_READ
 import pytest
 
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.wire.server.reactor import Reactor
 
 
@@ -41,17 +42,16 @@ def test_calls_run_in_order_and_none_is_lost(reactor: Reactor) -> None:
     assert seen == list(range(10_000))
 
 
-def test_timers_fire_in_order_and_can_be_cancelled(reactor: Reactor) -> None:
+def test_timers_fire_in_order_and_can_be_cancelled() -> None:
     seen: list[str] = []
-    done = threading.Event()
-
-    def plan() -> None:
-        reactor.later(20, lambda: (seen.append("second"), done.set()))
-        reactor.later(10, lambda: seen.append("cancelled")).cancel()
-        reactor.later(5, lambda: seen.append("first"))
-
-    reactor.soon(plan)
-    assert done.wait(60)
+    clock = ManualClock()
+    reactor = Reactor(ThreadedRuntime(clock), lambda: False)
+    reactor.later(20, lambda: (seen.append("second"), reactor.stop()))
+    reactor.later(10, lambda: seen.append("cancelled")).cancel()
+    reactor.later(5, lambda: seen.append("first"))
+    clock.advance(20)
+    reactor.run()
+    reactor.close()
     assert seen == ["first", "second"]
 
 
