@@ -177,6 +177,10 @@ def test_dropped_or_recreated_slot_is_an_error(cluster, tables: Tables) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     copy(cluster, tables.url, "t")
     [(slot,)] = tables.run("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()")
+    # The server releases the slot some time after the connector has disconnected.
+    waiting.until(
+        lambda: not tables.run(f"SELECT 1 FROM pg_replication_slots WHERE slot_name = '{slot}' AND active")
+    )
     tables.run(f"SELECT pg_drop_replication_slot('{slot}')", "INSERT INTO t VALUES (2)")
     with pytest.raises(ConnectorError, match=f"slot '{slot}' does not exist. Changes are lost"):
         copy(cluster, tables.url, "t")
@@ -214,15 +218,19 @@ def test_retained_log_is_reported_and_released(cluster, tables: Tables) -> None:
         waiting.until(lambda: worker.offsets("t"), seconds=10)
         worker.pause("t")
         waiting.until(lambda: worker.status()[0].state == "PAUSED")
-        tables.run("INSERT INTO others SELECT repeat('x', 1000) FROM generate_series(1, 40000)")
+        tables.run("CHECKPOINT", "INSERT INTO others SELECT repeat('x', 1000) FROM generate_series(1, 40000)")
         waiting.until(lambda: kept_bytes() > 40_000_000, seconds=10)
+        [(end,)] = tables.run("SELECT pg_current_wal_flush_lsn()::text")
         worker.resume("t")
-
-        def is_released() -> bool:
-            tables.run("CHECKPOINT")
-            return kept_bytes() < 40_000_000
-
-        waiting.until(is_released, seconds=10)
+        confirmed = (
+            "SELECT 1 FROM pg_replication_slots "
+            f"WHERE database = current_database() AND confirmed_flush_lsn >= '{end}'"
+        )
+        waiting.until(lambda: tables.run(confirmed), seconds=waiting.SECONDS_MAX)
+        # The server frees the log before a checkpoint once a later position has been confirmed. A connector
+        # without records confirms one only after LOG_BYTES_IDLE more bytes.
+        tables.run("CHECKPOINT", "INSERT INTO others SELECT repeat('x', 1000) FROM generate_series(1, 17000)")
+        waiting.until(lambda: 0 < kept_bytes() < 40_000_000, seconds=waiting.SECONDS_MAX)
         assert worker.status()[0].records == 0
 
 
