@@ -53,6 +53,16 @@ def append(path: Path, content: bytes) -> None:
         file.write(content)
 
 
+def mark_as_growing(path: Path) -> None:
+    """Set a future modification time, so that the file never looks idle, however slowly the test runs."""
+    os.utime(path, (4e9, 4e9))
+
+
+def mark_as_oldest(path: Path) -> None:
+    """Make a file be read first. Files written within one tick of the file system's clock are equally old."""
+    os.utime(path, (1, 1))
+
+
 def test_a_line_waits_for_its_newline(logs: Path, copy) -> None:
     append(logs / "a.log", b"one\r\ntwo\x00\xff\n\nthr")
     assert copy() == [b"one\r", b"two\x00\xff", b""]
@@ -81,6 +91,7 @@ def test_renamed_compressed_and_recreated(logs: Path, copy, count: int) -> None:
     append(log, text(count, count + 2))
     log.rename(logs / "app.log.1")
     append(log, HEADER)
+    mark_as_oldest(logs / "app.log.1")
     assert copy() == [*lines(count, count + 2), HEADER[:-1]]
     append(log, text(0, 1))
     assert copy() == lines(0, 1)
@@ -102,6 +113,7 @@ def test_copied_and_truncated(logs: Path, copy) -> None:
     append(log, text(600, 601))
     shutil.copyfile(log, logs / "app.log.1")
     log.write_bytes(HEADER)
+    mark_as_oldest(logs / "app.log.1")
     assert copy() == [*lines(600, 601), HEADER[:-1]]
     log.write_bytes(HEADER + text(0, 2000))  # truncated again, and already longer than what was read
     assert copy() == lines(0, 2000)
@@ -165,6 +177,7 @@ def test_replaced_by_a_longer_version(logs: Path, copy) -> None:
 def test_multiline_records(logs: Path, copy) -> None:
     trace = b"2026 failed\nTraceback:\n  File x\n"
     append(logs / "a.log", trace + b"2027 fine\n")
+    mark_as_growing(logs / "a.log")
     assert copy(first_line=r"^\d{4}") == [trace[:-1]]  # the last record may still continue
     os.utime(logs / "a.log", (1, 1))
     assert copy(first_line=r"^\d{4}") == [b"2027 fine"]
@@ -218,8 +231,10 @@ def test_csv_rows_are_keyed_by_the_header(logs: Path, copy) -> None:
     """The header is remembered, through restarts and renames."""
     orders = logs / "orders.csv"
     append(orders, b"id;city\n")
+    mark_as_growing(orders)
     assert copy(format="csv") == [], "it may be a title"
     append(orders, b'1;"Oulu\nCity"\n2;Tur')
+    mark_as_growing(orders)
     assert copy(format="csv") == [b'{"id":"1","city":"Oulu\\nCity"}']
     append(orders, b"ku\n")
     orders.rename(logs / "orders.csv.1")
