@@ -128,26 +128,36 @@ async def test_open_can_be_awaited_and_closed_explicitly() -> None:
 
 @in_loop
 async def test_opening_with_wrong_options_leaves_no_threads() -> None:
+    before = set(threading.enumerate())
     with pytest.raises(ConfigError):
         await streamlog.aio.open(":memory:", sync="maybe")
-    await until(lambda: not any("streamlog-aio" in thread.name for thread in threading.enumerate()))
+    await until(lambda: not any("streamlog-aio" in one.name for one in set(threading.enumerate()) - before))
 
 
 @in_loop
-async def test_a_cancelled_open_closes_what_it_opened(tmp_path: Path) -> None:
+async def test_a_cancelled_open_closes_what_it_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened, cancelled = threading.Event(), threading.Event()
+
+    def open_and_wait(path: Path) -> streamlog.Cluster:
+        cluster = streamlog.open(path)
+        opened.set()
+        assert cancelled.wait(60)
+        return cluster
+
+    def is_open() -> bool:
+        return any(one.backend.directory.path == tmp_path / "c" for one in registry.clusters.copy().values())
+
+    monkeypatch.setattr("streamlog.aio.cluster.open_cluster", open_and_wait)
     opening = asyncio.ensure_future(streamlog.aio.open(tmp_path / "c"))
-    await asyncio.sleep(0)
+    await until(opened.is_set)
+    assert is_open()
     opening.cancel()
     with pytest.raises(asyncio.CancelledError):
         await opening
-
-    def is_free() -> bool:
-        return not any(
-            opened.backend.directory.path == tmp_path / "c" for opened in registry.clusters.values()
-        )
-
-    await until(lambda: (tmp_path / "c" / "FORMAT").exists())
-    await until(is_free)
+    cancelled.set()
+    await until(lambda: not is_open())
 
 
 def test_open_that_outlives_its_loop_closes_the_cluster(

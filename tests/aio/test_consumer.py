@@ -458,7 +458,7 @@ async def test_a_cancelled_iteration_loses_nothing() -> None:
                 seen.append(record.offset)
                 await asyncio.sleep(0)
 
-        for steps in range(1_000):
+        for steps in itertools.count():
             task = asyncio.ensure_future(read())
             for _ in range(steps):
                 await asyncio.sleep(0)

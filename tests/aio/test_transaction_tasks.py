@@ -173,7 +173,6 @@ async def test_exit_waits_for_a_commit_started_by_another_task(
         await filled(cluster)
         async with cluster.producer(transactional_id="t") as producer:
             gate = Gate(monkeypatch)
-            asyncio.get_running_loop().call_later(0.05, gate.open)
             async with producer.transaction() as transaction:
                 producer.send("out", b"x")
                 ending = asyncio.ensure_future(transaction.commit())
@@ -181,6 +180,7 @@ async def test_exit_waits_for_a_commit_started_by_another_task(
                 with pytest.raises(IllegalStateError, match="has ended"):
                     await transaction.abort()
                 assert not ending.done()
+                asyncio.get_running_loop().call_later(0.05, gate.open)
             assert ending.done() and await values(cluster, "out") == [b"x"]
             await ending
 

@@ -28,7 +28,7 @@ def cluster() -> Iterator[streamlog.Cluster]:
     with streamlog.open(":memory:") as cluster:
         assert isinstance(cluster, streamlog.Cluster)
         cluster.create_topic("t", partitions=2)
-        with cluster.producer() as producer:
+        with cluster.producer(linger_ms=60_000) as producer:  # only `flush` ends a batch
             for batch in range(BATCHES):
                 for number in range(batch * RECORDS, batch * RECORDS + RECORDS):
                     producer.send("t", b"value %d" % number, partition=0)
@@ -196,7 +196,7 @@ def test_no_flipped_bit_is_ever_returned(codec: str) -> None:
     with streamlog.open(":memory:") as cluster:
         assert isinstance(cluster, streamlog.Cluster)
         cluster.create_topic("t")
-        with cluster.producer(compression=codec) as producer:
+        with cluster.producer(compression=codec, linger_ms=60_000) as producer:
             for _ in range(3):
                 for number in range(RECORDS):
                     producer.send(

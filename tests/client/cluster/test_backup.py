@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import TopicPartition
+from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.cluster.readonly import backup
 from streamlog.cluster.readonly.verification import verify_directory
@@ -105,6 +106,8 @@ def test_backups_during_writes_are_consistent(cluster: streamlog.Cluster, tmp_pa
         for number in range(5):
             before = cluster.topic("t")[0].high_watermark
             cluster.backup(tmp_path / f"copy{number}")
+            with brokers_of(cluster).broker.turn_lock:
+                pass  # a write that the backup saw may not have advanced the high watermark yet
             after = cluster.topic("t")[0].high_watermark
             assert verify_directory(tmp_path / f"copy{number}").problems == []
             with streamlog.open(tmp_path / f"copy{number}", sync="off") as copied:

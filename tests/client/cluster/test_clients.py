@@ -268,12 +268,14 @@ def test_dropped_asyncio_clients_are_closed():
             consumer = group.consumer(on_revoked=lambda partitions: None)
             assert (await anext(consumer)).offset == 0
             await cluster.producer().send("clicks", b"late")
-            with pytest.warns(ResourceWarning, match="unclosed <Consumer"):
+            with pytest.warns(ResourceWarning, match="unclosed <Consumer") as caught:
                 del consumer
                 blocking = cluster._blocking
                 await asyncio.to_thread(
                     until_collected, lambda: not (blocking._consumers or blocking._producers)
                 )
+                # The thread that drops the consumer warns afterwards.
+                until(lambda: any("unclosed <Consumer" in str(warning.message) for warning in caught))
             async with group.consumer() as successor:
                 assert (await anext(successor)).offset == 0
 

@@ -52,10 +52,10 @@ def test_handler_error_is_raised_in_the_client(directory) -> None:
 
 
 def test_silent_oversized_and_malformed_requests_are_disconnected(directory, monkeypatch) -> None:
-    monkeypatch.setattr(control_socket, "REQUEST_MS_MAX", 50)
+    monkeypatch.setattr(control_socket, "REQUEST_MS_MAX", 60_000)
     with streamlog.open(directory) as cluster:
         end = answering(cluster, lambda request: "here")
-        for request in (b"", b"{" * 100_000, b"no JSON\n", b"[1]\n"):
+        for request in (b"{" * 100_000, b"no JSON\n", b"[1]\n"):
             with socket.socket(socket.AF_UNIX) as client:
                 client.connect(os.path.relpath(directory / "CONTROL"))
                 assert ask(directory, {}) == ["here"], "others need not wait for it"
@@ -65,6 +65,11 @@ def test_silent_oversized_and_malformed_requests_are_disconnected(directory, mon
                     assert client.recv(1) == b""
                 except (BrokenPipeError, ConnectionResetError):
                     pass
+        monkeypatch.setattr(control_socket, "REQUEST_MS_MAX", 50)  # too short for `ask` on a busy machine
+        with socket.socket(socket.AF_UNIX) as silent:
+            silent.connect(os.path.relpath(directory / "CONTROL"))
+            silent.settimeout(20)
+            assert silent.recv(1) == b""
         end()
 
 

@@ -192,13 +192,14 @@ def test_iteration_without_stop_at_end_waits_for_more(cluster: Cluster, orders: 
     fill(cluster, "orders", 3)
     consumer = cluster.consumer()
     consumer.assign([ORDERS_0])
-    got = []
+    got, writer = [], threading.Timer(0.02, lambda: fill(cluster, "orders", 3, start=3))
     for record in consumer:
         got.append(int(record.value or b""))
         if len(got) == 3:
-            threading.Timer(0.02, lambda: fill(cluster, "orders", 3, start=3)).start()
+            writer.start()
         if len(got) == 6:
             break
+    writer.join()
     assert got == list(range(6))
 
 

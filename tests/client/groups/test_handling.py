@@ -16,6 +16,7 @@ from streamlog import Cluster, Record, Topic, TopicPartition
 from streamlog.errors import CommitFailedError, ConfigError, DeserializationError
 from streamlog.testing import Simulation
 from tests.client.ending import ended_by
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -254,7 +255,9 @@ def test_interrupt_during_startup_waits_for_the_started_workers(
 
     def handler(record: Record) -> None:
         is_handling.set()
-        threading.Event().wait(0.05)  # the interrupt arrives during this wait
+        [run] = group._runs
+        until(lambda: run._stopping)
+        threading.Event().wait(0.05)  # long enough to expose a run that does not wait
         handled.append(record)
 
     monkeypatch.setattr(cluster._backend.runtime, "spawn", interrupted)

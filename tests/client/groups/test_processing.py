@@ -29,7 +29,6 @@ from streamlog.errors import (
 )
 from streamlog.testing import Simulation
 from tests.client.ending import ended_by
-from tests.waiting import until
 
 COUNT = 200
 SEEDS = pytest.mark.parametrize(
@@ -215,26 +214,31 @@ def test_output_rejected_by_the_topic_is_an_error_of_its_input_record(
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_processing_survives_membership_loss_during_on_error(cluster: Any, exactly_once: bool) -> None:
-    cluster.create_topic("small", config={"max.message.bytes": 500})
-    group, judged = cluster.consumer_group("g", ["in"]), []
+def test_processing_survives_membership_loss_during_on_error(exactly_once: bool) -> None:
+    simulation, judged = Simulation(1), []
 
     def on_error(record: Record, error: Exception) -> None:
         judged.append(record.value)
         if len(judged) == 1:
-            until(lambda: not group.members())
+            simulation.sleep(1)
+            assert not group.members()
 
-    cluster.process(
-        group,
-        lambda record: b"x" * (2000 if record.value == b"100" else 1),
-        "small",
-        exactly_once=exactly_once,
-        on_error=on_error,
-        stop_at_end=True,
-        max_poll_interval_ms=300,
-        heartbeat_interval_ms=50,
-    )
-    assert judged == [b"100", b"100"] and sum(group.lag().values()) == 0
+    with streamlog.open(":memory:", runtime=simulation) as cluster:
+        cluster.create_topic("in", partitions=3)
+        cluster.create_topic("small", config={"max.message.bytes": 500})
+        fill(cluster)
+        group = cluster.consumer_group("g", ["in"])
+        cluster.process(
+            group,
+            lambda record: b"x" * (2000 if record.value == b"100" else 1),
+            "small",
+            exactly_once=exactly_once,
+            on_error=on_error,
+            stop_at_end=True,
+            max_poll_interval_ms=300,
+            heartbeat_interval_ms=50,
+        )
+        assert judged == [b"100", b"100"] and sum(group.lag().values()) == 0
 
 
 def test_input_deserializer_and_output_serializer_are_applied(cluster: Any) -> None:
@@ -353,7 +357,7 @@ def test_stop_ends_processing_and_leaves_no_open_transaction(cluster: Any) -> No
 
     def handler(record: Record) -> bytes | None:
         seen.append(record)
-        if len(seen) == 50:
+        if len(seen) >= 50:
             group.stop()
         return record.value
 

@@ -16,6 +16,7 @@ import streamlog
 from streamlog.client.producing.producer_batch import SendFuture
 from streamlog.errors import RecordTooLargeError, StreamlogTimeoutError, UnknownNameError
 from streamlog.storage.env import WriteTransaction
+from tests.aio.loops import until
 
 
 def test_futures_of_the_blocking_producer_are_awaitable_in_any_loop(tmp_path: Path) -> None:
@@ -84,6 +85,7 @@ def test_await_times_out_after_the_delivery_timeout(monkeypatch: pytest.MonkeyPa
                         await future
             finally:
                 gate.set()
+            await until(future.done)  # another await would be subject to the same short timeout
             assert (await future).offset == 0
 
         asyncio.run(send())

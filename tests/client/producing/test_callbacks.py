@@ -143,7 +143,9 @@ def test_a_callback_may_flush(cluster: Cluster, single: Topic) -> None:
 def test_flush_respects_its_timeout_while_a_callback_blocks(cluster: Cluster, single: Topic) -> None:
     release = threading.Event()
     with cluster.producer() as producer:
-        producer.send("single", b"x").add_done_callback(lambda _: release.wait(60) or None)
+        future = producer.send("single", b"x")
+        future.add_done_callback(lambda _: release.wait(60) or None)
+        future.result()  # the write itself may take longer than the timeout
         producer.flush(timeout=0.05)
         release.set()
 

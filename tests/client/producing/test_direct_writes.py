@@ -577,7 +577,7 @@ def test_a_list_may_change_while_it_is_written(single):
 
 def test_finalizers_may_run_while_a_list_is_written(single):
     thresholds = gc.get_threshold()
-    with single.producer() as producer:
+    with producer_without_thread(single) as producer:
         for allocations in range(2, 40):
             items = [(b"%d" % allocations, b"v" * 1_000) for _ in range(80)]
             given = items.copy()

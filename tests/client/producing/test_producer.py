@@ -56,7 +56,7 @@ def test_a_producer_stamps_with_its_own_clock(cluster: Cluster, single: Topic) -
 def test_log_append_time_replaces_the_producer_timestamp(cluster: Cluster) -> None:
     topic = cluster.create_topic("t", config={"message.timestamp.type": "LogAppendTime"})
     before = time.time_ns() // 1_000_000
-    with cluster.producer() as producer:
+    with cluster.producer(linger_ms=60_000) as producer:
         futures = [producer.send("t", b"x", timestamp=5), producer.send("t", b"y", timestamp=7)]
         stamped = {future.result().timestamp for future in futures}
     assert len(stamped) == 1 and min(stamped) >= before
@@ -429,6 +429,7 @@ def test_full_buffer_blocks_and_then_rejects_the_record(cluster: Cluster, single
             producer.send_many("single", [(None, b"y")])
         assert isinstance(caught.value, TimeoutError) and caught.value.allowed_bytes == 3000
         release.set()
+        producer.flush()  # freeing the buffer may take longer than max_block_ms
         producer.send("single", b"later").result()
         assert values(single) == [b"%0492d" % number for number in range(taken)] + [b"later"]
         assert 6 <= taken <= 8
@@ -678,7 +679,7 @@ def test_send_from_a_signal_handler_in_the_middle_of_send(cluster: Cluster, sing
 
 
 def test_repr_partitions_for_and_pending_records(cluster: Cluster, orders: Topic) -> None:
-    producer = cluster.producer()
+    producer = cluster.producer(linger_ms=60_000)
     assert "acks=all" in repr(producer)
     assert producer.partitions_for("orders") == [0, 1]
     producer.send("orders", b"x")

@@ -626,7 +626,7 @@ def test_broker_can_be_added_during_a_commit(cluster: Any, monkeypatch: pytest.M
 
 
 def test_last_records_and_end_txn_share_one_lmdb_commit(cluster: Any) -> None:
-    with cluster.producer(transactional_id="t", linger_ms=1_000) as producer:
+    with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
         for _ in range(2):  # the first iteration creates __transaction_state
             before = brokers_of(cluster).broker.environment.last_transaction_id()
             with producer.transaction():
