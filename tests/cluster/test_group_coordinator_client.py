@@ -32,7 +32,11 @@ def test_members_polled_alternately_converge_within_three_rounds(brokers: int) -
 
 
 @BROKERS
-def test_members_converge_within_three_rounds_on_busy_brokers(brokers: int) -> None:
+def test_members_converge_within_three_rounds_on_busy_brokers(
+    brokers: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The thread that runs a turn may be descheduled for longer than the default limit.
+    monkeypatch.setattr("streamlog.cluster.group_coordinator_client.ACCEPTANCE_MS_MAX", 10_000)
     with streamlog.open(":memory:", sync="off", brokers=brokers) as cluster:
         cluster.create_topic("orders", partitions=4)
         rounds_of(cluster, "before")

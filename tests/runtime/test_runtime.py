@@ -126,17 +126,29 @@ def test_task_can_be_joined_and_joining_itself_does_not_block() -> None:
 def test_a_join_that_was_interrupted_does_not_end_the_task() -> None:
     main, end = threading.get_ident(), threading.Event()
 
+    handled: list[None] = []
+
+    def raise_once(*_: object) -> None:
+        if not handled:
+            handled.append(None)
+            raise KeyboardInterrupt
+
     def interrupt() -> None:
         until(lambda: "join" in functions_of(main))
-        signal.pthread_kill(main, signal.SIGINT)
-        end.wait(10)
+        # A signal that arrives just before a thread blocks on a lock does not wake it.
+        until(lambda: handled or signal.pthread_kill(main, signal.SIGINT))
+        end.wait(60)
 
-    task = ThreadTask("t", interrupt)
-    with pytest.raises(KeyboardInterrupt):
-        task.join()
-    assert not task.join(1)
-    end.set()
-    assert task.join(10_000) and task.join(0)
+    previous = signal.signal(signal.SIGINT, raise_once)
+    try:
+        task = ThreadTask("t", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            task.join()
+        assert not task.join(1)
+        end.set()
+        assert task.join(10_000) and task.join(0)
+    finally:
+        signal.signal(signal.SIGINT, previous)
 
 
 def functions_of(thread: int) -> set[str]:

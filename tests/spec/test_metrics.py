@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -48,6 +49,11 @@ def cluster() -> Iterator[streamlog.Cluster]:
 def send(cluster: streamlog.Cluster, count: int, topic: str = "orders", **options: Any) -> None:
     with cluster.producer(**options) as producer:
         producer.send_many(topic, [(b"%d" % number, b"%100d" % number) for number in range(count)])
+
+
+def seconds_since(began: float) -> int:
+    """Return the elapsed whole seconds, allowing for the library's rounding to milliseconds."""
+    return int(time.monotonic() - began + 0.001)
 
 
 def read_all(cluster: streamlog.Cluster, topic: str = "orders") -> int:
@@ -452,7 +458,7 @@ def test_fetch_metrics_and_lag(cluster: streamlog.Cluster) -> None:
     assert metrics.value(FETCHING, "records-lead-min", **tags) == 0
     assert metrics.value(FETCHING, "records-lag", **tags, topic="orders", partition=0) == 6
     assert metrics.value(FETCHING, "records-lead", **tags, topic="orders", partition=0) == 4
-    read = 0
+    read, began = 0, time.monotonic()
     while read < 36:
         read += len(consumer.poll())
     metrics = cluster.metrics()
@@ -464,7 +470,7 @@ def test_fetch_metrics_and_lag(cluster: streamlog.Cluster) -> None:
     assert 0 < whole["fetch-size-avg"] < whole["fetch-size-max"]
     assert whole["records-lag-max"] == 0 and whole["records-lead-min"] == 10
     assert metrics.value(FETCHING, "records-consumed-total", **tags, topic="orders") == 36
-    assert metrics.value(CONSUMER, "last-poll-seconds-ago", **tags) == 0
+    assert 0 <= metrics.value(CONSUMER, "last-poll-seconds-ago", **tags) <= seconds_since(began)
     assert not [name for name in metrics if name.startswith(COORDINATION)]  # the consumer has no group
     consumer.close()
     assert not [name for name in cluster.metrics() if "client-id" in name]
@@ -477,6 +483,7 @@ def test_coordinator_metrics_of_a_member(cluster: streamlog.Cluster) -> None:
     with group.consumer() as consumer:
         assert cluster.metrics().value(COORDINATION, "last-rebalance-seconds-ago", **tags) == -1
         assert cluster.metrics().value(CONSUMER, "last-poll-seconds-ago", **tags) == -1
+        began = time.monotonic()
         consumer.poll()
         consumer.commit()
         membership = engine_of(consumer).membership
@@ -491,10 +498,10 @@ def test_coordinator_metrics_of_a_member(cluster: streamlog.Cluster) -> None:
             "rebalance-total": 1,
             "failed-rebalance-total": 0,
             "heartbeat-total": 1,
-            "last-heartbeat-seconds-ago": 0,
-            "last-rebalance-seconds-ago": 0,
         }
         assert {name: facts[name] for name in wanted} == wanted
+        for name in ("last-heartbeat-seconds-ago", "last-rebalance-seconds-ago"):
+            assert 0 <= facts[name] <= seconds_since(began), name
         assert (
             0 < facts["commit-rate"] <= 1 / 30
             and 0 < facts["commit-latency-avg"] <= facts["commit-latency-max"]

@@ -33,6 +33,7 @@ from tests.broker.builders import (
     watch_decisions,
 )
 from tests.broker.interrupting import KINDS
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -425,10 +426,9 @@ def test_law_8_deletion_runs_in_slices(cluster: BrokerCluster, monkeypatch: pyte
     assert cluster.delete_records("t", 0, 11) == 11
     assert values_of(cluster, "t", 0) == []
     partition = cluster.partition("t", 0)
-    while cluster.broker.deletions.trimming:
-        pass  # the broker's own thread does the work
+    # The broker's own thread does the work. It updates `trimming` before it publishes the new size.
+    until(lambda: partition.state.size_bytes == 0 and not cluster.broker.deletions.trimming)
     assert cluster.broker.turns_total - turns_before >= 6
-    assert partition.state.size_bytes == 0
     assert deletion.SLICE_BYTES <= 8 * 1024 * 1024
 
 

@@ -71,8 +71,12 @@ def test_members_polled_in_turn_converge_within_three_rounds(
     assert group.state == "Stable" and len(group.members()) == count
 
 
-def test_many_members_converge_with_few_requests(cluster: Cluster, topic: Topic) -> None:
+def test_many_members_converge_with_few_requests(
+    cluster: Cluster, topic: Topic, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """This holds even while heartbeats are due: a busy broker gets no more of them than it can handle."""
+    # The thread that runs a turn may be descheduled for longer than the default limit.
+    monkeypatch.setattr("streamlog.cluster.group_coordinator_client.ACCEPTANCE_MS_MAX", 10_000)
     group = cluster.consumer_group("g", ["orders"], heartbeat_interval_ms=1, session_timeout_ms=6_000)
     members = [group.consumer() for _ in range(200)]
     coordinator = cluster._backend.broker.coordinators.groups
@@ -561,15 +565,16 @@ def test_member_that_stops_polling_leaves_and_loses_its_partitions(cluster: Clus
     assert len(consumer.assignment) == 6 and len(group.members()) == 1
 
 
-def test_waiting_inside_poll_does_not_count_toward_max_poll_interval(cluster: Cluster, topic: Topic) -> None:
-    consumer = cluster.consumer_group(
-        "g", ["orders"], max_poll_interval_ms=50, heartbeat_interval_ms=5
-    ).consumer()
-    poll_rounds([consumer])
-    generation = engine_of(consumer).membership.generation  # type: ignore[union-attr]
-    consumer.poll(0.3)
-    assert len(cluster.consumer_group("g").members()) == 1
-    assert engine_of(consumer).membership.generation == generation  # type: ignore[union-attr]
+def test_waiting_inside_poll_does_not_count_toward_max_poll_interval() -> None:
+    with streamlog.open(":memory:", sync="off", runtime=Simulation()) as cluster:
+        cluster.create_topic("orders", partitions=6)
+        group = cluster.consumer_group("g", ["orders"], max_poll_interval_ms=50, heartbeat_interval_ms=5)
+        consumer = group.consumer()
+        poll_rounds([consumer])
+        generation = engine_of(consumer).membership.generation  # type: ignore[union-attr]
+        consumer.poll(0.3)
+        assert len(group.members()) == 1
+        assert engine_of(consumer).membership.generation == generation  # type: ignore[union-attr]
 
 
 def test_max_poll_interval_expires_on_the_real_clock(cluster: Cluster, topic: Topic) -> None:
@@ -577,8 +582,8 @@ def test_max_poll_interval_expires_on_the_real_clock(cluster: Cluster, topic: To
     consumer = group.consumer()
     poll_rounds([consumer])
     until(lambda: not group.members())
-    poll_rounds([consumer])
-    assert len(consumer.assignment) == 6
+    # The 30 ms may expire again while the member rejoins.
+    until(lambda: consumer.poll(0) == [] and len(consumer.assignment) == 6 and group.members())
 
 
 @pytest.mark.parametrize("strategy", [RANGE, COOPERATIVE])

@@ -166,8 +166,10 @@ def test_a_waiting_poll_wakes_up(owner: Cluster, reader: ReaderCluster) -> None:
     with reader.consumer() as consumer:
         consumer.assign([T0])
         assert consumer.poll(0) == []
-        threading.Timer(0.05, lambda: write(owner, b"late")).start()
+        writer = threading.Timer(0.05, lambda: write(owner, b"late"))
+        writer.start()
         assert values(consumer.poll(20)) == [b"late"]
+        writer.join()
         threading.Timer(0.05, consumer.wakeup).start()
         assert consumer.poll(20) == []
 

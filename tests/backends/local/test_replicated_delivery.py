@@ -16,6 +16,7 @@ import pytest
 import streamlog
 from streamlog import RecordMetadata
 from streamlog.backends.local.admin import brokers_of
+from streamlog.client.producing import awaiting
 from streamlog.client.producing.producer_batch import SendFuture
 from streamlog.errors import (
     DeliveryError,
@@ -27,6 +28,8 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
 )
+from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock
 from streamlog.testing import Simulation
 from tests.waiting import until
 
@@ -297,9 +300,25 @@ def test_failures_are_reported_exactly_once(seed: int, ending: str) -> None:
 
 
 @pytest.mark.parametrize("call", ["result", "flush", "await"])
-def test_waiting_without_a_timeout_reports_the_cause_once(call: str) -> None:
+def test_waiting_without_a_timeout_reports_the_cause_once(call: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The wait and the delivery time out together; the error that has the broker's response must win."""
-    with streamlog.open(":memory:", brokers=3) as cluster:
+    # On the real clock, a stall of 50 ms would turn the broker's response into a request timeout.
+    clock = ManualClock(1_000_000)
+    runtime = ThreadedRuntime(clock) if call == "await" else Simulation(1)
+    monkeypatch.setattr(awaiting, "DELIVERY_GRACE_MS", 20 * awaiting.DELIVERY_GRACE_MS)  # a real timer
+
+    async def expire_while_awaited(future: SendFuture) -> None:
+        task = asyncio.ensure_future(awaited(future))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0.07)  # a timer that had no grace period would fire first
+        queues = brokers_of(cluster).peers.dispatcher.queues
+        try:
+            until(lambda: any(item.error and not item.request for item in list(queues.get(("t", 0), ()))))
+        finally:
+            clock.advance(60)
+        await task
+
+    with streamlog.open(":memory:", brokers=3, runtime=runtime) as cluster:
         cluster.create_topic("t", replication_factor=3, config={"min.insync.replicas": 2})
         for number in range(3):
             if number != cluster.topic("t")[0].leader:
@@ -313,7 +332,7 @@ def test_waiting_without_a_timeout_reports_the_cause_once(call: str) -> None:
                 elif call == "flush":
                     producer.flush()
                 else:
-                    asyncio.run(awaited(future))
+                    asyncio.run(expire_while_awaited(future))
             cause = caught.value.__cause__
             if call == "flush":
                 assert isinstance(caught.value, DeliveryError) and cause is not None

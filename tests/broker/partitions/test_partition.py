@@ -9,6 +9,7 @@ import pytest
 
 from streamlog.broker.partitions.partition import load_epochs, load_state
 from streamlog.broker.requests import api
+from streamlog.broker.turns.turn import Tick
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
@@ -195,6 +196,7 @@ def test_batches_left_below_the_log_start_by_a_crash_are_deleted(tmp_path: Path)
     broker = cluster.broker
     while broker.deletions.trimming or not _is_trimmed(cluster, log_id):
         broker.advance()
+    broker.call(Tick())  # wait for the broker's thread to publish the result of its turn
     assert cluster.partition("t", 0).state.size_bytes == sum(
         b.size_bytes for b in broker.reader.read(cluster.partition("t", 0), 2, 9999)[1]
     )

@@ -17,6 +17,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.testing import Simulation
+from tests.waiting import until
 
 PARKED = "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize,delayedOperation=DeleteRecords"
 
@@ -41,7 +42,7 @@ def test_delete_records_returns_after_all_replicas_have_deleted() -> None:
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
         assert fill(cluster).delete_records(3) == 3
         assert starts(cluster) == {0: 3, 1: 3, 2: 3}
-        assert cluster.metrics().value(PARKED) == 0
+        until(lambda: cluster.metrics().value(PARKED) == 0)  # the request is removed after its reply
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -35,13 +35,15 @@ def test_waiting_caller_needs_four_turns_per_record(cluster: Any) -> None:
         for _ in range(20):
             producer.send("t", b"x").result(10)
         before = [broker.turns_total for broker in brokers]
+        fetchers, left_to_callers = brokers_of(cluster).peers.fetchers(), 0
         for _ in range(100):
             producer.send("t", b"x").result(10)
+            left_to_callers += all(fetcher.is_left_to_callers for fetcher in fetchers)
         turns = [broker.turns_total - was for broker, was in zip(brokers, before, strict=True)]
     # A background thread occasionally adds a turn, for example when the watchdog runs after the machine
     # stalls.
     assert sum(turns) <= 4 * 100 + 100, turns
-    assert all(fetcher.is_left_to_callers for fetcher in brokers_of(cluster).peers.fetchers())
+    assert left_to_callers > 50  # the watchdog takes over any fetch that stalls for 4 ms, even the last one
 
 
 def test_fetcher_threads_replicate_when_no_caller_waits(cluster: Any) -> None:
