@@ -282,8 +282,7 @@ class Listener:
         self.rejections.flush()
 
     def _release(self) -> None:
-        for endpoint in self.endpoints.values():
-            endpoint.close()
+        self._close_endpoints()  # the reactor may have stopped before it did so
         if self._pool is not None:
             self._pool.shutdown(wait=False, cancel_futures=True)
         self.reactor.close()
