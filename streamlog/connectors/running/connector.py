@@ -178,7 +178,7 @@ class Connector:
     def should_continue(self) -> bool:
         """Return whether to continue copying. Block while paused, unless asked to stop or finish."""
         while self.is_paused and not self.is_stopping:
-            if self.is_ending:
+            if self.is_ending and self.is_paused:  # it may have been resumed just before it was asked to end
                 return False
             self.state = PAUSED
             self._while_paused()
