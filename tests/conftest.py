@@ -100,6 +100,17 @@ def collect_garbage_after_module() -> Generator[None]:
     gc.freeze()
 
 
+@pytest.fixture
+def without_gc() -> Generator[None]:
+    """Disable the garbage collector, for a test whose signal handler raises at an arbitrary point.
+
+    Otherwise the exception can be raised in the finalizer of an earlier test's garbage, where it is ignored.
+    """
+    gc.disable()
+    yield
+    gc.enable()
+
+
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     """Keep non-ASCII bytes out of test IDs. gzip data has a timestamp, so workers would disagree on them."""
     return argname if isinstance(val, bytes) and not val.isascii() else None
