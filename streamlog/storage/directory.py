@@ -52,7 +52,7 @@ from streamlog.storage.filesystem import (
     sync_new_directory,
 )
 from streamlog.storage.lmdb_errors import is_inherited
-from streamlog.storage.ownership import LOCK_FILE, Owner, pid_namespace, read_owner, read_text
+from streamlog.storage.ownership import LOCK_FILE, Owner, pid_namespace, read_owner, read_text, write_owner
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,6 +65,7 @@ FORMAT_TEMP_FILE: Final = "FORMAT.new"
 METADATA: Final = "metadata"
 BROKER_PREFIX: Final = "broker-"
 STREAMS: Final = "streams"
+LOCKS: Final = "locks"
 
 FORMAT_MAGIC: Final = "streamlog-store"
 FORMAT_NUMBER: Final = 1
@@ -211,7 +212,7 @@ class ClusterDirectory:
         """
         if self._descriptor >= 0 and self._pid == os.getpid():
             previous = self._owner
-            self._owner = _write_owner(
+            self._owner = write_owner(
                 self._descriptor,
                 previous.listener if listener is None else listener,
                 previous.incarnation if incarnation is None else incarnation,
@@ -431,7 +432,7 @@ def _lock(path: str, create: bool = True) -> int:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if _same_file(descriptor, file):
-                _write_owner(descriptor, "")
+                write_owner(descriptor, "")
                 return descriptor
         except OSError as error:
             os.close(descriptor)
@@ -512,20 +513,6 @@ def _locked(path: str) -> ClusterLockedError:
         host=owner.host,
         listener=owner.listener,
     )
-
-
-def _write_owner(descriptor: int, listener: str, incarnation: str = "") -> Owner:
-    import sys
-
-    process = os.path.basename(sys.argv[0]) if sys.argv and sys.argv[0] else "python"
-    owner = Owner(os.getpid(), os.uname().nodename, process, listener, incarnation, pid_namespace())
-    text = "".join(
-        f"{name} {getattr(owner, name)}\n" for name in Owner.__struct_fields__ if getattr(owner, name)
-    )
-    # Use a single write, padded with newlines to cover the old contents. Readers never see partial text, and
-    # truncating would take longer than all the rest of this function (0.3 ms on ext4).
-    os.pwrite(descriptor, text.encode("utf-8", "replace").ljust(os.fstat(descriptor).st_size, b"\n"), 0)
-    return owner
 
 
 def _memory_base(shared_memory: str) -> str:

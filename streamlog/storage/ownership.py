@@ -13,6 +13,7 @@ Sources: proc(5) "/proc/locks"; pid_namespaces(7); flock(2).
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -36,14 +37,18 @@ class Owner(msgspec.Struct, frozen=True, gc=False):
     listener: str = ""
     incarnation: str = ""  # an id generated each time the cluster is opened; see `core.group.group_records`
     pid_namespace: str = ""  # the namespace of `pid`, since each container has its own pids
+    shared: bool = False  # whether it admits other processes as guests
 
 
 def read_owner(path: AnyPath) -> Owner:
     """Parse the LOCK file. Return an empty Owner if it is missing, unreadable or empty."""
     try:
-        text = read_text(os.path.join(path, LOCK_FILE))
+        return parse_owner(read_text(os.path.join(path, LOCK_FILE)))
     except OSError:
         return Owner()
+
+
+def parse_owner(text: str) -> Owner:
     facts = dict(line.split(" ", 1) for line in text.splitlines() if " " in line)
     pid = facts.get("pid", "")
     return Owner(
@@ -53,7 +58,21 @@ def read_owner(path: AnyPath) -> Owner:
         facts.get("listener", ""),
         facts.get("incarnation", ""),
         facts.get("pid_namespace", ""),
+        "shared" in facts,
     )
+
+
+def write_owner(descriptor: int, listener: str = "", incarnation: str = "", shared: bool = False) -> Owner:
+    """Record this process in a lock file that it has locked."""
+    process = os.path.basename(sys.argv[0]) if sys.argv and sys.argv[0] else "python"
+    owner = Owner(os.getpid(), os.uname().nodename, process, listener, incarnation, pid_namespace(), shared)
+    text = "".join(
+        f"{name} {getattr(owner, name)}\n" for name in Owner.__struct_fields__ if getattr(owner, name)
+    )
+    # Use a single write, padded with newlines to cover the old contents. Readers never see partial text, and
+    # truncating would take longer than all the rest of this function (0.3 ms on ext4).
+    os.pwrite(descriptor, text.encode("utf-8", "replace").ljust(os.fstat(descriptor).st_size, b"\n"), 0)
+    return owner
 
 
 def pid_namespace() -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.cluster.options import topic_overrides
+from streamlog.storage.directory import ClusterDirectory
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -26,6 +27,12 @@ def backend_of(cluster: Cluster) -> Backend:
 def runtime_of(cluster: Cluster) -> Runtime:
     """Return the runtime that provides the cluster's clock, random numbers and threads."""
     return cluster._backend.runtime
+
+
+def is_shared(cluster: Cluster) -> bool:
+    """Return whether the cluster is a directory that other processes may have open for writing too."""
+    backend = cluster._backend
+    return bool(backend.own_name) and isinstance(backend.directory, ClusterDirectory)
 
 
 def producers_of(cluster: Cluster) -> list[Producer]:

@@ -1,0 +1,132 @@
+"""Locks on small files in a cluster directory, which the operating system releases when a process dies.
+
+Invariants:
+
+ 1. A lock is an flock on an open file, so two `FileLock` objects exclude each other even in one process.
+ 2. A forked child closes its copy of the descriptor, so it cannot keep a dead parent's lock alive.
+ 3. `is_locked` takes a shared lock for a moment. `acquire` tells that from an exclusive lock and retries, so
+    an inspection never makes it fail.
+
+Source: flock(2).
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import weakref
+from contextlib import suppress
+
+from streamlog.runtime.clock import give_way
+from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
+
+_INSPECTIONS_MAX = 2_000
+"""How often `acquire` retries while the file is being inspected. The inspecting process may be stopped."""
+
+
+class FileLock:
+    """An exclusive lock on a file in a subdirectory of a cluster directory."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.descriptor = -1
+
+    def __del__(self) -> None:
+        self.release()
+
+    def acquire(self) -> bool:
+        """Create the file if necessary and try to lock it, without waiting. Raises StorageError."""
+        if self.descriptor >= 0:
+            return True
+        try:
+            self.descriptor = _create(self.path)
+            _open_locks.add(self)
+            if _lock(self.descriptor):
+                return True
+        except BaseException as error:
+            self.release()
+            if isinstance(error, OSError):
+                raise failed(f"lock {self.path}", self.path, error) from error
+            raise
+        self.release()
+        return False
+
+    def release(self) -> None:
+        """Release the lock. Idempotent; a no-op in a forked child."""
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            try:
+                # Closing is not enough, as a starting subprocess briefly shares the descriptor.
+                fcntl.flock(descriptor, fcntl.LOCK_UN)
+            finally:
+                os.close(descriptor)
+
+
+def is_locked(path: str) -> bool:
+    """Return whether any process, including this one, holds a `FileLock` on the file."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError:
+        return True  # unknown, so assume that it is locked
+    try:
+        return not _can_share(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def give_to_owner_of(directory: str, path: str) -> None:
+    """If this process runs as root, give `path` to the user who owns `directory`.
+
+    Otherwise one command run with sudo would lock that user's own processes out.
+    """
+    if os.geteuid() == 0:
+        with suppress(OSError):  # a container may lack the capability
+            wanted = os.stat(directory)
+            os.chown(path, wanted.st_uid, wanted.st_gid, follow_symlinks=False)
+
+
+def _create(path: str) -> int:
+    folder = os.path.dirname(path)
+    with suppress(FileExistsError):
+        os.mkdir(folder, DIRECTORY_MODE)
+        give_to_owner_of(os.path.dirname(folder), folder)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, FILE_MODE)
+    give_to_owner_of(os.path.dirname(folder), path)
+    return descriptor
+
+
+def _lock(descriptor: int) -> bool:
+    for _ in range(_INSPECTIONS_MAX):
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return True
+        except BlockingIOError:
+            if not _can_share(descriptor):
+                break
+        give_way()
+    return False
+
+
+def _can_share(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    return True
+
+
+_open_locks: weakref.WeakSet[FileLock] = weakref.WeakSet()
+
+
+def _close_in_child() -> None:
+    for lock in list(_open_locks):
+        descriptor, lock.descriptor = lock.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+    _open_locks.clear()
+
+
+os.register_at_fork(after_in_child=_close_in_child)
