@@ -155,6 +155,8 @@ class Over(Node, frozen=True):
     Negative offsets precede the row, and a None offset is unbounded. If `rows` itself is None, the frame
     extends from the start of the partition through the current row and its peers.
     """
+    span: tuple[float | None, float | None] | None = None
+    """For RANGE with an offset, the frame as offsets from the row's ORDER BY value. An INTERVAL is in ms."""
 
 
 class Type(Node, frozen=True):
@@ -205,6 +207,10 @@ class Source(Node, frozen=True):
     query: Query | None = None
     united: tuple[tuple[str, Query], ...] = ()
     """The set operations applied to `query`: UNION ALL, UNION, EXCEPT or INTERSECT, each with its operand."""
+    windows: Window | None = None
+    """The windows of `TABLE(TUMBLE(...))`, HOP or SESSION, which add their bounds to the rows as columns."""
+    as_of: Expression | None = None
+    """The time in `FOR SYSTEM_TIME AS OF`."""
 
 
 class Join(Node, frozen=True):
@@ -227,6 +233,10 @@ class Window(Node, frozen=True):
     advance_ms: int | None = None
     retention_ms: int | None = None
     grace_ms: int | None = None
+    time: Expression | None = None
+    """The time of each row for TUMBLE, HOP and SESSION. The WINDOW clause has none, and uses `rowtime`."""
+    partition_by: tuple[Expression, ...] = ()
+    """For `TABLE(SESSION(...))`, the columns that have separate sessions."""
 
 
 class Selected(Node, frozen=True):
@@ -261,6 +271,10 @@ class Query(Node, frozen=True):
 
     FINAL emits each window once, after it has closed.
     """
+    grace_ms: int | None = None
+    """How far out of order the records of a continuous query can be, unless a window or join specifies it."""
+    retention_ms: int | None = None
+    """How long a continuous query keeps the state that no window or time range limits."""
 
 
 # -- statements ------------------------------------------------------------------------------------------
@@ -287,6 +301,8 @@ class Create(Node, frozen=True):
     or_replace: bool = False
     if_not_exists: bool = False
     is_source: bool = False
+    grace_ms: int | None = None
+    """The delay in a WATERMARK clause. Its column is among the options, as `timestamp`."""
 
 
 class CreateAs(Node, frozen=True):

@@ -21,6 +21,7 @@ from streamlog.sql.columns.decoding import can_be_field, plain
 from streamlog.sql.columns.event_time import EventTime
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.persistent.flows import Flow
 from streamlog.sql.persistent.keys import Keys, stored
 from streamlog.sql.persistent.row_expressions import Computed, Shape
 from streamlog.sql.semantics import FIRST_SEMANTICS
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processing import Batch
     from streamlog.streams.stream import Stream
+
+__all__ = ["Flow", "Side", "Single", "flow_of", "key_converter", "side_of"]
 
 _JSON_NATIVE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
 """Types that JSON represents natively."""
@@ -92,19 +95,6 @@ def side_of(node: syntax.Source, known: Declared | None, source: TopicSource, qu
         known.value_format != "NONE",
         event_time,
     )
-
-
-class Flow(msgspec.Struct):
-    """A stream or table of rows, with its schema and partitioning."""
-
-    of: Any
-    """The `streams` stream or table."""
-    shape: Shape
-    is_table: bool
-    keys: frozenset[str]
-    """The columns whose values equal the record key."""
-    partitions: int | None
-    """The partition count of the source topic, or None if the rows have been repartitioned."""
 
 
 class Single:
