@@ -241,7 +241,8 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
         "-d",
         metavar="DIR",
         default=default(DIRECTORY_DEFAULT),
-        help=f"the data directory (default {DIRECTORY_DEFAULT})",
+        help=f"the data directory (default {DIRECTORY_DEFAULT}), or kafka://HOST:PORT for commands that have "
+        "--kafka-config",
     )
     shared.add_argument(
         "--json",
@@ -258,6 +259,16 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
     )
     shared.add_argument(
         "--debug", action="store_true", default=default(False), help="show tracebacks for errors"
+    )
+
+
+def add_kafka_config(parser: Parser) -> None:
+    """Add `--kafka-config`. A command that has this option accepts `--dir kafka://host:port`."""
+    parser.add_argument(
+        "--kafka-config",
+        metavar="FILE",
+        help="with --dir kafka://HOST:PORT: a file of connection options, one per line, such as "
+        "security.protocol=SASL_SSL",
     )
 
 

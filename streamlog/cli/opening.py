@@ -15,6 +15,7 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
+from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.topic import Topic
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, ClusterImage
 from streamlog.errors import ConfigError, StreamlogError, UnknownTopicOrPartitionError
@@ -24,40 +25,45 @@ from streamlog.storage.filesystem import is_new
 
 RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
+URL_COMMANDS: Final = "topics, produce, consume, groups, sql, streams, connect and mirror"
+
+
+def is_url(location: str) -> bool:
+    """Return whether a value of `--dir` names a Kafka cluster."""
+    return location.startswith(KAFKA)
 
 
 @contextmanager
 def reading(arguments: argparse.Namespace) -> Iterator[Any]:
     """Open the cluster read-only (`mode="r"`). This works while another process owns the directory."""
-    require_directory(arguments.dir)
-    with streamlog.open(arguments.dir, mode="r") as cluster:
+    cluster = _connect(arguments)
+    if cluster is None:
+        require_directory(arguments.dir)
+        cluster = streamlog.open(arguments.dir, mode="r")
+    with cluster:
         yield cluster
 
 
 @contextmanager
 def writing(arguments: argparse.Namespace, *, create: bool = False) -> Iterator[Any]:
-    """Open the cluster as its owner. If `create` is true, create a missing directory."""
-    if not create:
+    """Open the cluster for writing. If `create` is true, create a missing directory."""
+    connected = _connect(arguments)
+    if connected is None and not create:
         require_directory(arguments.dir)
-    with made(arguments.dir, lambda: _open_as_owner(arguments)) as cluster:
+    with (
+        made(arguments.dir, lambda: _open_directory(arguments)) if connected is None else connected as cluster
+    ):
         yield cluster
 
 
-@contextmanager
-def connected(
-    arguments: argparse.Namespace, config: str | None, *, create: bool = False, write: bool = True
-) -> Iterator[Any]:
-    """Open the cluster named by `--dir`, which is a directory or kafka://host:port.
-
-    `config` is the path of a file with Kafka connection options.
-    """
-    options = connection_options(arguments.dir, config, "--kafka-config")
-    if arguments.dir.startswith(KAFKA):
-        with streamlog.connect(arguments.dir, **options) as cluster:
-            yield cluster
-    else:
-        with writing(arguments, create=create) if write else reading(arguments) as cluster:
-            yield cluster
+def _connect(arguments: argparse.Namespace) -> Cluster | None:
+    """Connect to the Kafka cluster that `--dir` names. Return None if it names a directory."""
+    options = connection_options(arguments.dir, getattr(arguments, "kafka_config", None), "--kafka-config")
+    if not is_url(arguments.dir) or not hasattr(arguments, "kafka_config"):
+        return None
+    if getattr(arguments, "brokers", None) is not None:
+        raise UsageError(f"--brokers applies only to a new directory, but {arguments.dir} is a Kafka cluster")
+    return streamlog.connect(arguments.dir, **options)
 
 
 def connection_options(url: str, file: str | None, flag: str) -> dict[str, Any]:
@@ -125,7 +131,7 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
         raise
 
 
-def _open_as_owner(arguments: argparse.Namespace) -> Any:
+def _open_directory(arguments: argparse.Namespace) -> Any:
     _reject_url(arguments.dir, "--dir")
     # None means as many as the directory has, or 1 if it is new.
     brokers = getattr(arguments, "brokers", None)
@@ -172,11 +178,13 @@ def require_directory(path: str, argument_name: str = "--dir") -> None:
 
 
 def _reject_url(path: str, argument_name: str) -> None:
-    if "://" in path:
+    if is_url(path):
         raise UsageError(
-            f"{argument_name} must be a directory, not {path}; for a Kafka cluster, use `streamlog connect`, "
-            "`streamlog mirror`, Kafka's own tools, or streamlog.connect() in Python"
+            f"{argument_name} must be a directory, not {path}, because this command needs the stored files or "
+            f"the process that owns them; the commands that accept a URL are {URL_COMMANDS}"
         )
+    if "://" in path:
+        raise UsageError(f"{argument_name} must be a directory or kafka://HOST:PORT, not {path}")
 
 
 def require_new(path: str, fallback: str) -> None:

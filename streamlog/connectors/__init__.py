@@ -2,11 +2,12 @@
 
     source(position) --(records, next position)--> topic --records--> sink (returns once they are durable)
 
-`worker.py` contains the public API. `running/source_connector.py` and `running/sink_connector.py` contain the
-copy loops. Connectors are built on the public client API, so they work with both a local directory and Apache
-Kafka.
+`worker.py` runs connectors, and `control.py` implements `cluster.connectors`. `running/source_connector.py`
+and `running/sink_connector.py` contain the copy loops. Connectors are built on the public client API, so they
+work with both a local directory and Apache Kafka.
 """
 
+from streamlog.client.cluster.connectors import ConnectorInfo, Connectors
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
@@ -15,14 +16,18 @@ from streamlog.connectors.files.file_source import files
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.log_handler import LogHandler
 from streamlog.connectors.mirror.mirror_connector import mirror
-from streamlog.connectors.running.dead_letters import Resent, dead_letters, resend
+from streamlog.connectors.running.dead_letters import dead_letters
+from streamlog.connectors.running.redacting import without_passwords
 from streamlog.connectors.running.refusals import Refused
+from streamlog.connectors.running.resending import Resent, pending_letters, resend, resent_filter
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
 from streamlog.connectors.worker import Status, Worker
 
 __all__ = [
+    "ConnectorInfo",
+    "Connectors",
     "LogHandler",
     "Refused",
     "Resent",
@@ -34,10 +39,13 @@ __all__ = [
     "http",
     "mirror",
     "parquet",
+    "pending_letters",
     "postgres",
     "query",
     "resend",
+    "resent_filter",
     "search",
     "sql",
     "webhook",
+    "without_passwords",
 ]

@@ -13,6 +13,7 @@ to a partitioned source. Any other source runs on one worker, and a newer worker
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable
 from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
@@ -20,13 +21,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.control_socket import answering
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
-from streamlog.connectors.running.dead_letters import make_topic, resend
+from streamlog.connectors.running.dead_letters import make_topic
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
+from streamlog.connectors.running.requests import handle_requests
+from streamlog.connectors.running.resending import resend
 from streamlog.connectors.running.sink_connector import Sink, SinkConnector
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
@@ -70,7 +72,7 @@ class Worker:
     """Run connectors on a cluster.
 
     A connector starts when it is added and stops when the `with` block exits. Other processes can control
-    connectors with `streamlog connect status`, `streamlog connect pause` and related commands.
+    connectors with `cluster.connectors`, `streamlog connect pause` and related commands.
 
     Args:
         cluster: A cluster returned by `streamlog.open` or `streamlog.connect`.
@@ -350,18 +352,18 @@ class Worker:
         if connector.kind == "sink":
             connector.is_ending = False  # `wait` sets it again once all sources have ended
         if self._stop_answering is None:
-            self._stop_answering = answering(self._cluster, self._answer)
+            self._stop_answering = handle_requests(self._cluster, self._answer)
         connector.start()
 
     def _answer(self, request: dict[str, Any]) -> Any:
-        """Handle a control request from another process.
+        """Handle a request from `cluster.connectors` or a command, in this process or another.
 
         For a request about one connector, return its resulting status, or `None` if this worker does not run
         it.
         """
         verb, connector = request.get("verb"), self._connectors.get(request.get("name", ""))
         if verb == "status":
-            return self.status()
+            return [self._report(one) for one in [*self._connectors.values()]]
         if verb == "resend":
             return resend(self._cluster, request["topic"], request["to"], skip=request["skip"])
         if connector is None:
@@ -381,7 +383,11 @@ class Worker:
                 if verb == "restart":
                     connector.start()
                     self._held.discard(connector.name)
-        return self._status(connector)
+        return self._report(connector)
+
+    def _report(self, connector: Connector) -> dict[str, Any]:
+        status = msgspec.structs.asdict(self._status(connector))
+        return {**status, "pid": os.getpid(), "dead_letters": connector.dead_letters}
 
     @staticmethod
     def _status(one: Any) -> Status:

@@ -56,8 +56,8 @@ def test_memory_path_is_rejected() -> None:
 
 
 def test_kafka_url_is_rejected_as_a_directory(cli: Any) -> None:
-    for command in (("topics", "create", "logs"), ("topics", "list"), ("verify",)):
-        cli(*command, "--dir", "kafka://localhost:9092").failed(2, "--dir must be a directory, not kafka://")
+    for command in (("serve",), ("quotas", "list"), ("verify",)):
+        cli(*command, "--dir", "kafka://127.0.0.1:0").failed(2, "--dir must be a directory, not kafka://")
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.cli.arguments import CONNECT, Commands, add_command, add_sync
-from streamlog.cli.commands.connect_control import KAFKA_CONFIG, add_parsers
+from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
+from streamlog.cli.commands.connect_control import add_parsers
 from streamlog.cli.failures import CommandError, Terminated, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
-from streamlog.cli.opening import connected
+from streamlog.cli.opening import writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ConfigError
@@ -128,7 +128,7 @@ def add_parser(commands: Commands) -> None:
 
 
 def _add_shared(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kafka-config", metavar="FILE", help=KAFKA_CONFIG)
+    add_kafka_config(parser)
     parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
 
 
@@ -157,7 +157,7 @@ def _copy(
     writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
     with (
         _printing_warnings(terminal),
-        connected(arguments, arguments.kafka_config, create=writes_topics) as cluster,
+        writing(arguments, create=writes_topics) as cluster,
         Interrupts() as interrupts,
         Worker(cluster) as worker,
     ):

@@ -12,6 +12,7 @@ import msgspec
 
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
+from streamlog.client.cluster.connectors import HasConnectors
 from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.options import topic_overrides
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
     from streamlog.storage.cleaner_report import CleanerReport
 
 
-class Cluster(SuggestsNames, ListenerMixin, HasSql):
+class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
     """An open cluster, which manages topics and creates producers and consumers.
 
     Get one from `streamlog.open` or `streamlog.connect`. A cluster is a context manager that closes itself on

@@ -98,6 +98,7 @@ class Connector:
         self.is_ending = False
         """Whether the connector should finish once it has copied all available data."""
         self.refusals = Refusals(name, options)
+        self.dead_letters = options.errors_deadletterqueue_topic_name
         self.cluster = cluster
         self._options = options
         self._runtime = runtime_of(cluster)

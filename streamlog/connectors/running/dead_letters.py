@@ -14,11 +14,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
-
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics
 from streamlog.connectors.running.redacting import without_passwords
-from streamlog.errors import ConfigError
 from streamlog.record import Headers, Record
 from streamlog.runtime import new_lock
 
@@ -34,18 +31,6 @@ ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """Large enough for the largest record plus the error headers."""
 _ABOUT: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
-
-
-class Resent(msgspec.Struct, frozen=True):
-    """The result of `resend`.
-
-    Attributes:
-        topics: The number of records sent to each topic.
-        skipped: The number of dead letters that were skipped.
-    """
-
-    topics: dict[str, int]
-    skipped: int
 
 
 def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
@@ -99,81 +84,10 @@ def own_headers(letter: Record) -> Headers:
     return tuple(header for header in letter.headers if not _ABOUT.fullmatch(header[0]))
 
 
-def resend(cluster: Cluster, topic: str, to: str | None = None, *, skip: bool = False) -> Resent:
-    """Send dead letters back to their original topics and partitions, without the error headers.
-
-    Each record is sent exactly once, even if the process is killed and the call is repeated. The call returns
-    when all existing dead letters have been sent.
-
-    Args:
-        cluster: The cluster that holds the topics.
-        topic: The dead-letter topic.
-        to: The destination for dead letters whose original topic is unknown or has been deleted.
-        skip: Skip dead letters that have no destination or whose value was not stored. By default the first
-            such record raises an error.
-
-    Returns:
-        The numbers of records sent and skipped.
-
-    Raises:
-        ConfigError: A dead letter cannot be resent and `skip` is false.
-        UnknownTopicOrPartitionError: The dead-letter topic does not exist.
-    """
-    group = cluster.consumer_group(f"resend-{topic}", [topic], auto_offset_reset="earliest")
-    topics: dict[str, int] = {}
-    skipped = 0
-
-    def restore(letter: Record) -> Record | None:
-        nonlocal skipped
-        try:
-            record = _original(cluster, letter, to)
-        except ConfigError:
-            if not skip:
-                raise
-            skipped += 1
-            return None
-        topics[record.topic] = topics.get(record.topic, 0) + 1
-        return record
-
-    cluster.topic(topic)  # raises if the topic does not exist
-    cluster.process(group, restore, stop_at_end=True)
-    return Resent(topics, skipped)
-
-
-def _original(cluster: Cluster, letter: Record, to: str | None) -> Record:
-    """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
-    about = {
+def error_facts(letter: Record) -> dict[str, str]:
+    """Return a dead letter's error headers by name, without their prefix."""
+    return {
         found[1]: (value or b"").decode("utf-8", "replace")
         for name, value in letter.headers
         if (found := _ABOUT.fullmatch(name))
     }
-    where = f"{letter.topic}-{letter.partition}@{letter.offset}"
-    origin, number = about.get("topic", ""), about.get("partition", "")
-    if VALUE_LEFT_OUT in letter.headers:
-        original = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
-        reason = (
-            "had already been deleted" if ORIGINAL_DELETED in letter.headers else "was too large to store"
-        )
-        raise ConfigError(
-            f"dead letter {where} has lost its value: the original record, {original}, {reason}. "
-            "Pass skip=True (--skip) to skip it",
-            option="skip",
-        )
-    exists = origin in cluster.topics
-    if not exists and to is None:
-        what = f"came from the deleted topic {origin!r}" if origin else "has no original topic"
-        raise ConfigError(
-            f"dead letter {where} {what}; pass to='topic' (--to) to choose a destination, "
-            "or skip=True (--skip) to skip it",
-            option="to",
-        )
-    target = origin if exists else str(to)
-    is_known = exists and number.isdecimal() and int(number) < len(cluster.topic(target))
-    return Record(
-        topic=target,
-        partition=int(number) if is_known else -1,
-        timestamp=letter.timestamp,
-        key=letter.key,
-        value=letter.value,
-        headers=own_headers(letter),
-    )

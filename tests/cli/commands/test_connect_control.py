@@ -116,7 +116,7 @@ def test_a_stopped_connector_waits_to_be_restarted(cli: Any, worker) -> None:
     assert worker.wait(20)
 
 
-def test_commands_without_a_running_worker(cli: Any, store: str) -> None:
+def test_commands_without_a_running_worker(cli: Any, run_process: Any, store: str) -> None:
     cli("connect", "status").failed(1, "does not exist; create it with")
     cli("connect", "pause", "x").failed(1, "does not exist; create it with")
     with streamlog.open(store) as cluster, connectors.Worker(cluster) as worker:
@@ -136,7 +136,7 @@ def test_commands_without_a_running_worker(cli: Any, store: str) -> None:
     assert cli("connect", "resume", "log").text == "log: will resume on its next run\n"
     assert [one["state"] for one in cli("connect", "status", "--json").json] == [None, None]
     with streamlog.open(store):
-        cli("connect", "pause", "log").failed(
+        run_process("connect", "pause", "log").failed(
             1, f"process {os.getpid()} owns", "but is not running connectors or cannot be reached"
         )
 

@@ -1,0 +1,348 @@
+"""Send dead letters back to their original topics, each at most once.
+
+    group resend-TOPIC            its offsets: every earlier letter has been resent or skipped
+    topic connect-resent-TOPIC    one key for each later letter that was resent individually
+
+Invariants:
+ 1. A letter is sent in the same transaction as the offset or the key that records it.
+ 2. All calls for a topic use one transactional ID, and read that state after fencing the previous call. A
+    fenced call starts again, so concurrent calls send each letter once.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.connectors.running.dead_letters import (
+    LETTER_BYTES_MAX,
+    ORIGINAL_DELETED,
+    VALUE_LEFT_OUT,
+    error_facts,
+    own_headers,
+)
+from streamlog.errors import ConfigError, InvalidProducerEpochError, ProducerFencedError, StreamlogError
+from streamlog.record import Record, TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.producing.producer import Producer
+
+POLL_SECONDS: Final = 0.25
+BATCH_RECORDS_MAX: Final = 1_000
+RETRY_MS_MAX: Final = 500
+SCAN_RECORDS_MAX: Final = 1_000
+"""Between two selected letters that are further apart than this, the consumer seeks instead of reading."""
+
+Position = tuple[int, int]
+"""The partition and offset of a dead letter."""
+
+
+class Resent(msgspec.Struct, frozen=True):
+    """The result of `resend`.
+
+    Attributes:
+        topics: The number of records sent to each topic.
+        skipped: The number of dead letters that were skipped.
+    """
+
+    topics: dict[str, int]
+    skipped: int
+
+
+def resend(
+    cluster: Cluster,
+    topic: str,
+    to: str | None = None,
+    *,
+    skip: bool = False,
+    offsets: Iterable[int | tuple[int, int]] | None = None,
+) -> Resent:
+    """Send dead letters back to their original topics and partitions, without the error headers.
+
+    Each record is sent exactly once, even if the process is killed and the call is repeated. Letters that an
+    earlier call has sent or skipped are left out.
+
+    Args:
+        cluster: The cluster that holds the topics.
+        topic: The dead-letter topic.
+        to: The destination for dead letters whose original topic is unknown or has been deleted.
+        skip: Skip dead letters that have no destination or whose value was not stored. By default the first
+            such record raises an error.
+        offsets: The letters to send, as `(partition, offset)` pairs in the dead-letter topic. A plain offset
+            refers to partition 0. Defaults to all existing letters.
+
+    Returns:
+        The numbers of records sent and skipped.
+
+    Raises:
+        ConfigError: A dead letter cannot be resent and `skip` is false, or there is no letter at one of the
+            `offsets`. In the second case nothing is sent.
+        UnknownTopicOrPartitionError: The dead-letter topic does not exist.
+    """
+    cluster.topic(topic)  # raises if the topic does not exist
+    selected = None if offsets is None else _letters_at(cluster, topic, {_position(one) for one in offsets})
+    run, runtime = _Run(cluster, topic, to, skip), runtime_of(cluster)
+    while True:
+        try:
+            with cluster.producer(
+                transactional_id=_group(topic), max_request_size=LETTER_BYTES_MAX
+            ) as producer:
+                run.send_all(producer) if selected is None else run.send_selected(producer, selected)
+            return Resent(dict(run.topics), run.skipped)
+        except StreamlogError as error:
+            if not any(
+                isinstance(one, (ProducerFencedError, InvalidProducerEpochError))
+                for one in (error, error.__cause__)
+            ):
+                raise
+        runtime.waiter().wait(1 + runtime.random.getrandbits(16) % RETRY_MS_MAX)
+
+
+def resent_filter(cluster: Cluster, topic: str) -> Callable[[int, int], bool]:
+    """Take a snapshot of which dead letters have been resent or skipped. This needs no write access.
+
+    Args:
+        cluster: The cluster that holds the topic.
+        topic: The dead-letter topic.
+
+    Returns:
+        A function that takes a letter's partition and offset, and returns whether `resend` would leave it
+        out.
+
+    Raises:
+        UnknownTopicOrPartitionError: The dead-letter topic does not exist.
+    """
+    return _Progress(cluster, topic).is_resent
+
+
+def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
+    """Iterate over the dead letters that `resend` would send. This needs no write access.
+
+    Args:
+        cluster: The cluster that holds the topic.
+        topic: The dead-letter topic.
+
+    Yields:
+        The letters with their error headers, in order within each partition.
+
+    Raises:
+        UnknownTopicOrPartitionError: The dead-letter topic does not exist.
+    """
+    progress = _Progress(cluster, topic)
+    with _reader(cluster, topic) as consumer:
+        progress.seek(consumer)
+        yield from (one for one in consumer if not progress.is_resent(one.partition, one.offset))
+
+
+class _Progress:
+    """A snapshot of the letters of a topic that have been resent or skipped."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._topic_id = cluster.topic(topic).topic_id
+        self.marked: set[Position] = set()
+        # Read the keys first: a key is deleted together with the commit of an offset that covers it.
+        if _marks_topic(topic) in cluster.topics:
+            with _reader(cluster, _marks_topic(topic)) as consumer:
+                for record in consumer:
+                    topic_id, partition, offset = msgspec.json.decode(record.key or b"")
+                    if topic_id == self._topic_id:
+                        (self.marked.add if record.value else self.marked.discard)((partition, offset))
+        self._committed = {
+            tp.partition: offset
+            for tp, offset in cluster.consumer_group(_group(topic)).offsets().items()
+            if tp.topic == topic
+        }
+
+    def is_resent(self, partition: int, offset: int) -> bool:
+        return offset < self._committed.get(partition, 0) or (partition, offset) in self.marked
+
+    def key(self, letter: Record) -> bytes:
+        return msgspec.json.encode([self._topic_id, letter.partition, letter.offset])
+
+    def seek(self, consumer: Consumer) -> None:
+        """Position a consumer of the topic after the committed offsets."""
+        for tp, first in consumer.beginning_offsets(list(consumer.assignment)).items():
+            consumer.seek(tp, max(first, self._committed.get(tp.partition, 0)))
+
+
+class _Run:
+    """One call of `resend`. Its counts include only committed transactions."""
+
+    def __init__(self, cluster: Cluster, topic: str, to: str | None, skip: bool) -> None:
+        self._cluster, self._topic, self._to, self._skip = cluster, topic, to, skip
+        self._partition_counts: dict[str, int] = {}
+        self.topics: Counter[str] = Counter()
+        self.skipped = 0
+
+    def send_all(self, producer: Producer) -> None:
+        """Send the letters after the committed offsets. Those before an unusable letter are committed."""
+        progress = _Progress(self._cluster, self._topic)
+        with _reader(self._cluster, self._topic, group_id=_group(self._topic)) as consumer:
+            progress.seek(consumer)
+            while not consumer.at_end:
+                letters = consumer.poll(POLL_SECONDS, BATCH_RECORDS_MAX)
+                done, originals, failure = self._restored(letters, progress)
+                for letter in reversed(letters[len(done) :]):
+                    consumer.seek((letter.topic, letter.partition), letter.offset)
+                passed = [progress.key(one) for one in done if (one.partition, one.offset) in progress.marked]
+                if done:
+                    self._commit(producer, consumer, originals, [(key, None) for key in passed])
+                if failure is not None:
+                    raise failure
+
+    def send_selected(self, producer: Producer, letters: list[Record]) -> None:
+        """Send the given letters, or none if one of them is unusable."""
+        progress = _Progress(self._cluster, self._topic)
+        pending = [one for one in letters if not progress.is_resent(one.partition, one.offset)]
+        _, originals, failure = self._restored(pending, progress)
+        if failure is not None:
+            raise failure
+        if pending:
+            DerivedTopics(self._cluster, [self._topic]).ensure(_marks_topic(self._topic), 1, COMPACTED)
+        for start in range(0, len(pending), BATCH_RECORDS_MAX):
+            batch = slice(start, start + BATCH_RECORDS_MAX)
+            marks: list[tuple[bytes, bytes | None]] = [(progress.key(one), b"true") for one in pending[batch]]
+            self._commit(producer, None, originals[batch], marks)
+
+    def _restored(
+        self, letters: list[Record], progress: _Progress
+    ) -> tuple[list[Record], list[Record | None], ConfigError | None]:
+        """Return the letters before the first unusable one, their originals (None to skip) and its error."""
+        originals: list[Record | None] = []
+        for index, letter in enumerate(letters):
+            try:
+                if not progress.is_resent(letter.partition, letter.offset):
+                    originals.append(self._original(letter))
+            except ConfigError as error:
+                if not self._skip:
+                    return letters[:index], originals, error
+                originals.append(None)
+        return letters, originals, None
+
+    def _commit(
+        self,
+        producer: Producer,
+        consumer: Consumer | None,
+        originals: list[Record | None],
+        marks: list[tuple[bytes, bytes | None]],
+    ) -> None:
+        by_topic: dict[str, list[Record]] = {}
+        for record in originals:
+            if record is not None:
+                by_topic.setdefault(record.topic, []).append(record)
+        with producer.transaction(consumer):
+            for name, records in by_topic.items():
+                producer.send_many(name, records)
+            if marks:
+                producer.send_many(_marks_topic(self._topic), marks)
+        self.topics.update({name: len(records) for name, records in by_topic.items()})
+        self.skipped += sum(record is None for record in originals)
+
+    def _partition_count(self, topic: str) -> int:
+        """Return a topic's number of partitions, or 0 if it does not exist."""
+        if topic not in self._partition_counts:
+            exists = topic in self._cluster.topics
+            self._partition_counts[topic] = len(self._cluster.topic(topic)) if exists else 0
+        return self._partition_counts[topic]
+
+    def _original(self, letter: Record) -> Record:
+        """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
+        about = error_facts(letter)
+        where = f"{letter.topic}-{letter.partition}@{letter.offset}"
+        origin, number = about.get("topic", ""), about.get("partition", "")
+        if VALUE_LEFT_OUT in letter.headers:
+            original = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
+            reason = (
+                "had already been deleted" if ORIGINAL_DELETED in letter.headers else "was too large to store"
+            )
+            raise ConfigError(
+                f"dead letter {where} has lost its value: the original record, {original}, {reason}. "
+                "Pass skip=True (--skip) to skip it",
+                option="skip",
+            )
+        count = self._partition_count(origin)
+        if not count and self._to is None:
+            what = f"came from the deleted topic {origin!r}" if origin else "has no original topic"
+            raise ConfigError(
+                f"dead letter {where} {what}; pass to='topic' (--to) to choose a destination, "
+                "or skip=True (--skip) to skip it",
+                option="to",
+            )
+        return Record(
+            topic=origin if count else str(self._to),
+            partition=int(number) if number.isdecimal() and int(number) < count else -1,
+            timestamp=letter.timestamp,
+            key=letter.key,
+            value=letter.value,
+            headers=own_headers(letter),
+        )
+
+
+def _group(topic: str) -> str:
+    return f"resend-{topic}"
+
+
+def _marks_topic(topic: str) -> str:
+    return f"connect-resent-{topic}"
+
+
+def _reader(cluster: Cluster, topic: str, **options: Any) -> Consumer:
+    """Create a consumer of the committed records that a topic has now."""
+    partitions = [partition.topic_partition for partition in cluster.topic(topic)]
+    consumer = cluster.consumer(
+        stop_at_end=True,
+        isolation_level="read_committed",
+        auto_offset_reset="earliest",
+        enable_auto_commit=False,
+        **options,
+    )
+    consumer.assign(partitions)
+    return consumer
+
+
+def _position(given: object) -> Position:
+    pair = tuple(given) if isinstance(given, (tuple, list)) else (0, given)
+    if len(pair) != 2 or not all(type(number) is int and number >= 0 for number in pair):
+        allowed = "an offset, or a (partition, offset) pair"
+        raise ConfigError(
+            f"invalid item {given!r:.80} in offsets: expected {allowed}",
+            option="offsets",
+            value=given,
+            allowed=allowed,
+        )
+    return pair[0], pair[1]
+
+
+def _letters_at(cluster: Cluster, topic: str, wanted: set[Position]) -> list[Record]:
+    """Read the letters at the given positions, in order. Raise `ConfigError` if one does not exist."""
+    letters = []
+    with _reader(cluster, topic) as consumer:
+        partitions = list(consumer.assignment)
+        firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+        previous: Record | None = None
+        for partition, offset in sorted(wanted):
+            tp, found = TopicPartition(topic, partition), None
+            if firsts.get(tp, 0) <= offset < ends.get(tp, 0):
+                if previous is None or previous.partition != partition:
+                    consumer.resume(tp)
+                    consumer.pause(*(other for other in partitions if other != tp))
+                    consumer.seek(tp, offset)
+                elif offset - previous.offset > SCAN_RECORDS_MAX:
+                    consumer.seek(tp, offset)
+                while consumer.position(tp) <= offset:
+                    [found] = consumer.poll(POLL_SECONDS, 1) or [None]
+            if found is None or found.offset != offset:
+                raise ConfigError(
+                    f"there is no dead letter at {tp}@{offset}; nothing was resent",
+                    option="offsets",
+                    value=(partition, offset),
+                )
+            letters.append(previous := found)
+    return letters
