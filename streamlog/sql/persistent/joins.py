@@ -27,6 +27,7 @@ from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.sql.parsing.writing import written
+from streamlog.sql.persistent.flows import GRACE_MS
 from streamlog.sql.persistent.inputs import Flow, Side, flow_of
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions, Shape
 from streamlog.sql.semantics import FIRST_SEMANTICS
@@ -34,8 +35,6 @@ from streamlog.streams.app import Streams
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joining_foreign import join_foreign
 
-GRACE_MS: Final = 86_400_000
-"""The default grace period of windows and joins: one day, as in ksqlDB."""
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 _MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 _Pair = tuple[syntax.Expression, syntax.Expression]

@@ -29,6 +29,7 @@ class Lineage(NamedTuple):
         is_mixed: Whether the records can be less ordered than a single input partition.
         is_retimed: Whether an earlier step can assign other timestamps.
         is_foreign: Whether some timestamps are unrelated to the inputs' time, as those of a timer are.
+        drivers: Those of `topics` that advance stream time even if none of their records arrive.
     """
 
     topics: frozenset[str]
@@ -37,6 +38,7 @@ class Lineage(NamedTuple):
     is_mixed: bool = False
     is_retimed: bool = False
     is_foreign: bool = False
+    drivers: frozenset[str] = frozenset()
 
     @property
     def has_watermark(self) -> bool:
@@ -138,10 +140,16 @@ class Timing:
             if topic is None:
                 lineage = _combined([outputs[parent] for parent in node.time_parents])
             elif isinstance(node, Source):
-                lineage = Lineage(frozenset({topic}), is_foreign=node.time_rule != self.rules.get(topic))
+                lineage = Lineage(
+                    frozenset({topic}),
+                    is_mixed=node.drives_time,
+                    is_foreign=node.time_rule != self.rules.get(topic),
+                    drivers=frozenset({topic} if node.drives_time else ()),
+                )
             else:
                 self.senders[topic] = outputs[node.parents[0]], plans[node.parents[0]]
-                lineage = Lineage(frozenset({topic}), frozenset({topic}), is_mixed=True)
+                own = frozenset({topic})
+                lineage = Lineage(own, own, is_mixed=True, drivers=own)
             self.lineages[node] = lineage
             outputs[node] = lineage._replace(
                 delay_ms=lineage.delay_ms + node.delay_ms,
@@ -186,6 +194,7 @@ def _combined(lineages: Iterable[Lineage]) -> Lineage:
             first.is_mixed or other.is_mixed or len(topics) > 1,
             first.is_retimed or other.is_retimed,
             first.is_foreign or other.is_foreign,
+            first.drivers | other.drivers,
         )
     return first
 

@@ -148,6 +148,8 @@ class Source(Node):
     """A step that reads an input topic."""
 
     time_rule: TimeRule | None = None
+    drives_time = False
+    """Whether the stream time of later steps follows this input even if none of its records reach them."""
 
 
 class Move(Node):
