@@ -109,7 +109,7 @@ class TaskTime:
                 if tracked.closers and not self._awaits_windows(tracked, is_committed=True):
                     tracked.close_if_idle(own, wall_ms)
             if lineage.has_watermark and not lineage.is_retimed:
-                times = [inputs[topic].time_ms for topic in lineage.moves if topic in inputs]
+                times = [inputs[topic].time_ms for topic in lineage.drivers if topic in inputs]
                 tracked.time.reached_ms = max(times, default=-1)
 
     def _awaits_windows(self, tracked: Tracked, is_committed: bool) -> bool:
