@@ -117,6 +117,14 @@ def _split_part(text: str, delimiter: str, number: int) -> Any:
     return parts[number - 1 if number > 0 else number] if 0 < abs(number) <= len(parts) else ""
 
 
+def _split_index(text: str, delimiter: str, index: int) -> Any:
+    """Split a string and return the part with a 0-based index, or None if there is none, as Flink does."""
+    if not delimiter or not text or not 0 <= index < len(text) + 1:
+        return None
+    parts = text.split(delimiter, index + 1) if index < ELEMENTS_MAX else _split(text, delimiter)
+    return parts[index] if index < len(parts) else None
+
+
 def _split_to_map(splits_max: int) -> Implementation:
     def split_to_map(text: str, between_entries: str, after_key: str) -> dict[str, str] | None:
         if not between_entries or not after_key:
@@ -171,6 +179,7 @@ FUNCTIONS: Final[Definitions] = {
     "REVERSE": (lambda text: text[::-1], STRING),
     "SPLIT": (_split, STRING_ARRAY),
     "SPLIT_PART": (_split_part, STRING),
+    "SPLIT_INDEX": (_split_index, STRING),
     "SPLIT_TO_MAP": (_split_to_map(1), STRING_MAP),
     "CONTAINS": (lambda text, part: part in text, BOOLEAN),
     "STARTS_WITH": (lambda text, part: text.startswith(part), BOOLEAN),
