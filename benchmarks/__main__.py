@@ -15,8 +15,14 @@ from benchmarks.suite import BENCHES, GROUPS, select
 
 
 def main(arguments: list[str]) -> int:
+    if arguments[:1] == ["nexmark"]:
+        from benchmarks.nexmark import command  # It needs DuckDB and NumPy.
+
+        return command.main(arguments[1:])
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks", description="Benchmark streamlog against its alternatives."
+        prog="python -m benchmarks",
+        description="Benchmark streamlog against its alternatives.",
+        epilog="Nexmark has its own options: python -m benchmarks nexmark --help",
     )
     parser.add_argument(
         "what", nargs="*", help=f"a group ({', '.join(GROUPS)}), part of a benchmark's name, or 'all'"
@@ -62,6 +68,8 @@ def main(arguments: list[str]) -> int:
     if options.list or not options.what:
         for bench in benches:
             print(f"{bench.group:11} {bench.name}: {'; '.join(one.name for one in bench.contestants)}")
+        if not options.what:
+            print("nexmark     q0 to q22: streamlog; Flink (see python -m benchmarks nexmark --help)")
         return 0
     known = {one.name for bench in BENCHES for one in bench.contestants}
     for name in options.only:

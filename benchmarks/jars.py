@@ -1,4 +1,4 @@
-"""Download Apache Kafka artifacts and their dependencies from Maven Central, using `mvn`.
+"""Download Apache Kafka and Flink artifacts and their dependencies from Maven Central, using `mvn`.
 
 Each artifact is downloaded once, into the user's cache directory. If Java, Maven or the network is
 unavailable, the functions raise UnavailableError with the reason.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.harness import UnavailableError
@@ -18,10 +19,9 @@ FETCH_SECONDS = 600
 
 _POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 <modelVersion>4.0.0</modelVersion><groupId>streamlog</groupId><artifactId>benchmarks</artifactId><version>1</version>
-<dependencies><dependency>
-<groupId>org.apache.kafka</groupId><artifactId>{artifact}</artifactId><version>{version}</version>
-</dependency></dependencies></project>
+<dependencies>{dependencies}</dependencies></project>
 """
+_DEPENDENCY = "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 
 
 def cache() -> Path:
@@ -43,18 +43,23 @@ def require_java(command: str = "java") -> None:
     if shutil.which(command) is None:
         kind = "jdk" if command == "javac" else "jre"
         raise UnavailableError(
-            f"{command} is missing (Kafka requires Java 17): apt-get install openjdk-17-{kind}-headless"
+            f"{command} is missing (Java 17 is required): apt-get install openjdk-17-{kind}-headless"
         )
 
 
 def fetched(artifact: str) -> Path:
-    """Return the directory that contains an artifact's jars, downloading them on first use."""
-    path = _directory(artifact)
-    if not are_fetched(artifact):
+    """Return the directory that contains a Kafka artifact's jars, downloading them on first use."""
+    return fetched_into(_directory(artifact), "org.apache.kafka", [artifact], KAFKA_VERSION)
+
+
+def fetched_into(path: Path, group: str, artifacts: Sequence[str], version: str) -> Path:
+    """Return the directory under `path` that contains the artifacts' jars, downloading them on first use."""
+    if not (path / "FETCHED").exists():
         if shutil.which("mvn") is None:
             raise UnavailableError("mvn is missing: apt-get install maven")
         path.mkdir(parents=True, exist_ok=True)
-        (path / "pom.xml").write_text(_POM.format(artifact=artifact, version=KAFKA_VERSION))
+        dependencies = "".join(_DEPENDENCY.format(group, artifact, version) for artifact in artifacts)
+        (path / "pom.xml").write_text(_POM.format(dependencies=dependencies))
         result = subprocess.run(
             ["mvn", "-q", "-B", "dependency:copy-dependencies", f"-DoutputDirectory={path / 'libs'}"],
             cwd=path,
@@ -64,6 +69,6 @@ def fetched(artifact: str) -> Path:
             check=False,
         )
         if result.returncode:
-            raise UnavailableError(f"mvn cannot fetch {artifact}: {result.stdout.strip()[-200:]}")
+            raise UnavailableError(f"mvn cannot fetch {artifacts[0]}: {result.stdout.strip()[-200:]}")
         (path / "FETCHED").touch()
     return path / "libs"
