@@ -42,6 +42,7 @@ finally:
 if _TYPE_CHECKING:
     from streamlog.backends.connecting import connect
     from streamlog.client import serde
+    from streamlog.client.cancellation import Cancellation
     from streamlog.client.cluster.topic import Partition, Topic
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
@@ -71,6 +72,7 @@ if _TYPE_CHECKING:
     )
 
 __all__ = [
+    "Cancellation",
     "Cluster",
     "Columns",
     "Consumer",
@@ -115,6 +117,7 @@ __all__ = [
 
 # These names are imported on first use, to keep startup fast for programs that do not need them.
 _LAZY_IMPORTS = {
+    "Cancellation": "streamlog.client.cancellation",
     "Columns": "streamlog.columns",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
     "Partition": "streamlog.client.cluster.topic",

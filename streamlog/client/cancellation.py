@@ -17,13 +17,38 @@ class Cancelled(BaseException):
 
 
 class Cancellation:
-    """A flag that one thread sets, and that `check_cancelled` tests in another."""
+    """A handle with which any thread can stop the SQL statements that it was passed to.
+
+    Attributes:
+        is_set (bool): Whether `cancel` has been called.
+
+    Example:
+        ```python
+        cancellation = streamlog.Cancellation()
+        threading.Timer(5, cancellation.cancel).start()
+        rows = cluster.sql("SELECT COUNT(*) FROM logs", cancellation=cancellation)
+        ```
+    """
 
     def __init__(self) -> None:
         self.is_set = False
+        self._callbacks: list[Callable[[], None]] = []
+
+    def cancel(self) -> None:
+        """Make running and later statements raise `QueryCancelledError`, and end their push queries."""
+        self.is_set = True
+        for callback in self._callbacks.copy():
+            callback()
 
     def run(self, call: Callable[[], T]) -> T | None:
-        """Return the result of `call`, or None if it was cancelled."""
+        """Call a function in such a way that `cancel` stops the SQL statements that it executes.
+
+        Args:
+            call: The function to call.
+
+        Returns:
+            Its result, or `None` if it was cancelled.
+        """
         token = _current.set(self)
         try:
             return call()
@@ -34,6 +59,13 @@ class Cancellation:
 
 
 _current: Final[ContextVar[Cancellation | None]] = ContextVar("streamlog.cancellation", default=None)
+
+
+def on_cancel(cancellation: Cancellation, callback: Callable[[], None]) -> None:
+    """Call an idempotent function on cancellation, or immediately if that has already happened."""
+    cancellation._callbacks.append(callback)
+    if cancellation.is_set:
+        callback()
 
 
 def check_cancelled() -> None:

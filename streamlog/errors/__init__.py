@@ -11,7 +11,7 @@ StreamlogError
                        NoOffsetForPartitionError, LogTruncationError
   listener             ListenerError
   simulation           SimulationStalledError
-  streams, SQL         StreamProcessingError, TopologyChangedError, SqlError
+  streams, SQL         StreamProcessingError, TopologyChangedError, SqlError, QueryCancelledError
   connectors           ConnectorError
   storage              StorageError (ClusterLockedError, ReadOnlyError, DiskFullError, StoreFullError,
                        ReadersFullError, CorruptStoreError, UnsupportedFormatError,
@@ -175,6 +175,10 @@ class SqlError(StreamlogError, ValueError):
     column: int | None = None
 
 
+class QueryCancelledError(StreamlogError):
+    """A SQL statement was stopped through its `Cancellation`."""
+
+
 # Storage errors. --------------------------------------------------------------------------------
 
 
@@ -330,6 +334,7 @@ __all__ = [
     "PolicyViolationError",
     "PreferredLeaderNotAvailableError",
     "ProducerFencedError",
+    "QueryCancelledError",
     "ReadOnlyError",
     "ReadersFullError",
     "ReassignmentInProgressError",

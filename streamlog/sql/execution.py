@@ -1,4 +1,4 @@
-"""Collect the warnings of the statement that the current thread is executing."""
+"""The state of the statement that the current thread is executing: its warnings, and whether it may write."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from contextvars import ContextVar
 from typing import Final
 
 from streamlog.client.rows import ResultWarning
+from streamlog.errors import ReadOnlyError
 
 _warnings: Final[ContextVar[dict[ResultWarning, None] | None]] = ContextVar(
     "streamlog.sql.warnings", default=None
 )
+is_read_only: Final = ContextVar("streamlog.sql.read_only", default=False)
 
 
 @contextmanager
@@ -29,3 +31,21 @@ def warn(warnings: Iterable[ResultWarning]) -> None:
     """Attach warnings to the result of the current statement."""
     if (collected := _warnings.get()) is not None:
         collected.update(dict.fromkeys(warnings))
+
+
+@contextmanager
+def reading_only(is_enabled: bool) -> Iterator[None]:
+    """Make the statements of the current thread read-only, if `is_enabled` is true."""
+    token = is_read_only.set(is_enabled or is_read_only.get())
+    try:
+        yield
+    finally:
+        is_read_only.reset(token)
+
+
+def check_may_change(statement: str) -> None:
+    """Raise ReadOnlyError if the current statement, whose text is given, must not change anything."""
+    if is_read_only.get():
+        raise ReadOnlyError(
+            f"{statement.split(None, 1)[0].upper()} is not allowed, because SQL is read-only here"
+        )

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cancellation import Cancellation, check_cancelled, on_cancel
 from streamlog.client.rows import Rows
-from streamlog.errors import IllegalStateError, SqlError
+from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
-from streamlog.sql.execution import collecting_warnings
+from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
 from streamlog.sql.functions.functions import register
 from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
@@ -19,7 +21,7 @@ from streamlog.sql.parsing.parser import Part, parse_type
 from streamlog.sql.parsing.rewriting import with_counts
 from streamlog.sql.persistent.bad_records import marking_errors
 from streamlog.sql.persistent.catalogue import ConcurrentChangeError
-from streamlog.sql.persistent.push_query import push
+from streamlog.sql.persistent.push_query import Changes, push
 from streamlog.sql.pull.prepared import Prepared
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
@@ -42,31 +44,51 @@ class Sql:
         self._prepared = Prepared(self._context)
         self._scripts = Scripts(self._context, self._rows)
 
-    def __call__(self, text: str, *parameters: Any) -> Rows:
+    def __call__(
+        self, text: str, *parameters: Any, read_only: bool = False, cancellation: Cancellation | None = None
+    ) -> Rows:
         """Execute one or more SQL statements.
 
         Args:
             text: The statements, separated by `;`.
             *parameters: A value for each `?` placeholder in `text`.
+            read_only: Reject statements that change anything. A SELECT then does not run the persistent
+                queries behind its tables, and its result has a warning if it may be out of date.
+            cancellation: A handle with which another thread can stop the statement.
 
         Returns:
             The rows of the last statement.
 
         Raises:
             SqlError: A statement is invalid. The message shows the position of the error.
+            ReadOnlyError: `read_only` is true, and a statement would change something.
+            QueryCancelledError: The statement was cancelled.
         """
-        parameters = tuple(map(in_utc, parameters))
-        with collecting() as nulls, collecting_warnings() as warnings:
+        execute = partial(self._execute, text, tuple(map(in_utc, parameters)), read_only)
+        if cancellation is None:
+            return execute()
+        rows = cancellation.run(execute)
+        if rows is None:
+            raise QueryCancelledError("the statement was cancelled")
+        if isinstance(rows, Changes):
+            on_cancel(cancellation, rows.close)
+        return rows
+
+    def _execute(self, text: str, parameters: Sequence[Any], read_only: bool) -> Rows:
+        with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
             rows = self._scripts.run(text, parameters)
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 
     def _rows(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+        check_cancelled()
         if part.has_counts:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
         if isinstance(part.statement, syntax.Query):
             return self._query(text, part.statement, parameters)
+        if not isinstance(part.statement, _READS):
+            check_may_change(part.text)
         run = _STATEMENTS[type(part.statement)]
         if not isinstance(part.statement, _CHANGES):
             return run(self._context, text, part, parameters)
@@ -143,6 +165,7 @@ class Sql:
         self._context.workers.close()
 
 
+_READS: Final = (syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)
 _CHANGES: Final = (
     syntax.Create,
     syntax.CreateAs,

@@ -9,24 +9,32 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 if TYPE_CHECKING:
+    from streamlog.client.cancellation import Cancellation
     from streamlog.client.rows import Rows
 
 
 class Sql(Protocol):
     """The SQL interface of a cluster, available as `cluster.sql`. Call it to execute a statement."""
 
-    def __call__(self, text: str, *parameters: Any) -> Rows:
+    def __call__(
+        self, text: str, *parameters: Any, read_only: bool = False, cancellation: Cancellation | None = None
+    ) -> Rows:
         """Execute one SQL statement, or several separated by semicolons.
 
         Args:
             text: The SQL text.
             *parameters: One value for each `?` placeholder.
+            read_only: Reject statements that change anything. A SELECT then does not run the persistent
+                queries behind its tables, and its result has a warning if it may be out of date.
+            cancellation: A handle with which another thread can stop the statement.
 
         Returns:
             The rows of the last statement.
 
         Raises:
             SqlError: A statement is invalid. The message shows the position of the error.
+            ReadOnlyError: `read_only` is true, and a statement would change something.
+            QueryCancelledError: The statement was cancelled.
         """
 
     def function(

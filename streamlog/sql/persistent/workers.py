@@ -18,6 +18,7 @@ from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
+from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue import TOPIC
 from streamlog.sql.persistent.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.worker import PUBLISH_MS, Worker
@@ -118,7 +119,7 @@ class Workers:
         """
         self._cluster, self._catalogue, self._statuses = cluster, catalogue, statuses
         self._application, self._group = application, group
-        self.is_read_only = isinstance(cluster, ReaderCluster)
+        self._is_reader = isinstance(cluster, ReaderCluster)
         self.is_remote = bool(backend_of(cluster).own_name)
         self._workers: dict[str, Worker] = {}
         """The latest worker of each query, by uppercase name. It may have exited."""
@@ -133,6 +134,11 @@ class Workers:
         """Wakes `run` when a query exits or a stop is requested."""
         self._run: Run | None = None
         self._supervisor: Supervisor | None = None
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether no query may be started, because the cluster or the current statement is read-only."""
+        return self._is_reader or is_read_only.get()
 
     def get(self, name: str) -> Worker | None:
         """Return the latest worker of a query."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.execution import check_may_change
 from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
 from streamlog.sql.parsing.parser import Part, parse_parts
 from streamlog.sql.statements.definitions import done
@@ -71,6 +72,7 @@ class Scripts:
     def _run_part(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
         statement = part.statement
         if isinstance(statement, syntax.Define):
+            check_may_change(part.text)
             return self._define(text, statement)
         if isinstance(statement, syntax.SetProperty):
             return _set_property(text, statement)
