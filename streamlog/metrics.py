@@ -35,6 +35,7 @@ from typing import TypeVar
 
 from streamlog.errors import ResourceNotFoundError
 from streamlog.errors.wording import closest
+from streamlog.runtime.activity import EventLog, ProducerCounts
 from streamlog.runtime.clock import Clock
 
 RESERVOIR_VALUES_MAX = 1_024
@@ -208,6 +209,8 @@ class MetricsRegistry:
         self._metrics: dict[tuple[str, str], tuple[dict[str, str], Counter | Histogram | Gauge]] = {}
         self._collectors: dict[Collector, None] = {}
         self._numbers: dict[str, int] = {}
+        self.events = EventLog(clock)
+        self.produced = ProducerCounts()
 
     def counter(self, mbean: str, /, **tags: object) -> Counter:
         """Return the counter with this MBean name and these tags, creating it if necessary."""

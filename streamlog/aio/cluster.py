@@ -36,6 +36,7 @@ from streamlog.client.cluster.topic import PartitionInfo, TopicInfo
 from streamlog.client.cluster.topic import Topic as BlockingTopic
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.report import Report
@@ -44,12 +45,14 @@ from streamlog.metrics import Metrics
 from streamlog.record import Record
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from datetime import datetime, timedelta
 
     from typing_extensions import Self
 
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.flow import Flow
     from streamlog.client.cluster.listening import Listener
+    from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
 
 
@@ -378,6 +381,9 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         exactly_once: bool = True,
         workers: int = 1,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
         stop_at_end: bool = False,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
@@ -397,6 +403,11 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
                 only committed records are read. If false, processing is at-least-once.
             workers: The number of group members to run.
             on_error: `"raise"`, `"skip"`, or a function or coroutine function; see `ConsumerGroup.run()`.
+            retries: How many more times to call the handler for a record after it raises an exception. The
+                worker waits meanwhile, so records stay in order.
+            backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
+                It doubles with each retry, up to one minute.
+            dead_letters: A topic for the records that still fail; see `ConsumerGroup.run()`.
             stop_at_end: Whether to return once all records that existed at the start are processed.
             producer: Options for the producers, such as `{"value_serializer": "json"}`.
             **options: Options for the consumers.
@@ -413,7 +424,7 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
             to,
             exactly_once,
             workers,
-            in_loop(on_error),
+            ErrorPolicy(in_loop(on_error), retries, backoff, dead_letters),
             producer,
             options,
         )
@@ -469,6 +480,33 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
                 format.
         """
         return await self._workers.call(self._blocking.metrics)
+
+    async def owner_metrics(self) -> Metrics:
+        """Take a snapshot of the metrics of the process that runs the brokers.
+
+        Returns:
+            The metrics, as from `streamlog.Cluster.owner_metrics()`.
+        """
+        return await self._workers.call(self._blocking.owner_metrics)
+
+    async def events(self, since: int | datetime | None = None) -> list[Event]:
+        """Return recent elections, ISR changes, rebalances and state changes.
+
+        Args:
+            since: Omit the events before this time, given as milliseconds since the epoch or a `datetime`.
+
+        Returns:
+            The events, as from `streamlog.Cluster.events()`.
+        """
+        return await self._workers.call(self._blocking.events, since)
+
+    async def flow(self) -> Flow:
+        """Describe which producers, connectors, applications and groups use which topics.
+
+        Returns:
+            The graph, as from `streamlog.Cluster.flow()`.
+        """
+        return await self._workers.call(self._blocking.flow)
 
     async def clean(self) -> CleanerReport:
         """Apply retention and compaction now instead of waiting for the log cleaner.

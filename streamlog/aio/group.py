@@ -5,7 +5,7 @@ the finished ones and polls again. Processing is at-least-once and ordered withi
 
 Invariants:
  1. The committed offset never moves past a record whose handler did not finish or that cannot be
-    deserialized, unless `on_error` skips it.
+    deserialized, unless `on_error` skips it or its dead letter has been written.
  2. When one worker fails, all workers stop after their current record and commit their finished work. The
     first error is then raised.
  3. Cancelling `run` cancels the handlers, commits the finished work and leaves the group.
@@ -20,8 +20,15 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
-from streamlog.client.groups.consumer_group import clock_of
-from streamlog.client.groups.handling import check_run, poll_interval_error, undeserializable_record
+from streamlog.client.groups.consumer_group import clock_of, prepare_outputs
+from streamlog.client.groups.error_policy import BACKOFF, SLICE_MS, ErrorPolicy
+from streamlog.client.groups.handling import (
+    StoppedDuringBackoff,
+    check_run,
+    first_offsets,
+    poll_interval_error,
+    undeserializable_record,
+)
 from streamlog.client.recording import HandlerRecorder
 from streamlog.client.report import Report
 from streamlog.config import ConsumerConfig
@@ -34,8 +41,11 @@ from streamlog.errors import (
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
+    from datetime import timedelta
+
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
     from streamlog.client.groups.consumer_group import GroupMember
+    from streamlog.client.groups.letters import DeadLetters
 
 POLL_SECONDS: Final = 30.0
 
@@ -192,6 +202,9 @@ class ConsumerGroup:
         *,
         workers: int = 1,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:
@@ -209,6 +222,13 @@ class ConsumerGroup:
                 it. `"skip"` continues with the next record. A function or coroutine function is called with
                 `(record, exception)`, and the record is skipped unless it raises. A record that cannot be
                 deserialized is treated the same way, with its key and value as bytes.
+            retries: How many more times to call the handler for a record after it raises an exception. The
+                worker waits meanwhile, so records stay in order.
+            backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
+                It doubles with each retry, up to one minute.
+            dead_letters: A topic for the records that still fail or cannot be deserialized, after which the
+                run continues. It is created if necessary. Each dead letter has the original bytes, and
+                headers that describe the error. An `on_error` function is called first.
             stop_at_end: Whether to return once all records that existed at the start are handled.
             **options: Consumer options, which override those of the group.
 
@@ -227,19 +247,25 @@ class ConsumerGroup:
             await cluster.consumer_group("billing", ["orders"]).run(handle, workers=4)
             ```
         """
-        check_run(handler, workers, on_error)
+        check_run(handler, workers)
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
-        members = [
-            self.consumer(enable_auto_commit=False, stop_at_end=stop_at_end, **options)
-            for _ in range(workers)
-        ]
         recorder = HandlerRecorder(self.group_id, clock_of(self._blocking))
-        self._run = _Run(members, handler, on_error, recorder)
+        self._run = run = _Run(handler, policy, recorder, self._workers)
         try:
-            await self._run.run()
+            if dead_letters is not None:
+                run.letters = await self._workers.call(prepare_outputs, self._blocking, None, dead_letters)
+            await run.run(
+                [
+                    self.consumer(enable_auto_commit=False, stop_at_end=stop_at_end, **options)
+                    for _ in range(workers)
+                ]
+            )
         finally:
             self._run = None
+            if run.letters is not None:
+                await self._workers.call(run.letters.close)
         return recorder.report()
 
     def stop(self) -> None:
@@ -257,20 +283,22 @@ class _Run:
 
     def __init__(
         self,
-        members: list[Consumer],
         handler: Callable[[Record], Any],
-        on_error: Any,
+        policy: ErrorPolicy,
         recorder: HandlerRecorder,
+        workers: Workers,
     ) -> None:
         self._recorder = recorder
         self._now_us = recorder.clock.monotonic_us
-        self._members = members
+        self._members: list[Consumer] = []
         self._handler = handler
-        self._on_error = on_error
+        self._policy, self._workers = policy, workers
+        self.letters: DeadLetters | None = None
         self._stopping = False
         self._expelled: set[Consumer] = set()
 
-    async def run(self) -> None:
+    async def run(self, members: list[Consumer]) -> None:
+        self._members = members
         tasks = [asyncio.ensure_future(self._work(member)) for member in self._members]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
@@ -312,7 +340,7 @@ class _Run:
                 await self._handle(consumer, records)
                 if consumer in self._expelled:
                     self._expelled.discard(consumer)
-                    removal_error = poll_interval_error(calls_of(consumer).blocking, self._on_error)
+                    removal_error = poll_interval_error(calls_of(consumer).blocking, self._policy.on_error)
                     if removal_error is not None:
                         raise removal_error
                 continue
@@ -323,40 +351,75 @@ class _Run:
     async def _handle(self, consumer: Consumer, records: list[Record]) -> None:
         """Handle one poll's records and commit the finished ones, even if the handler raises."""
         finished: dict[TopicPartition, int] = {}
-        skipped, started_us = 0, self._now_us()
+        done, skipped, started_us = 0, 0, self._now_us()
         try:
             for record in records:
                 if self._stopping:
-                    records = records[: records.index(record)]
                     break
                 consumer.note_alive()  # restart the max_poll_interval_ms timer for each record
+                has_failed = False
                 try:
                     await _maybe_await(self._handler(record))
                 except Exception as error:
-                    await self._apply_on_error(record, error)
-                    skipped += 1
+                    has_failed = True
+                    try:
+                        await self._retry(consumer, record, error)
+                    except StoppedDuringBackoff:
+                        break
+                    except Exception as final:
+                        await self._give_up(record, final)
+                        skipped += 1
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
+                done += 1
+                if has_failed and self._policy.ends_poll(self._now_us() - started_us):
+                    for partition, offset in first_offsets(records[done:]).items():
+                        await consumer.seek(partition, offset)
+                    break
         finally:
             handled_us = self._now_us()
             is_committed = bool(finished) and await self._commit(consumer, finished)
         if is_committed:
-            self._recorder.add_poll(records, started_us, handled_us, skipped)
+            self._recorder.add_poll(records[:done], started_us, handled_us, skipped)
+
+    async def _retry(self, consumer: Consumer, record: Record, error: Exception) -> None:
+        """Call the handler again as often as the policy allows. Raise the last error if all calls fail."""
+        for delay_ms in self._policy.delays_ms():
+            await self._back_off(consumer, delay_ms)
+            try:
+                return await _maybe_await(self._handler(record))
+            except Exception as next_error:
+                error = next_error
+        raise error
+
+    async def _back_off(self, consumer: Consumer, delay_ms: int) -> None:
+        """Wait without leaving the group. Raise StoppedDuringBackoff if the run is stopped."""
+        loop = asyncio.get_running_loop()
+        until = loop.time() + delay_ms / 1000
+        while not self._stopping:
+            consumer.note_alive()
+            await asyncio.sleep(min(SLICE_MS / 1000, until - loop.time()))
+            if loop.time() >= until:
+                return
+        raise StoppedDuringBackoff
 
     async def _skip_undeserializable(self, consumer: Consumer, error: DeserializationError) -> None:
         """Skip a record that cannot be deserialized, if `on_error` allows it."""
         record = undeserializable_record(error)
-        await self._apply_on_error(record, error)
+        await self._give_up(record, error)
         tp = TopicPartition(record.topic, record.partition)
         await consumer.seek(tp, record.offset + 1)
         skipped_us = self._now_us()
         if await self._commit(consumer, {tp: record.offset + 1}):
             self._recorder.add_poll([record], skipped_us, skipped_us, skipped=1)
 
-    async def _apply_on_error(self, record: Record, error: Exception) -> None:
-        if self._on_error == "raise":
+    async def _give_up(self, record: Record, error: Exception) -> None:
+        """Apply `on_error` to a record that has no retries left, and write its dead letter."""
+        if self._policy.raises:
             raise error
-        if callable(self._on_error):
-            await _maybe_await(self._on_error(record, error))
+        if callable(self._policy.on_error):
+            await _maybe_await(self._policy.on_error(record, error))
+        if self.letters is not None:
+            await self._workers.call(self.letters.write, record, error)
 
     async def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> bool:
         """Commit the `finished` offsets or, if None, any positions that have changed. Return success."""

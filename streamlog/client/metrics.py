@@ -16,12 +16,14 @@ network between client and broker).
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog.errors import StreamlogError
 from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name
+from streamlog.runtime.activity import PROCESS
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.engine import ConsumerEngine
@@ -89,6 +91,10 @@ class ProducerTraffic:
         # For each completed batch: record count, bytes batched, bytes sent and latency in microseconds.
         self._batches: deque[tuple[int, int, int, int]] = deque(maxlen=RESERVOIR_VALUES_MAX)
         registry.collect(self.read)
+        registry.produced.track(f"{PROCESS}{os.getpid()}", self._written)
+
+    def _written(self) -> dict[str, int]:
+        return {topic: max(0, one.records - one.errors) for topic, one in self._topics.copy().items()}
 
     def settled(self, batch: ProducerBatch) -> None:
         """Record the delivery result of a batch."""
@@ -121,6 +127,7 @@ class ProducerTraffic:
 
     def close(self) -> None:
         self._registry.forget(self.read)
+        self._registry.produced.release(self._written)
 
     def read(self, now_ms: int) -> Iterator[Reading]:
         topics = self._topics.copy()

@@ -137,8 +137,14 @@ def crash(cluster: BrokerCluster, broker_id: int, lose_unsynced: bool = False) -
     _leave(cluster, broker, abruptly=True)
 
 
+def _report(cluster: BrokerCluster, broker_id: int, change: str) -> None:
+    """Add a change of a broker's state to the cluster's events and to the simulation's trace."""
+    cluster.peers.trace(f"broker {broker_id} {change}")
+    cluster.metrics.events.add("broker", f"broker {broker_id} {change}", broker=broker_id)
+
+
 def _leave(cluster: BrokerCluster, broker: Broker, *, abruptly: bool) -> None:
-    cluster.peers.trace(f"broker {broker.id} {'crashes' if abruptly else 'stops'}")
+    _report(cluster, broker.id, "crashed" if abruptly else "stopped")
     cluster.peers.leaving[broker.id] = broker, abruptly
     _finish_leaving(cluster, broker.id)
 
@@ -212,7 +218,7 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
     _join(cluster, broker)
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())
-    peers.trace(f"broker {broker_id} starts")
+    _report(cluster, broker_id, "started")
     _catch_up(cluster, broker)
     broker.coordinators.load_unfinished()
     peers.starting.pop(broker_id, None)
@@ -243,7 +249,7 @@ def pause(cluster: BrokerCluster, broker_id: int) -> None:
     broker.paused = True  # no new turn starts; taking the lock waits for the current one
     with broker.turn_lock:
         pass
-    cluster.peers.trace(f"broker {broker_id} pauses")
+    _report(cluster, broker_id, "was paused")
 
 
 def resume(cluster: BrokerCluster, broker_id: int) -> None:
@@ -251,7 +257,7 @@ def resume(cluster: BrokerCluster, broker_id: int) -> None:
     broker = running(cluster, broker_id)
     if not broker.paused:
         raise IllegalStateError(f"broker {broker_id} is not paused", broker_id=broker_id)
-    cluster.peers.trace(f"broker {broker_id} resumes")
+    _report(cluster, broker_id, "was resumed")
     # Update its roles first, so that it does not write the queued requests as a stale leader.
     broker.paused = False
     cluster.peers.catch_up(broker)

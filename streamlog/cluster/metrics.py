@@ -266,8 +266,8 @@ def measure(cluster: BrokerCluster) -> tuple[RequestTimes, GroupCounters]:
     """Set up a cluster's metrics. Called once, after the cluster is opened."""
     registry: MetricsRegistry = cluster.metrics
     times = RequestTimes(cluster.runtime.clock)
-    cluster.metadata.request_times = times
-    groups = GroupCounters(cluster.runtime.clock.monotonic_ms())
+    cluster.metadata.request_times, cluster.metadata.events = times, registry.events
+    groups = GroupCounters(cluster.runtime.clock.monotonic_ms(), registry.events)
     for broker in cluster.brokers:
         measure_broker(cluster, broker, times, groups)
     registry.collect(times.read)

@@ -48,7 +48,9 @@ class Context:
     def _application(self, entry: Entry) -> Streams:
         """Migrate a persistent query if necessary, and build the application that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
-        return self.planner.application(entry)
+        app = self.planner.application(entry)
+        app.program.kind = "query"
+        return app
 
     def queries_behind(self, names: Sequence[str] | None) -> list[Entry]:
         """Return the unpaused queries that feed the given streams and tables, upstream queries first.

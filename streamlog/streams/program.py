@@ -60,6 +60,8 @@ class Program:
         input_delay_ms: int,
     ) -> None:
         self.name, self._cluster = name, cluster
+        self.kind = "application"
+        """The kind of node that represents the program in `Cluster.flow`."""
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
         self.exactly_once = exactly_once
@@ -187,7 +189,17 @@ class Program:
 
     def open_engine(self) -> Engine:
         """Return the engine, first creating it on the application's own cluster if there is none."""
-        return self.engine or self.create_engine(self.cluster)
+        from streamlog.streams.running.flow import publish_flow
+
+        if self.engine is not None:
+            return self.engine
+        engine = self.create_engine(self.cluster)
+        try:
+            publish_flow(self, engine.plans)
+        except BaseException:
+            self.close_engine()
+            raise
+        return engine
 
     def create_engine(self, cluster: Cluster) -> Engine:
         """Create an engine on the given cluster, and make it the application's engine."""

@@ -36,8 +36,8 @@ def test_null_and_decimal():
 
 def test_large_results_are_truncated():
     page = parsed(Rows([f"c{number}" for number in range(60)], [["x" * 1000] * 60] * 100))
-    assert cells(page, "td") == ["x" * 200 + "…"] * 2500
-    assert cells(page, "p") == ["first 50 of 100 rows, first 50 of 60 columns"]
+    assert cells(page, "td") == ["x" * 200 + "…"] * 1000
+    assert cells(page, "p") == ["first 20 of 100 rows, first 50 of 60 columns"]
 
 
 def test_push_query_is_not_iterated():

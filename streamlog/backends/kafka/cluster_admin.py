@@ -91,7 +91,7 @@ class KafkaAdmin:
         self._state_path = state_path
 
     def summary(self) -> str:
-        return plural(sum(not topic.internal for topic in self._connection.topics.values()), "topic")
+        return plural(sum(not topic.is_hidden for topic in self._connection.topics.values()), "topic")
 
     def streams_path(self) -> str:
         if self._state_path is not None:

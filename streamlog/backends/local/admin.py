@@ -79,7 +79,7 @@ class LocalAdmin(DirectoryAdmin):
 
     def summary(self) -> str:
         backend = self._backend
-        topics = sum(not topic.internal for topic in list(backend.topics.values()))
+        topics = sum(not topic.is_hidden for topic in list(backend.topics.values()))
         return f"brokers={len(backend.brokers)} topics={topics} sync={backend.sync!r}"
 
     def streams_path(self) -> str:

@@ -132,7 +132,7 @@ class LocalBackend:
         key = self._brokers.metadata.state.log_end_offset, pattern
         if self._matched[0] != key:
             images = list(self._cluster.topics.values())
-            names = [image.name for image in images if not image.internal and pattern.match(image.name)]
+            names = [image.name for image in images if not image.is_hidden and pattern.match(image.name)]
             self._matched = key, tuple(sorted(names))
         return self._matched[1]
 

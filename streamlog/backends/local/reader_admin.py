@@ -26,7 +26,7 @@ class ReaderAdmin(DirectoryAdmin):
     _backend: ClusterReader
 
     def summary(self) -> str:
-        topics = sum(not topic.internal for topic in list(self._backend.topics.values()))
+        topics = sum(not topic.is_hidden for topic in list(self._backend.topics.values()))
         return f"topics={topics} owner={self._backend.owner()!r}"
 
     def cluster_id(self) -> str:

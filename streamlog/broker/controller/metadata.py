@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.broker.metrics.events import record_changes
 from streamlog.broker.partitions.checkpointing import copy_of, save_image, try_to_save
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.partitions.partition import load_state
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     from streamlog.broker.controller.controller import Controller
     from streamlog.broker.metrics.counters import ControllerCounts
     from streamlog.config import ClusterConfig
+    from streamlog.runtime.activity import EventLog
 
 METADATA_LOG_ID: Final = 1
 IMAGE_KIND: Final = CheckpointKind.FOLD
@@ -142,6 +144,7 @@ class MetadataLog(RequestHandler):
         self.on_config: Callable[[], None] | None = None
         """Called outside the turn when dynamic options have changed."""
         self.controller_counts: ControllerCounts | None = None
+        self.events: EventLog | None = None
         self._load()
 
     def __repr__(self) -> str:
@@ -320,6 +323,8 @@ class MetadataLog(RequestHandler):
         state, records = turn.partition_drafts[METADATA_LOG_ID]
         if self.controller_counts is not None:
             self.controller_counts.applying(self.image, records, turn)
+        if self.events is not None:
+            record_changes(self.events, self.image, records)
         for record in records:
             self.image.apply(record)
         if __debug__ and len(self.image.topics) < 64:

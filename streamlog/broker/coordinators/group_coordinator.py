@@ -203,9 +203,10 @@ class GroupCoordinator(Coordinator):
                             counters.offsets[change.counted_as] += len(change.offsets)
                     elif kind is OffsetsHeld:
                         counters.offsets["commit"] += len(change.records)
-                    elif kind is GroupChanged and change.state.state is State.STABLE:
+                    elif kind is GroupChanged and change.state.state in (State.STABLE, State.EMPTY):
                         hosted, generation = staged.hosted, change.state.generation
-                        counters.rebalances += generation != hosted.stable_generation
+                        if generation != hosted.stable_generation:
+                            counters.rebalanced(hosted.name, len(change.state.members))
                         hosted.stable_generation = generation
 
     # -- loading ---------------------------------------------------------------------------------------------

@@ -17,10 +17,12 @@ from streamlog.core.cluster.cluster_image import (
     PartitionsChanged,
 )
 from streamlog.errors import RecordTooLargeError
+from streamlog.errors.wording import plural
 from streamlog.metrics import Histogram, Meter, Reading, Timer, WindowedRate
 
 if TYPE_CHECKING:
     from streamlog.broker.turns.turn import Pending, Turn
+    from streamlog.runtime.activity import EventLog
     from streamlog.runtime.clock import Clock
 
 REQUEST: Final = "kafka.network:type=RequestMetrics,name="
@@ -150,7 +152,8 @@ class RequestTimes:
 class GroupCounters:
     """Counters of group events, updated at the end of each turn."""
 
-    def __init__(self, now_ms: int) -> None:
+    def __init__(self, now_ms: int, events: EventLog) -> None:
+        self._events = events
         self.offsets = {"commit": 0, "expiration": 0, "deletion": 0}
         """The number of offsets, by kind of change."""
         self.rebalances = 0
@@ -158,6 +161,12 @@ class GroupCounters:
             name: WindowedRate(now_ms)
             for name in ("offset-commit", "offset-expiration", "offset-deletion", "group-completed-rebalance")
         }
+
+    def rebalanced(self, group_id: str, members: int) -> None:
+        """Record a completed rebalance. As in Kafka, the metric omits those that leave a group empty."""
+        self.rebalances += members > 0
+        outcome = f"rebalanced to {plural(members, 'member')}" if members else "has no more members"
+        self._events.add("rebalance", f"group {group_id} {outcome}", group=group_id)
 
     def read(self, now_ms: int) -> Iterator[Reading]:
         totals = (*self.offsets.values(), self.rebalances)

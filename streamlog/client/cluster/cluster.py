@@ -13,6 +13,7 @@ import msgspec
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
+from streamlog.client.cluster.inspection import Inspectable
 from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.options import topic_overrides
@@ -20,6 +21,7 @@ from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
@@ -31,6 +33,7 @@ from streamlog.metrics import Metrics
 from streamlog.runtime import call_all
 
 if TYPE_CHECKING:
+    from datetime import timedelta
     from pathlib import Path
 
     from typing_extensions import Self
@@ -48,7 +51,7 @@ if TYPE_CHECKING:
     from streamlog.storage.cleaner_report import CleanerReport
 
 
-class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
+class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
     """An open cluster, which manages topics and creates producers and consumers.
 
     Get one from `streamlog.open` or `streamlog.connect`. A cluster is a context manager that closes itself on
@@ -206,7 +209,7 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
     def topics(self) -> list[str]:
         """The sorted names of all topics, excluding internal topics."""
         self._check_open()
-        return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.internal)
+        return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.is_hidden)
 
     def topic(self, name: str) -> Topic:
         """Return an existing topic.
@@ -420,7 +423,7 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
         parsed = self._clients.consumer_config.from_options({**options, "group_id": group_id}, config)
         wanted = None if topics is None else checked_topics(topics)
         on_reset = self._consumers.deferred_commits.discard
-        return ConsumerGroup(self._backend, group_id, wanted, parsed, self._make_consumer, on_reset)
+        return ConsumerGroup(self._backend, group_id, wanted, parsed, self._make_consumer, on_reset, self)
 
     def process(
         self,
@@ -431,6 +434,9 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
         exactly_once: bool = True,
         workers: int = 1,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
         stop_at_end: bool = False,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
@@ -453,6 +459,12 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
             workers: The number of group members to run, each in its own thread.
             on_error: The error policy, as in `ConsumerGroup.run`. It also applies to output that cannot be
                 sent. Records that were processed before the error are committed.
+            retries: How many more times to call the handler for a record after it raises an exception. The
+                worker waits meanwhile, so records stay in order.
+            backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
+                It doubles with each retry, up to one minute.
+            dead_letters: A topic for the records that still fail, as in `ConsumerGroup.run`. A dead letter is
+                committed together with the offset of its record.
             stop_at_end: Return after processing the records that existed at the start.
             producer: Options for the producers, such as `{"value_serializer": "json"}`.
             **options: Consumer options for the members. See `ConsumerConfig`.
@@ -472,7 +484,8 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
         from streamlog.client.groups.consumer_group import execute_run
 
         options["stop_at_end"] = stop_at_end
-        run = self._process_run(group, handler, to, exactly_once, workers, on_error, producer, options)
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
+        run = self._process_run(group, handler, to, exactly_once, workers, policy, producer, options)
         return execute_run(group, run)
 
     def _process_run(
@@ -482,7 +495,7 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
         to: str | None,
         exactly_once: bool,
         workers: int,
-        on_error: str | Callable[[Record, Exception], Any],
+        policy: ErrorPolicy,
         producer: Mapping[str, Any] | None,
         options: Mapping[str, Any],
     ) -> ProcessRun:
@@ -497,7 +510,7 @@ class Cluster(SuggestsNames, ListenerMixin, HasSql, HasConnectors):
             to,
             exactly_once=exactly_once,
             workers=workers,
-            on_error=on_error,
+            policy=policy,
             make_producer=partial(processing_producer, self),
             producer_options=producer or {},
             options=options,

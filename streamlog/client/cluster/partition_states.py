@@ -45,7 +45,7 @@ def partition_states(backend: Backend, topics: Iterable[str] | None) -> dict[str
     """Return the partitions of the named topics that exist, or of all topics that are not internal."""
     with backend.together():
         images = dict(backend.topics)
-        names = sorted(name for name in images if not images[name].internal) if topics is None else topics
+        names = sorted(name for name in images if not images[name].is_hidden) if topics is None else topics
         return {
             name: tuple([_state(backend, name, *one) for one in enumerate(images[name].partitions)])
             for name in names

@@ -386,6 +386,12 @@ class Topic(TopicInfo):
 
     __slots__ = ()
 
+    def _repr_html_(self) -> str | None:
+        """Return a table of the partitions for notebooks."""
+        from streamlog.client.cluster.notebook_tables import topic_html
+
+        return topic_html(self)
+
     def __getitem__(self, number: int) -> Partition:
         count = len(self._image().partitions)
         if isinstance(number, bool) or not isinstance(number, int):

@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.group_offsets import GroupOffsets
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.report import Report
@@ -22,7 +23,11 @@ from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 
 if TYPE_CHECKING:
+    from datetime import timedelta
+
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.groups.letters import DeadLetters
     from streamlog.runtime.clock import Clock
 
 Position = str | int | Mapping[TopicPartition, int]
@@ -74,7 +79,9 @@ class ConsumerGroup:
         config: ConsumerConfig,
         make_consumer: Callable[[ConsumerConfig], Consumer],
         on_reset: Callable[[str], None] = lambda group_id: None,
+        cluster: Cluster | None = None,
     ) -> None:
+        self._cluster = cluster
         self._on_reset = on_reset
         self.group_id = group_id
         self.config = config
@@ -89,6 +96,12 @@ class ConsumerGroup:
             return f"<ConsumerGroup {self.group_id!r} of a closed cluster>"
         count = len(self.members())
         return f"<ConsumerGroup {self.group_id!r} {self.state}, {plural(count, 'member')}>"
+
+    def _repr_html_(self) -> str | None:
+        """Return a table of the group's partitions for notebooks."""
+        from streamlog.client.cluster.notebook_tables import group_html
+
+        return group_html(self)
 
     # -- members ---------------------------------------------------------------------------------------------
 
@@ -150,7 +163,7 @@ class ConsumerGroup:
         return [
             topic.name
             for topic in list(self._backend.topics.values())
-            if not topic.internal and topics.match(topic.name)
+            if not topic.is_hidden and topics.match(topic.name)
         ]
 
     @property
@@ -281,6 +294,9 @@ class ConsumerGroup:
         *,
         workers: int = 1,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:
@@ -298,6 +314,13 @@ class ConsumerGroup:
                 function is called as `on_error(record, exception)` and may raise to stop the run. The policy
                 also applies to records that cannot be deserialized, which are passed with key and value as
                 bytes.
+            retries: How many more times to call the handler for a record after it raises an exception. The
+                worker waits meanwhile, so records stay in order.
+            backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
+                It doubles with each retry, up to one minute.
+            dead_letters: A topic for the records that still fail or cannot be deserialized, after which the
+                run continues. It is created if necessary. Each dead letter has the original bytes, and
+                headers that describe the error. An `on_error` function is called first.
             stop_at_end: Return after handling the records that existed at the start.
             **options: Consumer options for the members. See `ConsumerConfig`.
 
@@ -312,11 +335,12 @@ class ConsumerGroup:
         Example:
             ```python
             group = cluster.consumer_group("billing", ["orders"])
-            group.run(print, workers=4, stop_at_end=True)
+            group.run(print, workers=4, retries=3, dead_letters="orders.dead", stop_at_end=True)
             ```
         """
         options["stop_at_end"] = stop_at_end
-        return execute_run(self, GroupRun(self._backend, self, handler, workers, on_error, options))
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
+        return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
 
     def stop(self) -> None:
         """Stop all active `run` and `Cluster.process` calls of this group in this process.
@@ -334,10 +358,40 @@ def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
     """Execute a run, registering it so that the group's `stop` can end it."""
     group._runs[run] = None
     try:
-        run.run()
+        run.run(prepare_outputs(group, run.to, run.policy.dead_letters))
     finally:
         group._runs.pop(run, None)
     return run.report()
+
+
+def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:
+    """Create a run's dead-letter topic, if it has one, and record its outputs for `Cluster.flow`.
+
+    Raises:
+        ConfigError: The group would consume its own dead letters.
+    """
+    cluster, topics = group._cluster, group._topics
+    if cluster is None or topics is None or (to is None and dead_letters is None):
+        return None
+    from streamlog.client.cluster.flow_registry import Component, publish
+    from streamlog.client.groups.letters import DeadLetters, make_topic
+
+    name = group.group_id
+    if dead_letters is not None:
+        if dead_letters in topics if isinstance(topics, tuple) else topics.match(dead_letters):
+            raise ConfigError(
+                f"invalid dead_letters={dead_letters!r}: group {name!r} reads that topic, so it would process "
+                "its own dead letters forever",
+                option="dead_letters",
+                value=dead_letters,
+                allowed="a topic that the group does not read",
+            )
+        make_topic(cluster, dead_letters, set(group._own_topics()).intersection(cluster.topics))
+    outputs = () if to is None else (to,)
+    publish(
+        cluster, Component(kind="group", name=name, group=name, outputs=outputs, dead_letters=dead_letters)
+    )
+    return None if dead_letters is None else DeadLetters(cluster, dead_letters, name)
 
 
 def clock_of(group: ConsumerGroup) -> Clock:

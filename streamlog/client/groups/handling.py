@@ -5,7 +5,7 @@ completed ones and polls again. Records are therefore handled at least once, and
 
 Invariants:
  1. No offset is committed past a record that could not be handled or deserialized, unless `on_error` skips
-    it.
+    it or its dead letter has been written.
  2. If one worker fails, all workers stop and commit their completed records, and the first error is raised.
 """
 
@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.groups.error_policy import SLICE_MS, ErrorPolicy
 from streamlog.client.recording import HandlerRecorder
 from streamlog.errors import (
     CommitFailedError,
@@ -29,14 +30,21 @@ from streamlog.record import Record, TopicPartition
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.groups.letters import DeadLetters
     from streamlog.client.report import Report
     from streamlog.runtime import Task
 
 POLL_SECONDS: Final = 0.25
 WORKERS_MAX: Final = 1000
 
+T = TypeVar("T")
 
-def check_run(handler: object, workers: object, on_error: object) -> None:
+
+class StoppedDuringBackoff(BaseException):
+    """Ends the handling of a record that is waiting for a retry. The next run handles the record again."""
+
+
+def check_run(handler: object, workers: object) -> None:
     """Raise ConfigError if an argument of `run` is invalid."""
     if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
         raise ConfigError(
@@ -44,13 +52,6 @@ def check_run(handler: object, workers: object, on_error: object) -> None:
             option="workers",
             value=workers,
             allowed=f"1 to {WORKERS_MAX}",
-        )
-    if not (callable(on_error) or on_error in ("raise", "skip")):
-        raise ConfigError(
-            f"invalid on_error={on_error!r}: expected 'raise', 'skip' or a callable that takes (record, exception)",
-            option="on_error",
-            value=on_error,
-            allowed="'raise', 'skip' or a callable",
         )
     if not callable(handler):
         raise ConfigError(
@@ -88,6 +89,17 @@ def undeserializable_record(error: DeserializationError) -> Record:
     return error.record
 
 
+def first_offsets(records: list[Record]) -> dict[TopicPartition, int]:
+    """Return the offset of the first record of each partition."""
+    return {TopicPartition(record.topic, record.partition): record.offset for record in reversed(records)}
+
+
+def rewind(consumer: Consumer, records: list[Record]) -> None:
+    """Make the next poll return records again that the last one returned."""
+    for partition, offset in first_offsets(records).items():
+        consumer.seek(partition, offset)
+
+
 def poll_interval_error(consumer: Consumer | None, on_error: object) -> CommitFailedError | None:
     """Return the error to raise if the member was removed because one record took too long, or else None.
 
@@ -110,22 +122,26 @@ def poll_interval_error(consumer: Consumer | None, on_error: object) -> CommitFa
 class GroupRun:
     """One call of `ConsumerGroup.run`, with its workers."""
 
+    to: str | None = None
+    """The default output topic."""
+
     def __init__(
         self,
         backend: Backend,
         group: ConsumerGroup,
         handler: Callable[[Record], Any],
         workers: int,
-        on_error: str | Callable[[Record, Exception], Any],
+        policy: ErrorPolicy,
         options: Mapping[str, Any],
     ) -> None:
-        check_run(handler, workers, on_error)
+        check_run(handler, workers)
         check_blocking(handler)
         self._runtime = backend.runtime
         self._group = group
         self._handler = handler
         self._workers = workers
-        self._on_error = on_error
+        self.policy = policy
+        self._letters: DeadLetters | None = None
         self._member_options = {**options, "enable_auto_commit": False}
         self._stopping = False
         self._first_error: BaseException | None = None
@@ -143,7 +159,16 @@ class GroupRun:
         """Return the report of the work committed so far."""
         return self._recorder.report()
 
-    def run(self) -> None:
+    def run(self, letters: DeadLetters | None) -> None:
+        """Run the workers until they stop. `letters` writes the dead letters, and is closed afterwards."""
+        self._letters = letters
+        try:
+            self._run_workers()
+        finally:
+            if letters is not None:
+                letters.close()
+
+    def _run_workers(self) -> None:
         try:
             for _ in range(self._workers):
                 self._consumers.append(self._group.consumer(**self._member_options))
@@ -215,7 +240,7 @@ class GroupRun:
             if records:
                 self._handle(consumer, records)
                 if consumer in self._expelled:
-                    removal_error = poll_interval_error(consumer, self._on_error)
+                    removal_error = poll_interval_error(consumer, self.policy.on_error)
                     if removal_error is not None:
                         raise removal_error
             if not self._stopping:
@@ -230,44 +255,80 @@ class GroupRun:
     def _handle(self, consumer: Consumer, records: list[Record]) -> None:
         """Handle the records of one poll and commit the completed ones, even if the handler raises."""
         finished: dict[TopicPartition, int] = {}
-        skipped, started_us = 0, self._now_us()
+        done, skipped, started_us = 0, 0, self._now_us()
         try:
             for record in records:
                 if self._stopping:
-                    records = records[: records.index(record)]
                     break
+                has_failed = False
                 try:
                     result = self._handler(record)
                 except Exception as error:
-                    self._apply_on_error(record, error)
-                    skipped += 1
-                else:
-                    if type(result) is CoroutineType:
-                        result.close()  # the coroutine has not started
-                        raise _unawaited(self._handler)
+                    has_failed, result = True, None
+                    try:
+                        result = self._retry(consumer, partial(self._handler, record), error)
+                    except StoppedDuringBackoff:
+                        break
+                    except Exception as final:
+                        self._give_up(record, final)
+                        skipped += 1
+                if type(result) is CoroutineType:
+                    result.close()  # the coroutine has not started
+                    raise _unawaited(self._handler)
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
+                done += 1
                 consumer.note_alive()  # `max_poll_interval_ms` applies per record, not per poll
+                if has_failed and self.policy.ends_poll(self._now_us() - started_us):
+                    rewind(consumer, records[done:])
+                    break
         finally:
             handled_us = self._now_us()
             is_committed = bool(finished) and self._commit(consumer, finished)
         if is_committed:
-            self._recorder.add_poll(records, started_us, handled_us, skipped)
+            self._recorder.add_poll(records[:done], started_us, handled_us, skipped)
+
+    def _retry(self, consumer: Consumer, attempt: Callable[[], T], error: Exception) -> T:
+        """Repeat a call that raised `error` as often as the policy allows. Raise the last error if all fail."""
+        for delay_ms in self.policy.delays_ms():
+            self._back_off(consumer, delay_ms)
+            try:
+                return attempt()
+            except Exception as next_error:
+                error = next_error
+        raise error
+
+    def _back_off(self, consumer: Consumer, delay_ms: int) -> None:
+        """Wait without leaving the group. Raise StoppedDuringBackoff if the run is stopped."""
+        waiter, until_us = self._runtime.waiter(), self._now_us() + delay_ms * 1000
+        while not self._stopping:
+            consumer.note_alive()
+            left_us = until_us - self._now_us()
+            if left_us <= 0:
+                return
+            waiter.wait(min(SLICE_MS, -(-left_us // 1000)))
+        raise StoppedDuringBackoff
 
     def _skip_undeserializable(self, consumer: Consumer, error: DeserializationError) -> None:
         """Apply `on_error` to a record that cannot be deserialized, and skip it unless that raises."""
         record = undeserializable_record(error)
-        self._apply_on_error(record, error)
+        self._give_up(record, error)
         tp = TopicPartition(record.topic, record.partition)
         consumer.seek(tp, record.offset + 1)
         skipped_us = self._now_us()
         if self._commit(consumer, {tp: record.offset + 1}):
             self._recorder.add_poll([record], skipped_us, skipped_us, skipped=1)
 
+    def _give_up(self, record: Record, error: Exception) -> None:
+        """Apply `on_error` to a record that has no retries left, and write its dead letter."""
+        self._apply_on_error(record, error)
+        if self._letters is not None:
+            self._letters.write(record, error)
+
     def _apply_on_error(self, record: Record, error: Exception) -> None:
-        if self._on_error == "raise":
+        if self.policy.raises:
             raise error
-        if callable(self._on_error):
-            self._on_error(record, error)
+        if callable(self.policy.on_error):
+            self.policy.on_error(record, error)
 
     def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> bool:
         """Commit `finished`, or by default the current positions if they have changed. Return success."""

@@ -2,9 +2,9 @@
 
     poll --> handler(record) for each record --> transaction: outputs and consumed offsets --> poll
 
-If the handler fails, the completed records are committed, the rest are read again, and `on_error` applies as
-in `ConsumerGroup.run`. If the transaction fails, the current owner of the partitions reads all the records
-of that poll again.
+If the handler fails, the completed records are committed, the rest are read again, and the error policy applies
+as in `ConsumerGroup.run`. A dead letter is an output like any other. If the transaction fails, the current
+owner of the partitions reads all the records of that poll again.
 
 This extends `handling.GroupRun`. Each worker is a group member with its own thread and its own producer.
 
@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -29,9 +30,12 @@ from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.handling import (
     POLL_SECONDS,
     GroupRun,
+    StoppedDuringBackoff,
     poll_interval_error,
+    rewind,
     undeserializable_record,
 )
+from streamlog.client.groups.letters import LETTER_BYTES_MAX
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
@@ -57,6 +61,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from streamlog.client.backend import Backend
+    from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
     from streamlog.client.report import Report
 
@@ -96,15 +101,15 @@ class ProcessRun(GroupRun):
         *,
         exactly_once: bool,
         workers: int,
-        on_error: str | Callable[[Record, Exception], Any],
+        policy: ErrorPolicy,
         make_producer: Callable[..., Producer],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}
-        super().__init__(backend, group, handler, workers, on_error, {**isolation, **options})
+        super().__init__(backend, group, handler, workers, policy, {**isolation, **options})
         self._backend = backend
-        self._to = to
+        self.to = to
         self._exactly_once = exactly_once
         self._last_polled: dict[Consumer, list[Record]] = {}
         """The records of each worker's last poll."""
@@ -116,6 +121,8 @@ class ProcessRun(GroupRun):
         config = ProducerConfig.from_options({}, self._producer_options)
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
+        self._bytes_max = config.max_request_size
+        self._letter_bytes_max = max(self._bytes_max, min(LETTER_BYTES_MAX, config.buffer_memory))
         is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
         """A bytes key and value need no further checks if their total size is below this."""
@@ -142,6 +149,8 @@ class ProcessRun(GroupRun):
         }  # the output is already serialized; see `_checked`
         if self._exactly_once:
             own["transactional_id"] = name
+        if self._letters is not None:
+            own["max_request_size"] = self._letter_bytes_max
         waiter = self._runtime.waiter()
         while True:
             failure: BaseException | None = None
@@ -184,7 +193,9 @@ class ProcessRun(GroupRun):
                     consumer.commit()
         except CommitFailedError:
             self._expelled.add(consumer)
-            return poll_interval_error(consumer, self._on_error)  # if None, the partitions' new owner retries
+            return poll_interval_error(
+                consumer, self.policy.on_error
+            )  # if None, the partitions' new owner retries
         except (TransactionAbortableError, DeliveryError) as error:
             if isinstance(error.__cause__, _REJECTIONS):
                 return self._on_rejected(consumer, producer, error.__cause__)
@@ -200,8 +211,7 @@ class ProcessRun(GroupRun):
     def _on_rejected(self, consumer: Consumer, producer: Producer, error: Exception) -> BaseException | None:
         """Handle output that the broker rejected by retrying the last poll one record at a time."""
         records = self._last_polled[consumer]
-        for record in reversed(records):  # rewind, unless an abort has already done so
-            consumer.seek((record.topic, record.partition), record.offset)
+        rewind(consumer, records)  # unless an abort has already done so
         self._singly[consumer] = len(records)
         if len(records) > 1:
             return None
@@ -210,10 +220,14 @@ class ProcessRun(GroupRun):
             skipped_us = self._now_us()
             try:
                 with self._transaction(consumer, producer):
+                    self._send(producer, self._letter(records[0], error))
                     consumer.seek((records[0].topic, records[0].partition), records[0].offset + 1)
                     if not self._exactly_once:
+                        producer.flush()
                         consumer.commit()
-            except (CommitFailedError, TransactionAbortableError):
+            except (CommitFailedError, TransactionAbortableError) as aborted:
+                if isinstance(aborted.__cause__, _REJECTIONS):
+                    return aborted.__cause__  # the dead letter was rejected too
                 return None  # the record is read again, and `on_error` applies again
             self._recorder.add_poll(records, skipped_us, skipped_us, skipped=1)
         return failure
@@ -228,55 +242,79 @@ class ProcessRun(GroupRun):
 
         If the handler fails, rewind to the failed record.
         """
-        if self._to is not None:
-            backend_of(producer).buffer_of(self._to)  # a missing topic must not be blamed on a record
+        if self.to is not None:
+            backend_of(producer).buffer_of(self.to)  # a missing topic must not be blamed on a record
         try:
             singly = self._singly.get(consumer, 0)
             self._last_polled[consumer] = records = consumer.poll(POLL_SECONDS, 1 if singly else None)
             self._singly[consumer] = max(0, singly - len(records))
         except DeserializationError as error:
             record = undeserializable_record(error)
+            self._last_polled[consumer] = [record]
             failure = self._on_error_result(record, error)
             if failure is None:
+                self._send(producer, self._letter(record, error))
                 consumer.seek((record.topic, record.partition), record.offset + 1)
             now_us = self._now_us()
             return _Processed([record] if failure is None else [], now_us, now_us, 1, 0, failure)
-        outputs: dict[str, list[Output]] = defaultdict(list)
-        finished, skipped, failure, started_us = 0, 0, None, self._now_us()
+        return self._process_records(consumer, producer, records)
+
+    def _process_records(self, consumer: Consumer, producer: Producer, records: list[Record]) -> _Processed:
+        outputs: list[tuple[str, Output]] = []
+        finished, skipped, letters, failure, started_us = 0, 0, 0, None, self._now_us()
         for record in records:
             if self._stopping:
                 break
+            has_failed = False
             try:
-                of_record = self._handled(producer, record)
+                try:
+                    of_record = self._handled(producer, record)
+                except Exception as error:
+                    has_failed = True
+                    of_record = self._retry(consumer, partial(self._handled, producer, record), error)
             except Exception as error:
                 failure = self._on_error_result(record, error)
                 if failure is not None:
                     break
-                skipped += 1
+                of_record = self._letter(record, error)
+                skipped, letters = skipped + 1, letters + len(of_record)
+            except StoppedDuringBackoff:
+                break
             except BaseException as error:  # SystemExit or a cancellation: `on_error` does not apply
                 failure = error
                 break
-            else:
-                if of_record is None:
-                    failure = _no_topic(record)  # a programming error: `on_error` does not apply
-                    break
-                for topic, output in of_record:
-                    outputs[topic].append(output)
+            if of_record is None:
+                failure = _no_topic(record)  # a programming error: `on_error` does not apply
+                break
+            outputs += of_record
             finished += 1
             consumer.note_alive()
-        handled_us, written = self._now_us(), sum(map(len, outputs.values()))
-        for topic, some in outputs.items():
+            if has_failed and self.policy.ends_poll(self._now_us() - started_us):
+                break
+        handled_us = self._now_us()
+        self._send(producer, outputs)
+        rewind(consumer, records[finished:])
+        return _Processed(
+            records[:finished], started_us, handled_us, skipped, len(outputs) - letters, failure
+        )
+
+    def _letter(self, record: Record, error: Exception) -> list[tuple[str, Output]]:
+        """Return the dead letter for a skipped record as its only output, or nothing without a topic for it."""
+        return [] if self._letters is None else [(self._letters.topic, self._letters.letter(record, error))]
+
+    def _send(self, producer: Producer, outputs: list[tuple[str, Output]]) -> None:
+        by_topic: dict[str, list[Output]] = defaultdict(list)
+        for topic, output in outputs:
+            by_topic[topic].append(output)
+        for topic, some in by_topic.items():
             producer.send_many(topic, some)
-        for record in reversed(records[finished:]):  # reversed, so the lowest offset wins
-            consumer.seek((record.topic, record.partition), record.offset)
-        return _Processed(records[:finished], started_us, handled_us, skipped, written, failure)
 
     def _handled(self, producer: Producer, record: Record) -> list[tuple[str, Output]] | None:
         """Call the handler and return (topic, serialized output) pairs, or None if an output has no topic."""
         result, key = self._handler(record), record.key
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
-            return [(str(self._to), (key, result))]  # fast path
+            return [(str(self.to), (key, result))]  # fast path
         outputs = [self._checked(producer, record, one) for one in results_of(result)]
         named = [(topic, output) for topic, output in outputs if topic is not None]
         return named if len(named) == len(outputs) else None
@@ -298,15 +336,15 @@ class ProcessRun(GroupRun):
         if self._serialize_value is not None:
             result = self._serialize_value(result)
         key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
-        topic = self._to if named is None else _topic_of(named, read) or self._to
+        topic = self.to if named is None else _topic_of(named, read) or self.to
         if topic is None:
             return None, (key, value)
         size = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
         if named is None:
-            check_size(size, producer.config.max_request_size, topic)
+            check_size(size, self._bytes_max, topic)
             return topic, (key, value)
         headers = check_headers(getattr(named, "headers", ()) or ())
-        check_size(size + headers_bytes(headers), producer.config.max_request_size, topic)
+        check_size(size + headers_bytes(headers), self._bytes_max, topic)
         buffer = backend_of(producer).buffer_of(topic)
         partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
         if partition in (None, NO_PARTITION) or _was_read(named):

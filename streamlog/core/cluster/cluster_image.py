@@ -57,6 +57,8 @@ TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 INTERNAL_TOPICS: Final = frozenset(
     {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state", "__cluster_metadata"}
 )
+FLOW_TOPIC: Final = "_streamlog_flow"
+"""The topic behind `Cluster.flow`. Clients create and write it, but it is hidden like an internal topic."""
 
 
 # -- parts of the image --------------------------------------------------------------------------------------
@@ -118,6 +120,11 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     @property
     def internal(self) -> bool:
         return self.name in INTERNAL_TOPICS
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether lists of topics and subscription patterns leave the topic out."""
+        return self.internal or self.name == FLOW_TOPIC
 
 
 # -- metadata records ----------------------------------------------------------------------------------------

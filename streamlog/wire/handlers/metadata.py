@@ -136,7 +136,7 @@ def described(exchange: Exchange, image: TopicImage, with_operations: bool = Tru
     return {
         "name": image.name,
         "topic_id": bytes.fromhex(image.topic_id),
-        "is_internal": image.internal,
+        "is_internal": image.is_hidden,
         "partitions": [
             {
                 "error_code": 0 if partition.leader >= 0 else LEADER_NOT_AVAILABLE,

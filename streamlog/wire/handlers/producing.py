@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 MAGIC_AT: Final = 16
 NO_ERROR: Final = 0
+CLIENT_ID_CHARS_MAX: Final = 200
 KAFKA_STORAGE_ERROR: Final = 56
 ABORTABLE_ERROR_SINCE: Final = 11
 IMPLICIT_ADD_PARTITIONS_SINCE: Final = 12
@@ -77,6 +78,7 @@ def produce(exchange: Exchange) -> Message | None:
         if error is not None and not isinstance(error, StreamlogError):
             return exchange.drop(f"the broker failed to process a request: {error!r}")
         results: Sequence[Produced] = pending.reply or [Produced(-1, -1, -1, error)] * len(entries)
+        _count(exchange, entries, results)
         _answer(exchange, entries, results, rejected)
 
     def put() -> None:
@@ -104,6 +106,16 @@ def produce(exchange: Exchange) -> Message | None:
             }
         _put_in_transaction(exchange, transactional_id, entries, put, rejected)
     return None
+
+
+def _count(
+    exchange: Exchange, entries: Sequence[tuple[str, int, Batch]], results: Sequence[Produced]
+) -> None:
+    """Count the written records by client id and topic, for `Cluster.flow`."""
+    counts, client_id = exchange.listener.cluster.metrics.produced, exchange.client_id[:CLIENT_ID_CHARS_MAX]
+    for (topic, _, batch), produced in zip(entries, results, strict=True):
+        if produced.error is None:
+            counts.add(client_id, topic, batch.record_count)
 
 
 def _put_in_transaction(

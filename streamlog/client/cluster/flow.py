@@ -1,0 +1,118 @@
+"""The graph that `Cluster.flow` returns: topics, and the components and clients that read and write them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog.client.cluster.flow_registry import Component, FlowStep, components
+from streamlog.runtime.activity import PROCESS
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+__all__ = ["Flow", "FlowEdge", "FlowNode", "FlowStep", "flow_of"]
+
+_CONNECTOR_TOPICS: Final = ("connect-offsets", "connect-status", "connect-configs")
+
+
+class FlowNode(msgspec.Struct, frozen=True):
+    """A topic, or something that reads or writes topics.
+
+    Attributes:
+        id: The kind and the name, such as `"topic:orders"`. Edges refer to nodes by this id.
+        kind: `"topic"`, `"producer"`, `"application"`, `"query"`, `"source"`, `"sink"` or `"group"`.
+        name: The name of the topic, application, query, connector or group, or the producer's client id.
+        detail: A short description, or an empty string.
+        group: The consumer group whose offsets give this node's lag.
+        is_internal: Whether it is a topic that streamlog manages, such as a changelog.
+        steps: The steps of an application or query.
+    """
+
+    id: str
+    kind: str
+    name: str
+    detail: str = ""
+    group: str | None = None
+    is_internal: bool = False
+    steps: tuple[FlowStep, ...] = ()
+
+
+class FlowEdge(msgspec.Struct, frozen=True):
+    """A path that records take, either to or from a topic.
+
+    Attributes:
+        source: The id of the node that the records come from.
+        target: The id of the node that they go to.
+        kind: `"data"`, `"dead_letters"`, or `"internal"` for a changelog or repartition topic.
+        records: For a producer, the number of records written since the cluster was opened. Otherwise `None`.
+    """
+
+    source: str
+    target: str
+    kind: str = "data"
+    records: int | None = None
+
+
+class Flow(msgspec.Struct, frozen=True):
+    """The data flow of a cluster, as a directed graph.
+
+    Attributes:
+        nodes: The topics, followed by everything that reads or writes them.
+        edges: The connections between them.
+    """
+
+    nodes: tuple[FlowNode, ...]
+    edges: tuple[FlowEdge, ...]
+
+
+def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
+    """Build the graph. `produced` has the number of records for each producer and topic."""
+    topics, groups = dict.fromkeys(cluster.topics), dict.fromkeys(cluster.groups)
+    stored = [one for one in components(cluster).values() if one.group is None or one.group in groups]
+    described = {one.group for one in stored if one.kind != "group"}
+    handlers = {one.name: one for one in stored if one.kind == "group"}
+    parts = [one for one in stored if one.kind != "group"]
+    parts += [_group(cluster, name, handlers.get(name)) for name in groups if name not in described]
+    internal = {topic for part in parts for topic in part.internal}
+    internal.update(topic for topic in topics if topic.startswith("_") or topic in _CONNECTOR_TOPICS)
+    nodes = {
+        _id(topic): FlowNode(_id(topic), "topic", topic, is_internal=topic in internal) for topic in topics
+    }
+    edges: list[FlowEdge] = []
+    for part in parts:
+        node = FlowNode(
+            f"{part.kind}:{part.name}", part.kind, part.name, part.detail, part.group, False, part.steps
+        )
+        nodes[node.id] = node
+        edges += [edge for edge in _edges(node.id, part) if edge.source in nodes and edge.target in nodes]
+    written = {edge.target for edge in edges}
+    for name, topic, records in produced:
+        # The producers of a process include those of the components that it runs.
+        is_component = name.startswith(PROCESS) and _id(topic) in written
+        if records and topic in topics and topic not in internal and not is_component:
+            node = nodes.setdefault(f"producer:{name}", FlowNode(f"producer:{name}", "producer", name))
+            edges.append(FlowEdge(node.id, _id(topic), records=records))
+    return Flow(tuple(nodes.values()), tuple(edges))
+
+
+def _group(cluster: Cluster, name: str, handler: Component | None) -> Component:
+    """Describe a consumer group by its assignment and offsets, and add the outputs of its handler."""
+    group = cluster.consumer_group(name)
+    inputs = sorted({*group.topics, *(partition.topic for partition in group.offsets())})
+    known = handler or Component(kind="group", name=name, group=name)
+    return msgspec.structs.replace(known, inputs=tuple(inputs))
+
+
+def _edges(node: str, part: Component) -> Iterator[FlowEdge]:
+    yield from (FlowEdge(_id(topic), node) for topic in part.inputs)
+    yield from (FlowEdge(node, _id(topic)) for topic in part.outputs)
+    yield from (FlowEdge(node, _id(topic), "internal") for topic in part.internal)
+    if part.dead_letters is not None:
+        yield FlowEdge(node, _id(part.dead_letters), "dead_letters")
+
+
+def _id(topic: str) -> str:
+    return f"topic:{topic}"

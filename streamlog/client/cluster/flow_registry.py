@@ -1,0 +1,92 @@
+"""The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
+
+The descriptions only serve `Cluster.flow`. A component runs even if it cannot write its description, for
+example because its user may not create the topic.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.cluster.internals import backend_of
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import StreamlogError
+from streamlog.runtime import INFO, Logger
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TIMEOUT_MS: Final = 2_000
+RECORDS_MAX: Final = 2**31 - 1
+
+
+class FlowStep(msgspec.Struct, frozen=True):
+    """One step of a streams application or persistent query.
+
+    Attributes:
+        name: The kind of step, such as `"filter"` or `"repartition"`.
+        detail: Its arguments.
+        parents: The indexes of the steps that it reads from, in `FlowNode.steps`.
+        store: The name of its state store, if it has one.
+    """
+
+    name: str
+    detail: str = ""
+    parents: tuple[int, ...] = ()
+    store: str | None = None
+
+
+class Component(msgspec.Struct, frozen=True, kw_only=True):
+    """The stored description of something that reads or writes topics. Add fields only with a default."""
+
+    kind: str
+    """One of "application", "query", "source", "sink" and "group"."""
+    name: str
+    detail: str = ""
+    """A short description. It must not contain credentials."""
+    group: str | None = None
+    """The consumer group that it reads with. The description is ignored once the group has been deleted."""
+    inputs: tuple[str, ...] = ()
+    outputs: tuple[str, ...] = ()
+    dead_letters: str | None = None
+    internal: tuple[str, ...] = ()
+    steps: tuple[FlowStep, ...] = ()
+
+    @property
+    def key(self) -> str:
+        """The record key. A newer description replaces any other that uses the same consumer group."""
+        return f"{self.kind}:{self.name}" if self.group is None else f"group:{self.group}"
+
+
+def publish(cluster: Cluster, component: Component) -> None:
+    """Store a description unless it is already stored. A failure is only logged."""
+    try:
+        if components(cluster).get(component.key) == component:
+            return
+        if FLOW_TOPIC not in backend_of(cluster).topics:
+            DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
+        with cluster.producer(
+            max_block_ms=TIMEOUT_MS, request_timeout_ms=TIMEOUT_MS, delivery_timeout_ms=2 * TIMEOUT_MS
+        ) as producer:
+            producer.send(FLOW_TOPIC, msgspec.json.encode(component), key=component.key.encode()).result()
+    except (StreamlogError, UnicodeError) as error:
+        message = "cluster.flow() may not show the topics of %s %r: %s"
+        Logger("streamlog.topics").log(INFO, message, component.kind, component.name, error)
+
+
+def components(cluster: Cluster) -> dict[str, Component]:
+    """Return the latest descriptions by key, ignoring records that are not descriptions."""
+    if FLOW_TOPIC not in backend_of(cluster).topics:
+        return {}
+    partition = cluster.topic(FLOW_TOPIC)[0]
+    latest = {record.key: record.value for record in partition.read(partition.log_start_offset, RECORDS_MAX)}
+    found = {}
+    for value in filter(None, latest.values()):
+        with suppress(msgspec.DecodeError):
+            component = msgspec.json.decode(value, type=Component)
+            found[component.key] = component
+    return found

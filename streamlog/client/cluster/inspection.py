@@ -1,0 +1,103 @@
+"""The methods of `Cluster` that describe it for monitoring: its data flow, its events and the owner's metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from streamlog.errors import ConfigError
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from streamlog.client.backend import Backend
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.flow import Flow
+    from streamlog.metrics import Metrics
+    from streamlog.runtime.activity import Event
+
+
+class Inspectable:
+    """The monitoring methods of `Cluster`."""
+
+    _backend: Backend
+
+    def _check_open(self) -> None:
+        raise NotImplementedError
+
+    def flow(self) -> Flow:
+        """Describe the data flow: which producers, connectors, applications and groups use which topics.
+
+        Applications, queries and connectors appear once they have been started, also in other processes.
+        Producers appear if this process or a reachable owner (see `events`) has seen them write.
+
+        Returns:
+            The nodes and edges of the graph.
+
+        Example:
+            ```python
+            for edge in cluster.flow().edges:
+                print(edge.source, "->", edge.target)
+            ```
+        """
+        from streamlog.client.cluster.flow import flow_of
+        from streamlog.client.cluster.owner_view import produced
+
+        self._check_open()
+        cluster = cast("Cluster", self)
+        return flow_of(cluster, produced(cluster))
+
+    def events(self, since: int | datetime | None = None) -> list[Event]:
+        """Return the last 1,000 leader elections, ISR changes, rebalances and state changes.
+
+        The process that runs the brokers keeps the events in memory. Other processes can read them if it
+        opened the directory with `shared=True`.
+
+        Args:
+            since: Omit the events before this time, given as milliseconds since the epoch or a `datetime`.
+
+        Returns:
+            The events, oldest first.
+
+        Raises:
+            UnsupportedOperationError: The process that runs the brokers cannot be reached.
+        """
+        from streamlog.client.cluster.owner_view import events
+
+        self._check_open()
+        return events(cast("Cluster", self), _milliseconds(since))
+
+    def owner_metrics(self) -> Metrics:
+        """Take a snapshot of the metrics of the process that runs the brokers.
+
+        In that process, this is the same as `metrics`. Other processes can read its metrics if it opened the
+        directory with `shared=True`.
+
+        Returns:
+            The metrics, keyed by Kafka's MBean names.
+
+        Raises:
+            UnsupportedOperationError: The process that runs the brokers cannot be reached.
+        """
+        from streamlog.client.cluster.owner_view import metrics
+
+        self._check_open()
+        return metrics(cast("Cluster", self))
+
+    def _repr_html_(self) -> str | None:
+        """Return a table of the topics for notebooks."""
+        from streamlog.client.cluster.notebook_tables import cluster_html
+
+        return cluster_html(cast("Cluster", self))
+
+
+def _milliseconds(since: object) -> int:
+    from datetime import datetime
+
+    if isinstance(since, datetime):
+        return round(since.timestamp() * 1000)
+    if since is None or (isinstance(since, int) and not isinstance(since, bool)):
+        return since or 0
+    allowed = "milliseconds since the epoch as an integer, or a datetime"
+    raise ConfigError(
+        f"invalid since={since!r}: expected {allowed}", option="since", value=since, allowed=allowed
+    )

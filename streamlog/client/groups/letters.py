@@ -1,0 +1,100 @@
+"""Dead letters: copies of records that could not be processed, with headers that describe the error.
+
+The headers are those of Kafka Connect's DeadLetterQueueReporter (KIP-298). Streams applications write similar
+ones with the prefix `__streams.errors.`. `connectors.resend` reads both.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics
+from streamlog.errors import OffsetOutOfRangeError
+from streamlog.errors.redacting import without_passwords
+from streamlog.record import Headers, Record
+from streamlog.runtime import new_lock
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.producer import Producer
+
+PREFIX: Final = "__connect.errors."
+VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
+"""The header that marks a dead letter whose value was too large to store or was no longer available."""
+ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
+"""An additional header for the second of those cases."""
+LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Large enough for the largest record plus the error headers."""
+MESSAGE_CHARS_MAX: Final = 10_000
+ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
+
+
+def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
+    """Return the error headers for a dead letter, without the record's original headers."""
+    kind = f"{type(error).__module__}.{type(error).__qualname__}"
+    message = without_passwords(str(error)[: 2 * MESSAGE_CHARS_MAX])[:MESSAGE_CHARS_MAX]
+    fields = {**facts, "exception.class.name": kind, "exception.message": message}
+    return tuple(
+        (PREFIX + name, str(value).encode(errors="backslashreplace")) for name, value in fields.items()
+    )
+
+
+def own_headers(letter: Record) -> Headers:
+    """Return a record's original headers, without the error headers."""
+    return tuple(header for header in letter.headers if not ERROR_HEADER.fullmatch(header[0]))
+
+
+def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
+    """Create a dead-letter topic if it is missing, replicated like the topics that the records come from."""
+    if topic not in cluster.topics:
+        config = {**EVENT_TIME, "cleanup.policy": "delete", "max.message.bytes": str(LETTER_BYTES_MAX)}
+        DerivedTopics(cluster, inputs).create(topic, None, config)
+
+
+class DeadLetters:
+    """Builds and writes the dead letters of consumed records. Any thread may use it."""
+
+    def __init__(self, cluster: Cluster, topic: str, group_id: str | None = None) -> None:
+        self.topic = topic
+        self._cluster = cluster
+        self._facts = {} if group_id is None else {"group": group_id}
+        self._lock = new_lock()
+        self._producer: Producer | None = None
+
+    def letter(self, record: Record, error: Exception) -> Record:
+        """Return the dead letter for a record, with the key and value as they are stored."""
+        facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset, **self._facts}
+        headers = (*own_headers(record), *headers_about(facts, error))
+        stored = self._stored(record)
+        if stored is None:
+            headers = (*headers, VALUE_LEFT_OUT, ORIGINAL_DELETED)
+            return Record(self.topic, timestamp=record.timestamp, headers=headers)
+        return Record(
+            self.topic, timestamp=stored.timestamp, key=stored.key, value=stored.value, headers=headers
+        )
+
+    def _stored(self, record: Record) -> Record | None:
+        """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
+        try:
+            found = self._cluster.topic(record.topic)[record.partition].read(record.offset, 1)
+        except OffsetOutOfRangeError:
+            return None
+        return found[0] if found and found[0].offset == record.offset else None
+
+    def write(self, record: Record, error: Exception) -> None:
+        """Write the dead letter for a record, and wait until it is acknowledged."""
+        letter = self.letter(record, error)
+        with self._lock:
+            if self._producer is None:
+                self._producer = self._cluster.producer(max_request_size=LETTER_BYTES_MAX)
+            producer = self._producer
+        producer.send(
+            self.topic, letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
+        ).result()
+
+    def close(self) -> None:
+        """Close the producer, if one was needed."""
+        if self._producer is not None:
+            self._producer.close()

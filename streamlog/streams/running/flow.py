@@ -1,0 +1,45 @@
+"""Describe an application's topics and steps for `Cluster.flow`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.flow_registry import Component, FlowStep, publish
+from streamlog.errors.wording import plural
+from streamlog.streams.rows.topology import Move, Subtopology, stores_topic
+from streamlog.streams.running.topics import input_topics
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+
+DETAIL_CHARS_MAX: Final = 200
+
+
+def publish_flow(program: Program, plans: list[Subtopology]) -> None:
+    """Store the description of an application that is starting."""
+    nodes, stores = program.topology.nodes, program.topology.stores
+    indexes = {node: index for index, node in enumerate(nodes)}
+    steps = [
+        FlowStep(
+            "repartition" if isinstance(node, Move) else node.kind,
+            node.detail[:DETAIL_CHARS_MAX],
+            tuple(indexes[parent] for parent in node.parents if parent in indexes),
+            None if node.store is None else node.store.name,
+        )
+        for node in nodes
+    ]
+    repartitions = [topic for plan in plans for topic in plan.sends.values()]
+    changelogs = [topic for store in stores if (topic := program.changelog(store)) is not None]
+    dead_letters = program.dead_letters if program.faults is None else program.faults.dead_letters
+    component = Component(
+        kind=program.kind,
+        name=program.name,
+        detail=plural(len(stores), "store") if stores else "stateless",
+        group=program.name,
+        inputs=tuple(input_topics(program)),
+        outputs=tuple(topic for topic in program.outputs if topic != dead_letters),
+        dead_letters=dead_letters,
+        internal=(*repartitions, *changelogs, stores_topic(program.name)),
+        steps=tuple(steps),
+    )
+    publish(program.cluster, component)
