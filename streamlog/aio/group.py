@@ -43,9 +43,9 @@ from streamlog.record import Record, TopicPartition
 if TYPE_CHECKING:
     from datetime import timedelta
 
+    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
     from streamlog.client.groups.consumer_group import GroupMember
-    from streamlog.client.groups.letters import DeadLetters
 
 POLL_SECONDS: Final = 30.0
 

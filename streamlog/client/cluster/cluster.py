@@ -413,6 +413,7 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
             InvalidGroupIdError: `group_id` is empty or is not a string.
             ConfigError: An option is unknown or has an invalid value.
         """
+        from streamlog.client.cluster.letters import open_outputs
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
@@ -423,7 +424,15 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
         parsed = self._clients.consumer_config.from_options({**options, "group_id": group_id}, config)
         wanted = None if topics is None else checked_topics(topics)
         on_reset = self._consumers.deferred_commits.discard
-        return ConsumerGroup(self._backend, group_id, wanted, parsed, self._make_consumer, on_reset, self)
+        return ConsumerGroup(
+            self._backend,
+            group_id,
+            wanted,
+            parsed,
+            self._make_consumer,
+            on_reset,
+            partial(open_outputs, self),
+        )
 
     def process(
         self,

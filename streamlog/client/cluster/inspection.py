@@ -85,7 +85,7 @@ class Inspectable:
 
     def _repr_html_(self) -> str | None:
         """Return a table of the topics for notebooks."""
-        from streamlog.client.cluster.notebook_tables import cluster_html
+        from streamlog.client.notebook_tables import cluster_html
 
         return cluster_html(cast("Cluster", self))
 

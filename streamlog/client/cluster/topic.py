@@ -388,7 +388,7 @@ class Topic(TopicInfo):
 
     def _repr_html_(self) -> str | None:
         """Return a table of the partitions for notebooks."""
-        from streamlog.client.cluster.notebook_tables import topic_html
+        from streamlog.client.notebook_tables import topic_html
 
         return topic_html(self)
 

@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.groups.letters import DeadLetters
+    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.runtime.clock import Clock
 
 Position = str | int | Mapping[TopicPartition, int]
@@ -79,9 +78,9 @@ class ConsumerGroup:
         config: ConsumerConfig,
         make_consumer: Callable[[ConsumerConfig], Consumer],
         on_reset: Callable[[str], None] = lambda group_id: None,
-        cluster: Cluster | None = None,
+        open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
     ) -> None:
-        self._cluster = cluster
+        self._open_outputs = open_outputs
         self._on_reset = on_reset
         self.group_id = group_id
         self.config = config
@@ -99,7 +98,7 @@ class ConsumerGroup:
 
     def _repr_html_(self) -> str | None:
         """Return a table of the group's partitions for notebooks."""
-        from streamlog.client.cluster.notebook_tables import group_html
+        from streamlog.client.notebook_tables import group_html
 
         return group_html(self)
 
@@ -370,28 +369,18 @@ def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | No
     Raises:
         ConfigError: The group would consume its own dead letters.
     """
-    cluster, topics = group._cluster, group._topics
-    if cluster is None or topics is None or (to is None and dead_letters is None):
+    topics = group._topics
+    if group._open_outputs is None or topics is None or (to is None and dead_letters is None):
         return None
-    from streamlog.client.cluster.flow_registry import Component, publish
-    from streamlog.client.groups.letters import DeadLetters, make_topic
-
-    name = group.group_id
-    if dead_letters is not None:
-        if dead_letters in topics if isinstance(topics, tuple) else topics.match(dead_letters):
-            raise ConfigError(
-                f"invalid dead_letters={dead_letters!r}: group {name!r} reads that topic, so it would process "
-                "its own dead letters forever",
-                option="dead_letters",
-                value=dead_letters,
-                allowed="a topic that the group does not read",
-            )
-        make_topic(cluster, dead_letters, set(group._own_topics()).intersection(cluster.topics))
-    outputs = () if to is None else (to,)
-    publish(
-        cluster, Component(kind="group", name=name, group=name, outputs=outputs, dead_letters=dead_letters)
-    )
-    return None if dead_letters is None else DeadLetters(cluster, dead_letters, name)
+    if dead_letters and (dead_letters in topics if isinstance(topics, tuple) else topics.match(dead_letters)):
+        raise ConfigError(
+            f"invalid dead_letters={dead_letters!r}: group {group.group_id!r} reads that topic, so it would "
+            "process its own dead letters forever",
+            option="dead_letters",
+            value=dead_letters,
+            allowed="a topic that the group does not read",
+        )
+    return group._open_outputs(group.group_id, group._own_topics(), to, dead_letters)
 
 
 def clock_of(group: ConsumerGroup) -> Clock:

@@ -23,6 +23,8 @@ BACKOFF_SECONDS_LIMIT: Final = 86_400
 SLICE_MS: Final = 100
 """How often a waiting worker resets its poll timer and checks whether it should stop."""
 POLL_MS_MAX: Final = 1_000
+LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The size limit of a dead letter: enough for the largest record plus the error headers."""
 
 
 class ErrorPolicy:

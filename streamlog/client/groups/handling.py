@@ -29,8 +29,8 @@ from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.groups.letters import DeadLetters
     from streamlog.client.report import Report
     from streamlog.runtime import Task
 

@@ -27,6 +27,7 @@ from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.consumer_group import ConsumerGroup
+from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import (
     POLL_SECONDS,
     GroupRun,
@@ -35,7 +36,6 @@ from streamlog.client.groups.handling import (
     rewind,
     undeserializable_record,
 )
-from streamlog.client.groups.letters import LETTER_BYTES_MAX
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of

@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics
+from streamlog.client.cluster.flow_registry import Component, publish
+from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.record import Headers, Record
@@ -25,8 +27,6 @@ VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
 """The header that marks a dead letter whose value was too large to store or was no longer available."""
 ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
 """An additional header for the second of those cases."""
-LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Large enough for the largest record plus the error headers."""
 MESSAGE_CHARS_MAX: Final = 10_000
 ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 
@@ -98,3 +98,18 @@ class DeadLetters:
         """Close the producer, if one was needed."""
         if self._producer is not None:
             self._producer.close()
+
+
+def open_outputs(
+    cluster: Cluster, group_id: str, inputs: Iterable[str], to: str | None, dead_letters: str | None
+) -> DeadLetters | None:
+    """Record the outputs of a group's handler for `Cluster.flow`, and prepare its dead letters, if any."""
+    outputs = () if to is None else (to,)
+    publish(
+        cluster,
+        Component(kind="group", name=group_id, group=group_id, outputs=outputs, dead_letters=dead_letters),
+    )
+    if dead_letters is None:
+        return None
+    make_topic(cluster, dead_letters, sorted(set(inputs).intersection(cluster.topics)))
+    return DeadLetters(cluster, dead_letters, group_id)
