@@ -9,6 +9,9 @@ The options `key_serializer`, `value_serializer`, `key_deserializer` and `value_
 | `"int64"`, `INT64` | An integer, encoded as 8 big-endian bytes, like Kafka's LongSerializer. |
 | `"json"`, `"msgpack"` | Any value that JSON or MessagePack can represent, encoded by msgspec. |
 | `serde.json(Order)`, `serde.msgpack(Order)` | The same formats, validated against a type when decoding. |
+| `serde.avro(Order)`, `serde.json_schema(Order)`, `serde.protobuf(Order)` | A format of the schema registry. |
+| `"schema"`, `SCHEMA` | Plain values, read with any registered schema and written with the subject's latest one. |
+| A serializer or deserializer of `confluent_kafka` | It is called with the record's topic and headers. |
 | `Serde(encode, decode)` | A custom pair of functions. Each option uses the one that it needs. |
 | Any other callable | A function from a value to bytes or `None`, or from bytes to a value. |
 
@@ -18,27 +21,31 @@ These rules apply to every serde:
    means that the record has no key.
 2. A serializer's result is always converted to `bytes` or `None`, or else rejected.
 3. Every failure raises `SerializationError` or `DeserializationError`, with the option name, the input, and
-   the original exception as its cause. The client adds the topic, partition and offset.
+   the original exception as its cause. The client adds the topic, partition and offset. A failure of the
+   schema registry raises `SchemaRegistryError` instead, because the record is not at fault.
 4. With JSON and MessagePack, a dict used as a key is encoded the same way regardless of the order of its
    entries, so equal keys go to the same partition.
 5. JSON and MessagePack also encode pydantic models, NumPy values, and subclasses of `int`, `float`, `str` and
    `bytes`. streamlog does not depend on pydantic or NumPy.
 
-There is no built-in support for Avro, Protobuf or schema registries; pass a callable for those. Pickle is
-deliberately not offered, because unpickling stored data can execute code.
+Pickle is deliberately not offered, because unpickling stored data can execute code.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, TypeVar, overload
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
 
 import msgspec
 
 from streamlog.client.foreign_types import decode_hook, encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.schema_registry import References
 
 T = TypeVar("T")
 
@@ -72,6 +79,67 @@ class Serde(msgspec.Struct, Generic[T], frozen=True):
 
     def __repr__(self) -> str:
         return f"<Serde {self.name}>"
+
+
+class BoundSerde(Protocol[T]):
+    """A serde of the schema registry for the keys or values of one topic; see `SchemaSerde.bind`."""
+
+    def prepare(self) -> None:
+        """Register or look up the schema now, instead of with the first value."""
+
+    def serialize(self, value: T, headers: list[tuple[str, bytes | None]] | None = None) -> bytes:
+        """Convert a value to bytes.
+
+        Args:
+            value: The value, which must not be None.
+            headers: The record's headers. With `id_in="header"`, the schema's GUID is appended to them.
+
+        Returns:
+            The key or value of the record.
+        """
+
+    def deserialize(self, data: bytes, headers: Iterable[tuple[str, bytes | None]] = ()) -> T:
+        """Convert bytes to a value.
+
+        Args:
+            data: The key or value of a record.
+            headers: The record's headers, which may contain the schema's GUID.
+
+        Returns:
+            The value.
+        """
+
+
+class SchemaSerde(Serde[T], frozen=True, kw_only=True):
+    """A serde that uses the schema registry. Create one with `avro`, `json_schema` or `protobuf`.
+
+    Producers, consumers and streams bind it to their cluster and topic, so one object can serve them all.
+
+    Attributes:
+        subject: The subject, or None for `TOPIC-key` or `TOPIC-value`.
+        auto_register: Whether to register the schema, rather than require that it is registered.
+        id_in: `"prefix"` or `"header"`, the location of the schema's id in the records that are written.
+    """
+
+    subject: str | None = None
+    auto_register: bool = True
+    id_in: str = "prefix"
+    model: Any = None
+    """The schema and the conversion of values, or None to use the registered schemas as they are."""
+
+    def bind(self, cluster: HasSchemas, topic: str, *, key: bool = False) -> BoundSerde[T]:
+        """Return a serde for one topic, to convert values without a producer or consumer.
+
+        Args:
+            cluster: The cluster whose registry is used.
+            topic: The topic, which determines the default subject.
+            key: Whether the serde is for keys instead of values.
+
+        Returns:
+            An object with the methods `serialize` and `deserialize`.
+        """
+        bound: BoundSerde[T] = _schema_serdes().Bound(self, cluster.schemas, topic, key)
+        return bound
 
 
 # ----------------------------------------------------------------- built-in serdes
@@ -155,6 +223,127 @@ def msgpack(of_type: Any = None) -> Serde[Any]:
     return _msgspec_serde("msgpack", of_type, msgspec.msgpack.Encoder, msgspec.msgpack.Decoder)
 
 
+def avro(
+    schema: type[T] | str | Mapping[str, Any],
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    id_in: str = "prefix",
+    references: References = (),
+) -> SchemaSerde[T]:
+    """Create a serde for Avro with a registered schema. This requires the `schemas` extra.
+
+    Args:
+        schema: A dataclass, `msgspec.Struct` or pydantic model, from which the schema is derived, or the
+            schema as text or a dict. With a class, values are its instances; otherwise they are plain values.
+        subject: The subject. Defaults to `TOPIC-key` or `TOPIC-value`.
+        auto_register: Whether to register the schema. If false, the subject must already have it.
+        id_in: `"prefix"` writes the schema's id before the data, and `"header"` writes its GUID in a record
+            header. Both are always accepted when reading.
+        references: A `(name, subject, version)` for each registered schema that the text depends on.
+
+    Returns:
+        The serde.
+
+    Raises:
+        ConfigError: An option is invalid, or a field of the class has no Avro type.
+        InvalidSchemaError: The schema is invalid.
+        UnsupportedOperationError: The extra is not installed.
+
+    Example:
+        ```python
+        with cluster.producer(value_serializer=serde.avro(Order)) as producer:
+            producer.send("orders", Order(id=1))
+        ```
+    """
+    return _schema_serde("AVRO", schema, subject, auto_register, id_in, references)
+
+
+def json_schema(
+    schema: type[T] | str | Mapping[str, Any],
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    id_in: str = "prefix",
+    references: References = (),
+) -> SchemaSerde[T]:
+    """Create a serde for JSON with a registered JSON Schema. This requires the `schemas` extra.
+
+    Args:
+        schema: A class or a schema, as in `avro`. The schema of a class allows no additional properties.
+        subject: The subject. Defaults to `TOPIC-key` or `TOPIC-value`.
+        auto_register: Whether to register the schema. If false, the subject must already have it.
+        id_in: `"prefix"` or `"header"`, as in `avro`.
+        references: A `(name, subject, version)` for each registered schema that a `$ref` names.
+
+    Returns:
+        The serde.
+
+    Raises:
+        ConfigError: An option is invalid, or the class is not supported.
+        InvalidSchemaError: The schema is invalid.
+        UnsupportedOperationError: The extra is not installed.
+    """
+    return _schema_serde("JSON", schema, subject, auto_register, id_in, references)
+
+
+def protobuf(
+    message: type[T], *, subject: str | None = None, auto_register: bool = True, id_in: str = "prefix"
+) -> SchemaSerde[T]:
+    """Create a serde for Protobuf with a registered schema. This requires the `protobuf` extra.
+
+    Args:
+        message: A message class that `protoc` has generated. Each file that it imports is registered under
+            the name of that file.
+        subject: The subject. Defaults to `TOPIC-key` or `TOPIC-value`.
+        auto_register: Whether to register the schemas. If false, the subjects must already have them.
+        id_in: `"prefix"` or `"header"`, as in `avro`.
+
+    Returns:
+        The serde.
+
+    Raises:
+        ConfigError: An option is invalid, or `message` is not a message class.
+        UnsupportedOperationError: The extra is not installed.
+    """
+    return _schema_serde("PROTOBUF", message, subject, auto_register, id_in, ())
+
+
+def _schema_serde(
+    type: str, schema: object, subject: str | None, auto_register: bool, id_in: str, references: References
+) -> SchemaSerde[Any]:
+    for option, value, is_valid, allowed in (
+        ("subject", subject, subject is None or (isinstance(subject, str) and subject), "a non-empty string"),
+        ("auto_register", auto_register, isinstance(auto_register, bool), "True or False"),
+        ("id_in", id_in, id_in in ("prefix", "header"), "'prefix' or 'header'"),
+    ):
+        if not is_valid:
+            raise ConfigError(
+                f"invalid {option}={_shown(value)}: expected {allowed}",
+                option=option,
+                value=_shown(value),
+                allowed=allowed,
+            )
+    model = _schema_serdes().model_of(type, schema, references)
+    return SchemaSerde(
+        _unbound, _unbound, model.name, subject=subject, auto_register=auto_register, id_in=id_in, model=model
+    )
+
+
+def _schema_serdes() -> Any:
+    """Import the implementation, which is in a higher layer."""
+    from importlib import import_module
+
+    return import_module("streamlog.schemas.serdes")
+
+
+def _unbound(value: object) -> NoReturn:
+    raise TypeError(
+        "this serde needs a schema registry; pass it to a producer, consumer or stream, or call "
+        "bind(cluster, topic) first"
+    )
+
+
 def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serde[Any]:
     """Build a JSON or MessagePack serde. msgspec has the same encoder and decoder interface for both."""
     name = codec if of_type is None else f"{codec}({getattr(of_type, '__name__', None) or of_type})"
@@ -228,14 +417,16 @@ def _is_record_class(of_type: object) -> bool:
 BYTES: Serde[bytes] = Serde(_same, _same, "bytes")
 STR: Serde[str] = Serde(_encode_str, bytes.decode, "str")
 INT64: Serde[int] = Serde(_encode_int64, _decode_int64, "int64")
+SCHEMA: SchemaSerde[Any] = SchemaSerde(_unbound, _unbound, "schema")
 _BY_NAME: Mapping[str, Serde[Any]] = {
     "bytes": BYTES,
     "str": STR,
     "int64": INT64,
     "json": json(),
     "msgpack": msgpack(),
+    "schema": SCHEMA,
 }
-_ALLOWED = 'None, "bytes", "str", "int64", "json", "msgpack", a Serde or a callable'
+_ALLOWED = 'None, "bytes", "str", "int64", "json", "msgpack", "schema", a Serde or a callable'
 
 
 # ------------------------------------------------------ resolving options to functions
@@ -278,12 +469,16 @@ def resolve_deserializer(spec: object, option: str) -> Deserializer | None:
     Raises:
         ConfigError: `spec` is not a valid deserializer.
     """
+    found = deserializing_function(spec, option)
+    return None if found is None else _deserializer(*found, option)
+
+
+def deserializing_function(spec: object, option: str) -> tuple[Callable[[Any], object], str] | None:
+    """Return the function and the name of a deserializer option, or `None` if the data stays as bytes."""
     serde = _named(spec, option)
     if serde is BYTES:
         return None
-    if serde is not None:
-        return _deserializer(serde.deserialize, serde.name, option)
-    return _deserializer(_callable(spec, option), _name_of(spec), option)
+    return (_callable(spec, option), _name_of(spec)) if serde is None else (serde.deserialize, serde.name)
 
 
 def only_bytes(values: Sequence[object]) -> bool:
@@ -318,13 +513,7 @@ def _serializer(function: Callable[[Any], object], name: str, option: str) -> Se
         try:
             data = function(value)
         except Exception as error:
-            raise SerializationError(
-                f"{option} {name} cannot serialize {type(value).__name__} {_shown(value)}: {error}",
-                option=option,
-                serde=name,
-                given=_shown(value),
-                given_type=type(value).__name__,
-            ) from error
+            raise serialization_error(option, name, value, error) from error
         if type(data) is bytes or data is None:
             return data
         if isinstance(data, (bytes, bytearray, memoryview)):
@@ -347,14 +536,30 @@ def _deserializer(function: Callable[[Any], object], name: str, option: str) -> 
         try:
             return function(data)
         except Exception as error:
-            raise DeserializationError(
-                f"{option} {name} cannot deserialize {len(data)} bytes {_shown(data)}: {error}",
-                option=option,
-                serde=name,
-                given=_shown(data),
-            ) from error
+            raise deserialization_error(option, name, data, error) from error
 
     return deserialize
+
+
+def serialization_error(option: str, name: str, value: object, reason: Exception) -> SerializationError:
+    """Create the error for a value that the serde called `name` has rejected."""
+    return SerializationError(
+        f"{option} {name} cannot serialize {type(value).__name__} {_shown(value)}: {reason}",
+        option=option,
+        serde=name,
+        given=_shown(value),
+        given_type=type(value).__name__,
+    )
+
+
+def deserialization_error(option: str, name: str, data: bytes, reason: Exception) -> DeserializationError:
+    """Create the error for data that the serde called `name` has rejected."""
+    return DeserializationError(
+        f"{option} {name} cannot deserialize {len(data)} bytes {_shown(data)}: {reason}",
+        option=option,
+        serde=name,
+        given=_shown(data),
+    )
 
 
 def _named(spec: object, option: str) -> Serde[Any] | None:
@@ -384,6 +589,7 @@ _ALIASES: Mapping[str, str] = {
     "long": "int64", "int": "int64", "integer": "int64", "i64": "int64",
     "bytearray": "bytes", "binary": "bytes", "raw": "bytes", "none": "bytes",
     "messagepack": "msgpack", "pickle": "msgpack", "dict": "json", "object": "json",
+    "avro": "schema", "protobuf": "schema", "json_schema": "schema", "registry": "schema",
 }  # fmt: skip
 
 

@@ -55,6 +55,7 @@ class TopicView:
         start: int | datetime | None,
         end: int | datetime | None,
         latest: bool,
+        cluster: Any = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()

@@ -1,0 +1,54 @@
+"""The `schemas` property of `Cluster`.
+
+The implementation is in a higher layer (`schemas`), so it is imported by name on first use, like a plug-in.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from streamlog.client.schema_registry import SchemaRegistry
+
+IMPLEMENTATION: Final = "streamlog.schemas.opening"
+
+
+class HasSchemas:
+    """The `schemas` property of `Cluster`."""
+
+    _schemas: SchemaRegistry | None = None
+
+    @property
+    def schemas(self) -> SchemaRegistry:
+        """The schema registry: the one given as `schema_registry_url`, or else the embedded one.
+
+        Example:
+            ```python
+            registered = cluster.schemas.register("names-value", '"string"')
+            print(registered.id, registered.version)
+            ```
+        """
+        if self._schemas is None:
+            self._schemas = _implementation().embedded_registry(self)
+        return self._schemas
+
+
+def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
+    """Remove the registry's options from the options of `connect`, and return a client if they name one."""
+    if "schema_registry_url" not in options and not options.get("config"):
+        return None
+    registry: SchemaRegistry | None = _implementation().remote_registry(options)
+    return registry
+
+
+def with_registry(cluster: Any, registry: SchemaRegistry | None) -> Any:
+    """Make a newly opened cluster use a remote registry, if there is one, and return the cluster."""
+    if registry is not None:
+        cluster._schemas = registry
+    return cluster
+
+
+def _implementation() -> Any:
+    from importlib import import_module
+
+    return import_module(IMPLEMENTATION)

@@ -1,0 +1,234 @@
+"""Apply the serdes that need a record's topic and headers: those of the schema registry, and Confluent's.
+
+    producer:  RecordSerializer(topic, key, value, headers) --> key, value, headers
+    consumer:  deserializer(record) --> key or value
+
+A failure of the registry is not a failure of the record, so it is never reported as a `SerializationError` or
+`DeserializationError`, which an error policy could skip.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client import serde
+from streamlog.errors import ConfigError
+from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.config import ProducerConfig
+    from streamlog.record import Record
+
+HeaderList = list[tuple[str, "bytes | None"]]
+_SCHEMA_HEADERS: Final = ("__key_schema_id", "__value_schema_id")
+_FRAMES_MAX: Final = 10_000
+
+
+def needs_record(spec: object) -> bool:
+    """Return whether a serializer or deserializer option needs more than the key or value itself."""
+    return _of_registry(spec) is not None or _is_confluent(spec)
+
+
+def _of_registry(spec: object) -> serde.SchemaSerde[Any] | None:
+    if isinstance(spec, str):
+        return serde.SCHEMA if spec == "schema" else None
+    return spec if isinstance(spec, serde.SchemaSerde) else None
+
+
+def _is_confluent(spec: object) -> bool:
+    module = sys.modules.get("confluent_kafka.serialization")
+    return module is not None and isinstance(spec, (module.Serializer, module.Deserializer))
+
+
+class _Confluent:
+    """One of Confluent's serializers or deserializers, with the interface of `serde.BoundSerde`."""
+
+    adds_headers = True
+
+    def __init__(self, function: Any, topic: str, option: str) -> None:
+        module = sys.modules["confluent_kafka.serialization"]
+        self._function, self._topic, self._context = function, topic, module.SerializationContext
+        self._field = module.MessageField.KEY if option.startswith("key") else module.MessageField.VALUE
+
+    def prepare(self) -> None:
+        """Do nothing, because these serializers register their schema with the first value."""
+
+    def serialize(self, value: Any, headers: HeaderList | None = None) -> Any:
+        try:
+            return self._function(value, self._context(self._topic, self._field, headers))
+        except Exception as error:
+            if _is_registry_failure(error):
+                raise SchemaRegistryUnavailableError(
+                    f"the schema registry is unavailable: {error}"
+                ) from error
+            raise
+
+    def deserialize(self, data: bytes, headers: Iterable[tuple[str, bytes | None]] = ()) -> Any:
+        return self.serialize(data, list(headers))
+
+
+def _is_registry_failure(error: BaseException) -> bool:
+    """Return whether an exception from Confluent's client means that it could not use the registry."""
+    status = getattr(error, "http_status_code", None)
+    if isinstance(status, int):
+        return status >= 500 or status in (401, 403, 408, 429)
+    return any(kind.__name__ == "TransportError" for kind in type(error).__mro__)
+
+
+class _Side:
+    """The serde for keys or for values, which is bound to each topic on first use."""
+
+    def __init__(self, spec: Any, option: str, cluster: HasSchemas) -> None:
+        from inspect import iscoroutinefunction
+
+        of_registry = _of_registry(spec)
+        self.option, self.name = option, type(spec).__name__ if of_registry is None else of_registry.name
+        self.adds_headers = of_registry is None or of_registry.id_in == "header"
+        self.bound: dict[str, serde.BoundSerde[Any]] = {}
+        self._spec, self._of_registry, self._cluster = spec, of_registry, cluster
+        if of_registry is None and (self.name.startswith("Async") or iscoroutinefunction(spec.__call__)):
+            raise ConfigError(
+                f"invalid {option}: {self.name} must be awaited; use the class without `Async` in its name",
+                option=option,
+                value=self.name,
+            )
+
+    def bind(self, topic: str) -> serde.BoundSerde[Any]:
+        bound: serde.BoundSerde[Any]
+        if self._of_registry is None:
+            bound = _Confluent(self._spec, topic, self.option)
+        else:
+            bound = self._of_registry.bind(self._cluster, topic, key=self.option.startswith("key"))
+        return self.bound.setdefault(topic, bound)
+
+    def serialize(self, topic: str, value: Any, headers: HeaderList | None) -> bytes | None:
+        if value is None:
+            return None
+        try:
+            return (self.bound.get(topic) or self.bind(topic)).serialize(value, headers)
+        except Exception as error:
+            if not is_fault_of_record(error):
+                raise
+            raise serde.serialization_error(self.option, self.name, value, error) from error
+
+
+class RecordSerializer:
+    """A producer's key and value serializers, at least one of which needs the topic."""
+
+    def __init__(self, config: ProducerConfig, cluster: HasSchemas) -> None:
+        self._sides: list[_Side] = []
+        self._key = self._function(config.key_serializer, "key_serializer", cluster)
+        self._value = self._function(config.value_serializer, "value_serializer", cluster)
+        self.adds_headers = any(side.adds_headers for side in self._sides)
+        """Whether a serializer may add a header, so that `columns` cannot be used."""
+        self._prepared: set[str] = set()
+
+    def _function(self, spec: object, option: str, cluster: HasSchemas) -> Callable[[str, Any, Any], Any]:
+        if needs_record(spec):
+            self._sides.append(_Side(spec, option, cluster))
+            return self._sides[-1].serialize
+        plain = serde.resolve_serializer(spec, option)
+        return lambda topic, value, headers: value if plain is None else plain(value)
+
+    def __call__(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
+        """Serialize a record, and return its key, value and headers."""
+        if headers:  # a forwarded record's schema ids describe bytes that are being replaced
+            headers = self._without_ids(headers)
+        if not self.adds_headers:
+            return self._key(topic, key, None), self._value(topic, value, None), headers
+        listed = list(headers or ())
+        return self._key(topic, key, listed), self._value(topic, value, listed), listed or None
+
+    def _without_ids(self, headers: Any) -> HeaderList:
+        from streamlog.client.producing.checks import check_headers
+
+        replaced = [_SCHEMA_HEADERS[side.option.startswith("value")] for side in self._sides]
+        return [header for header in check_headers(headers) if header[0] not in replaced]
+
+    def columns(self, topic: str, keys: Iterable[Any], values: Iterable[Any]) -> tuple[list[Any], list[Any]]:
+        """Serialize the keys and values of records that have no headers."""
+        key, value = self._key, self._value
+        return [key(topic, one, None) for one in keys], [value(topic, one, None) for one in values]
+
+    def is_prepared(self, topic: str) -> bool:
+        """Return whether `prepare` has succeeded for a topic, so that serializing does not block."""
+        return topic in self._prepared
+
+    def prepare(self, topic: str) -> None:
+        """Register or look up the schemas for a topic."""
+        for side in self._sides:
+            side.bind(topic).prepare()
+        self._prepared.add(topic)
+
+
+def record_serializer(config: ProducerConfig, cluster: HasSchemas) -> RecordSerializer | None:
+    """Return the serializer for whole records, or None if the producer's serializers need no topic."""
+    if needs_record(config.key_serializer) or needs_record(config.value_serializer):
+        return RecordSerializer(config, cluster)
+    return None
+
+
+class RecordDeserializer:
+    """A consumer's key or value deserializer that needs the topic and headers."""
+
+    def __init__(self, spec: object, option: str, cluster: HasSchemas) -> None:
+        self._side, self._is_key = _Side(spec, option, cluster), option.startswith("key")
+        self._header = _SCHEMA_HEADERS[not self._is_key]
+        self._seen: set[bytes | None] = set()
+
+    def __call__(self, record: Record) -> Any:
+        data, side = record.key if self._is_key else record.value, self._side
+        if data is None:
+            return None
+        try:
+            return (side.bound.get(record.topic) or side.bind(record.topic)).deserialize(data, record.headers)
+        except Exception as error:
+            if not is_fault_of_record(error):
+                raise
+            raise serde.deserialization_error(side.option, side.name, data, error) from error
+
+    def may_block(self, record: Record) -> bool:
+        """Return whether this is the first record with its schema id, which may have to be looked up."""
+        data = record.key if self._is_key else record.value
+        frame = (record.headers and dict(record.headers).get(self._header)) or (data and data[:5])
+        if frame in self._seen:
+            return False
+        if len(self._seen) >= _FRAMES_MAX:
+            self._seen.clear()
+        self._seen.add(frame)
+        return True
+
+
+def bound_deserializer(spec: object, option: str, cluster: HasSchemas) -> object:
+    """Return the value of a deserializer option, bound to the cluster if it needs whole records."""
+    return RecordDeserializer(spec, option, cluster) if needs_record(spec) else spec
+
+
+def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | None:
+    """Return the function that a consumer calls with each record, or None if the data stays as bytes.
+
+    Raises:
+        ConfigError: `spec` is not a valid deserializer.
+    """
+    if isinstance(spec, RecordDeserializer):
+        return spec
+    found = serde.deserializing_function(spec, option)
+    if found is None:
+        return None
+    (function, name), is_key = found, option.startswith("key")
+
+    def deserialize(record: Record) -> Any:
+        data = record.key if is_key else record.value
+        if data is None:
+            return None
+        try:
+            return function(data)
+        except Exception as error:
+            if not is_fault_of_record(error):
+                raise
+            raise serde.deserialization_error(option, name, data, error) from error
+
+    return deserialize

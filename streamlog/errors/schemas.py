@@ -1,0 +1,48 @@
+"""The errors of the schema registry. Import them from `streamlog.errors`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from streamlog.errors.protocol import StreamlogError
+
+
+class SchemaRegistryError(StreamlogError, RuntimeError):
+    """The schema registry rejected a request. `error_code` is the code of its REST API, such as 42206."""
+
+    error_code: int = 50001
+
+
+class InvalidSchemaError(SchemaRegistryError, ValueError):
+    """A schema cannot be parsed, exceeds a limit, or refers to something that is not among its references."""
+
+    error_code = 42201
+
+
+class IncompatibleSchemaError(SchemaRegistryError, ValueError):
+    """A schema violates its subject's compatibility level. `messages` names each field and rule."""
+
+    error_code = 40901
+    messages: Sequence[str] = ()
+
+
+class SchemaNotFoundError(SchemaRegistryError, LookupError):
+    """The subject, version or schema does not exist in the registry."""
+
+    error_code = 40403
+
+
+class SchemaRegistryUnavailableError(SchemaRegistryError, retriable=True):
+    """The schema registry could not be reached, even after retrying. No record is skipped because of it."""
+
+    error_code = 50003
+
+
+def is_fault_of_record(error: BaseException) -> bool:
+    """Return whether an error policy may skip the record that was being processed when `error` was raised.
+
+    A failure of the registry or a missing extra would affect every record, so it must stop the processing.
+    """
+    return not isinstance(error, SchemaRegistryError) and not (
+        isinstance(error, StreamlogError) and "extra" in error.facts
+    )
