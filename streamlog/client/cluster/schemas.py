@@ -5,9 +5,11 @@ The implementation is in a higher layer (`schemas`), so it is imported by name o
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.schema_registry import SchemaRegistry
 
 IMPLEMENTATION: Final = "streamlog.schemas.opening"
@@ -35,13 +37,15 @@ class HasSchemas:
 
 def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
     """Remove the registry's options from the options of `connect`, and return a client if they name one."""
-    if "schema_registry_url" not in options and not options.get("config"):
+    config = options.get("config")
+    names = [*options, *(config if isinstance(config, Mapping) else ())]
+    if not any(str(name).replace(".", "_").startswith("schema_registry_") for name in names):
         return None
     registry: SchemaRegistry | None = _implementation().remote_registry(options)
     return registry
 
 
-def with_registry(cluster: Any, registry: SchemaRegistry | None) -> Any:
+def with_registry(cluster: Cluster, registry: SchemaRegistry | None) -> Cluster:
     """Make a newly opened cluster use a remote registry, if there is one, and return the cluster."""
     if registry is not None:
         cluster._schemas = registry
