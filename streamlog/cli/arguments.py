@@ -267,9 +267,11 @@ def add_kafka_config(parser: Parser) -> None:
     parser.add_argument(
         "--kafka-config",
         metavar="FILE",
+        default=argparse.SUPPRESS,  # a subcommand's default must not overwrite the value of its command
         help="with --dir kafka://HOST:PORT: a file of connection options, one per line, such as "
         "security.protocol=SASL_SSL",
     )
+    parser.set_defaults(accepts_url=True)
 
 
 def add_partition(parser: Parser) -> None:
@@ -297,10 +299,18 @@ def add_config(parser: Parser, help: str, dest: str = "config") -> None:
     )
 
 
+class _SyncAction(argparse.Action):
+    """Stores `--sync`, and also sets `given_sync`, because only an explicit value must match the owner's."""
+
+    def __call__(self, parser: object, namespace: argparse.Namespace, value: Any, *_: object) -> None:  # type: ignore[override]
+        namespace.sync = namespace.given_sync = value
+
+
 def add_sync(parser: Parser) -> None:
     """Add `--sync`, which sets the durability of a command's writes."""
     parser.add_argument(
         "--sync",
+        action=_SyncAction,
         choices=SYNC_MODES,
         default="full",
         help="durability: full (default) survives a power loss; normal may lose the last commits in a power "

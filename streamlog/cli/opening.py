@@ -15,10 +15,18 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.topic import Topic
+from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, ClusterImage
-from streamlog.errors import ConfigError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors import (
+    ConfigError,
+    StreamlogError,
+    TopicAlreadyExistsError,
+    TopicAuthorizationError,
+    UnknownTopicOrPartitionError,
+)
 from streamlog.errors.wording import closest, plural
 from streamlog.storage.directory import read_format
 from streamlog.storage.filesystem import is_new
@@ -59,10 +67,12 @@ def writing(arguments: argparse.Namespace, *, create: bool = False) -> Iterator[
 def _connect(arguments: argparse.Namespace) -> Cluster | None:
     """Connect to the Kafka cluster that `--dir` names. Return None if it names a directory."""
     options = connection_options(arguments.dir, getattr(arguments, "kafka_config", None), "--kafka-config")
-    if not is_url(arguments.dir) or not hasattr(arguments, "kafka_config"):
+    if not is_url(arguments.dir) or not getattr(arguments, "accepts_url", False):
         return None
     if getattr(arguments, "brokers", None) is not None:
         raise UsageError(f"--brokers applies only to a new directory, but {arguments.dir} is a Kafka cluster")
+    if hasattr(arguments, "given_sync"):
+        Terminal(quiet=arguments.quiet).note("streamlog: --sync has no effect on a Kafka cluster")
     return streamlog.connect(arguments.dir, **options)
 
 
@@ -119,7 +129,10 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
     is_new = create and name not in cluster.topics
     if is_new:
         config = dict(getattr(arguments, "config", ()))
-        cluster.create_topic(name, arguments.partitions or 1, arguments.replication_factor, config)
+        try:
+            cluster.create_topic(name, arguments.partitions or 1, arguments.replication_factor, config)
+        except TopicAlreadyExistsError:  # another process was faster
+            is_new = False
     topic = topic_of(cluster, name, arguments.dir)
     try:
         yield topic
@@ -226,6 +239,15 @@ def topic_of(cluster: Any, name: str, directory: str, *, suggest_create: bool = 
             hint += f" To create it, run `streamlog topics create {name} --dir {directory}`"
         raise CommandError(f"topic {name!r} does not exist in {directory}; {hint}") from None
     return topic
+
+
+def config_of(topic: Topic) -> dict[str, str]:
+    """Return a topic's options, or the defaults if Kafka's ACLs do not allow reading them."""
+    defaults = TopicConfig().dotted()
+    try:
+        return {**defaults, **topic.config}
+    except TopicAuthorizationError:
+        return defaults
 
 
 def partitions_of(topic: Topic, wanted: list[int] | None) -> list[int]:

@@ -11,15 +11,25 @@ import argparse
 import os
 from typing import Any, Final
 
-from streamlog.cli.arguments import Commands, add_command, add_partition, add_sync, seconds, whole
+from streamlog.cli.arguments import (
+    Commands,
+    add_command,
+    add_kafka_config,
+    add_partition,
+    add_sync,
+    seconds,
+    whole,
+)
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
-from streamlog.cli.opening import partitions_of, reading, topic_of, writing
+from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
 from streamlog.cli.records.offsets import END_HELP, HELP, Start, parse_end, parse_start
 from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
 from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import CommitFailedError
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
@@ -120,6 +130,7 @@ def add_parser(commands: Commands) -> None:
         "open transaction",
     )
     add_sync(parser)
+    add_kafka_config(parser)
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -235,17 +246,17 @@ def _ends(cluster: Any, arguments: argparse.Namespace) -> dict[TopicPartition, i
 
 
 def _group_consumer(cluster: Any, arguments: argparse.Namespace) -> tuple[Any, int | None]:
-    """Return a consumer in the group, and the group's lag (None with --follow)."""
+    """Return a consumer that can join the group, and the group's lag (None with --follow)."""
     reset = "latest" if arguments.start is not None and arguments.start.kind == "latest" else "earliest"
-    group = cluster.consumer_group(
-        arguments.group,
-        arguments.topics,
-        auto_offset_reset=reset,
-        enable_auto_commit=False,
-        isolation_level=arguments.isolation_level,
-    )
+    shared = {
+        "auto_offset_reset": reset,
+        "enable_auto_commit": False,
+        "isolation_level": arguments.isolation_level,
+    }
+    group = cluster.consumer_group(arguments.group, arguments.topics, **shared)
     total = None if arguments.follow else sum(group.lag().values())
-    return group.consumer(stop_at_end=not arguments.follow, max_poll_records=POLL_RECORDS_MAX), total
+    options = {"stop_at_end": not arguments.follow, "max_poll_records": POLL_RECORDS_MAX}
+    return cluster.consumer(group_id=arguments.group, **shared, **options), total
 
 
 def _assigned_consumer(
@@ -262,8 +273,10 @@ def _assigned_consumer(
         isolation_level=arguments.isolation_level,
     )
     consumer.assign(partitions)
+    with backend_of(cluster).together():  # before `ends`, so that new records do not look held back
+        written = {tp: cluster.topic(tp.topic)[tp.partition].high_watermark for tp in partitions}
     begins, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
-    _note_held_back(cluster, ends, terminal)
+    _note_held_back(written, ends, arguments, terminal)
     start = arguments.start or Start("earliest")
     if start.kind == "last":
         for tp, end in {**ends, **to}.items():
@@ -296,13 +309,19 @@ def _nth_last(
         window *= 4
 
 
-def _note_held_back(cluster: Any, ends: dict[TopicPartition, int], terminal: Terminal) -> None:
+def _note_held_back(
+    written: dict[TopicPartition, int],
+    ends: dict[TopicPartition, int],
+    arguments: argparse.Namespace,
+    terminal: Terminal,
+) -> None:
     """Report partitions where an open transaction blocks reading, since records would seem to be missing."""
+    tool = "kafka-transactions.sh list" if is_url(arguments.dir) else "streamlog transactions list --open"
     for tp, end in ends.items():
-        if end < cluster.topic(tp.topic)[tp.partition].high_watermark:
+        if end < written[tp]:
             terminal.note(
                 f"streamlog: {tp.topic}-{tp.partition} is readable only up to offset {end} because a "
-                "transaction is open; see `streamlog transactions list --open`"
+                f"transaction is open; see `{tool}`"
             )
 
 
@@ -355,6 +374,8 @@ class Consumption:
         self._ends = ends
         self._output = output
         self._grouped = bool(arguments.group)
+        if self._grouped:  # commit first, so that the next member does not repeat records
+            consumer.subscribe(arguments.topics, on_revoked=lambda partitions: self._commit())
         self._count_max: int | None = arguments.max
         self._timeout_ms = None if arguments.timeout is None else int(arguments.timeout * 1000)
         self._interrupts = interrupts
@@ -374,7 +395,8 @@ class Consumption:
 
     def _loop(self, advance: Any) -> None:
         consumer, clock = self._consumer, self._clock
-        last_record_ms = clock.monotonic_ms()
+        last_record_ms, membership = clock.monotonic_ms(), engine_of(consumer).membership
+        was_settled = not self._grouped
         while self._interrupts.requested is None and not consumer.at_end and not self._is_at_ends():
             left = (
                 POLL_RECORDS_MAX
@@ -385,14 +407,18 @@ class Consumption:
                 return
             records = self._before_ends(consumer.poll(SLICE_SECONDS, max_records=left))
             now_ms = clock.monotonic_ms()
+            # Joining the group can take seconds, which do not count toward --timeout.
+            is_settled = not self._grouped or membership is None or membership.is_settled
+            is_idle, was_settled = was_settled and is_settled and not records, is_settled
+            if not is_idle:
+                last_record_ms = now_ms
             if records:
                 self._output.write(records)
                 self._output.flush()
                 self.records += len(records)
-                last_record_ms = now_ms
                 advance(len(records))
             self._note_written()
-            if not records and self._timeout_ms is not None and now_ms - last_record_ms >= self._timeout_ms:
+            if is_idle and self._timeout_ms is not None and now_ms - last_record_ms >= self._timeout_ms:
                 return
             if self._grouped and now_ms - self._committed_ms >= COMMIT_INTERVAL_MS:
                 self._commit()

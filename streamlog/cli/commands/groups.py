@@ -6,11 +6,19 @@ import argparse
 from functools import partial
 from typing import Any
 
-from streamlog.cli.arguments import Commands, add_command, add_family, add_partition, add_sync
+from streamlog.cli.arguments import (
+    Commands,
+    add_command,
+    add_family,
+    add_kafka_config,
+    add_partition,
+    add_sync,
+)
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import reading, topic_of, writing
 from streamlog.cli.records.offsets import Start, parse_start
 from streamlog.cli.terminal import Terminal, show
+from streamlog.client.cluster.internals import backend_of
 from streamlog.errors.wording import closest, plural
 from streamlog.record import TopicPartition
 
@@ -56,13 +64,15 @@ def add_parser(commands: Commands) -> None:
     reset.add_argument(
         "--dry-run",
         action="store_true",
-        help="show the new offsets without committing them; works while another process owns the directory",
+        help="show the new offsets without committing them; needs no write access",
     )
     add_sync(reset)
 
     delete = add_command(groups, "delete", run_delete, "delete consumer groups and their committed offsets")
     delete.add_argument("groups", metavar="GROUP", nargs="+")
     add_sync(delete)
+    for parser in groups.choices.values():
+        add_kafka_config(parser)
 
 
 def _shift(text: str) -> int:
@@ -73,7 +83,7 @@ def _shift(text: str) -> int:
 
 
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    with reading(arguments) as cluster:
+    with reading(arguments) as cluster, backend_of(cluster).together():
         found = []
         for name in cluster.groups:
             group = _group_with_all_partitions(cluster, name)
@@ -100,7 +110,7 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    with reading(arguments) as cluster:
+    with reading(arguments) as cluster, backend_of(cluster).together():
         names = [_require_group(cluster, name, arguments.dir) for name in arguments.groups] or cluster.groups
         found = [_description(cluster, name) for name in names]
     if terminal.json:
@@ -138,7 +148,7 @@ def _require_group(cluster: Any, name: str, directory: str) -> str:
         if suggestion
         else f"available groups: {', '.join(names[:8])}"
         if names
-        else "the directory has no groups yet"
+        else "there are no groups yet"
     )
     raise CommandError(f"no consumer group {name!r} in {directory}; {hint}")
 
@@ -148,9 +158,9 @@ def _description(cluster: Any, name: str) -> dict[str, Any]:
     members = group.members()
     owners = {tp: member.member_id for member in members for tp in member.assignment}
     offsets, lags = group.offsets(), group.lag()
-    partitions = []
+    partitions, topics = [], set(cluster.topics)
     for tp in sorted(lags.keys() | offsets.keys()):
-        is_deleted = tp.topic not in cluster.topics
+        is_deleted = tp.topic not in topics
         partitions.append(
             {
                 "topic": tp.topic,

@@ -16,6 +16,7 @@ from streamlog.cli.arguments import (
     Commands,
     add_command,
     add_config,
+    add_kafka_config,
     add_replication,
     add_sync,
     header,
@@ -24,7 +25,7 @@ from streamlog.cli.arguments import (
 from streamlog.cli.commands.produce_run import Production
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import Interrupts
-from streamlog.cli.opening import reject_internal, topic_to_write, writing
+from streamlog.cli.opening import config_of, reject_internal, topic_to_write, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.records.formats import PRODUCE_FORMATS
 from streamlog.cli.records.input_lines import STDIN, Source
@@ -119,6 +120,7 @@ def add_parser(commands: Commands) -> None:
     )
     add_replication(parser)
     add_sync(parser)
+    add_kafka_config(parser)
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -138,7 +140,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         Interrupts() as interrupts,
     ):
         _check_topic(cluster, topic, arguments)
-        maker.needs_keys = "compact" in topic.config["cleanup.policy"]
+        maker.needs_keys = "compact" in config_of(topic)["cleanup.policy"]
         production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)

@@ -2,8 +2,8 @@
 
 Each group is sent as one request. It is stored completely or not at all, and the next group is sent only
 when the result is known. No record is therefore stored after one that failed, and the error message can name
-the last stored line. The exception is a cluster with several brokers, where each partition has its own
-request. Lines after the first failure may then be stored, and the message reports how many.
+the last stored line. The exceptions are Kafka clusters and directories with several brokers, where each partition
+has its own request. Lines after the first failure may then be stored, and the message reports how many.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
-from streamlog.cli.opening import RECORD_BYTES_MAX
+from streamlog.cli.opening import RECORD_BYTES_MAX, config_of, is_url
 from streamlog.cli.records.input_lines import LineTooLong, Source, split_lines
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal, duration, size, when
@@ -40,6 +40,9 @@ GROUP_SHARE: Final = 6
 LINE_BYTES_MAX: Final = 1 << 26
 """Reading stops at a longer line, unless the topic could store it."""
 RECORD_OVERHEAD_BYTES: Final = 16
+BATCH_OVERHEAD_BYTES: Final = 72
+KAFKA_BYTES_MAX: Final = 999_000_000
+"""Just below the largest request that librdkafka allows."""
 LINGER_MS: Final = 60_000
 """Long enough that the producer's thread does not send part of a group before it is flushed."""
 
@@ -66,9 +69,11 @@ class Production:
         self._terminal = terminal
         self._clock = SystemClock()
         self._started_ms = self._clock.monotonic_ms()
-        self._group_bytes_max = min(GROUP_BYTES_MAX, int(topic.config["max.message.bytes"]) // GROUP_SHARE)
-        self._line_bytes_max = _line_bytes_max(topic, arguments.compression)
-        self._retention_ms = _retention_ms(topic)
+        config = config_of(topic)
+        self._message_bytes_max = int(config["max.message.bytes"])
+        self._group_bytes_max = min(GROUP_BYTES_MAX, self._message_bytes_max // GROUP_SHARE)
+        self._line_bytes_max = _line_bytes_max(config, arguments.compression)
+        self._retention_ms = _retention_ms(config)
         self._last = ""
         """The location of the last stored line, for error messages."""
         self.records = 0
@@ -76,12 +81,12 @@ class Production:
 
     def run(self, sources: list[Source], advance: Callable[[int], object]) -> None:
         """Produce the sources in order. On failure, raise a CommandError that names the line."""
-        options = {
-            "compression": self._arguments.compression,
-            "max_request_size": RECORD_BYTES_MAX,
-            "batch_size": RECORD_BYTES_MAX,
-            "linger_ms": LINGER_MS,
-        }
+        sizes = (
+            dict.fromkeys(("max_request_size", "batch_size", "buffer_memory"), KAFKA_BYTES_MAX)
+            if is_url(self._arguments.dir)
+            else dict.fromkeys(("max_request_size", "batch_size"), RECORD_BYTES_MAX)
+        )
+        options = {"compression": self._arguments.compression, "linger_ms": LINGER_MS, **sizes}
         with self._cluster.producer(**options) as producer:
             for source in sources:
                 if self._arguments.key_file:
@@ -179,7 +184,9 @@ class Production:
         error = failure or send_error or bad_line
         if error is None:
             return
-        message = self._describe_size_error(error) if isinstance(error, RecordTooLargeError) else str(error)
+        message = str(error)
+        if isinstance(error, RecordTooLargeError):
+            message = self._describe_size_error(error, len(group.contents[stored]))
         location = _describe_location(source, group.locations[stored])
         message = f"{location}: {message}. {self._describe_written(stored_after)}"
         if isinstance(error, StorageError) and self._last:
@@ -254,10 +261,16 @@ class Production:
         after = f"{plural(stored_after, 'record')} (to other partitions)" if stored_after else "none"
         return f"Wrote {plural(self.records, 'record')} before this point and {after} after it"
 
-    def _describe_size_error(self, error: RecordTooLargeError) -> str:
+    def _describe_size_error(self, error: RecordTooLargeError, line_bytes: int) -> str:
         """Explain a size error. Suggest the next power of two as the limit, since longer lines may follow."""
         given, name = self._arguments, self._topic
-        option = f"--config max.message.bytes={1 << error.size_bytes.bit_length()}"
+        size_bytes = getattr(
+            error, "size_bytes", line_bytes + BATCH_OVERHEAD_BYTES
+        )  # Kafka does not report it
+        allowed_bytes = getattr(error, "allowed_bytes", self._message_bytes_max)
+        if size_bytes <= allowed_bytes:
+            return str(error)
+        option = f"--config max.message.bytes={1 << size_bytes.bit_length()}"
         is_new_topic = given.create and not self.records
         remedy = (
             f"--create {option}"
@@ -265,8 +278,8 @@ class Production:
             else f"`streamlog topics alter {name} {option} --dir {given.dir}`"
         )
         return (
-            f"the record is {error.size_bytes:,} bytes, but topic {name!r} has "
-            f"max.message.bytes={error.allowed_bytes}; use {remedy} to raise the limit"
+            f"the record is {size_bytes:,} bytes, but topic {name!r} has "
+            f"max.message.bytes={allowed_bytes}; use {remedy} to raise the limit"
         )
 
     def report(self) -> None:
@@ -321,16 +334,15 @@ def _describe_location(source: Source, location: object) -> str:
     return source.title if location is None else f"line {location} of {source.title}"
 
 
-def _line_bytes_max(topic: Topic, compression: str) -> int:
+def _line_bytes_max(config: dict[str, str], compression: str) -> int:
     """Return the length beyond which a line cannot become a record of the topic."""
-    if compression != "none" or topic.config["compression.type"] not in ("producer", "uncompressed"):
+    if compression != "none" or config["compression.type"] not in ("producer", "uncompressed"):
         return RECORD_BYTES_MAX  # the topic's limit applies after compression
-    return max(LINE_BYTES_MAX, 2 * int(topic.config["max.message.bytes"]))  # JSON may escape its value
+    return max(LINE_BYTES_MAX, 2 * int(config["max.message.bytes"]))  # JSON may escape its value
 
 
-def _retention_ms(topic: Topic) -> int | None:
+def _retention_ms(config: dict[str, str]) -> int | None:
     """Return the topic's `retention.ms`, or None unless records expire based on their CreateTime."""
-    config = topic.config
     retention_ms = int(config["retention.ms"])
     ages = "delete" in config["cleanup.policy"] and config["message.timestamp.type"] == "CreateTime"
     return retention_ms if ages and retention_ms >= 0 else None

@@ -11,9 +11,9 @@ from math import isfinite
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from streamlog.cli.arguments import Commands, add_command
+from streamlog.cli.arguments import Commands, add_command, add_kafka_config
 from streamlog.cli.commands.sql_output import write
-from streamlog.cli.opening import reading, writing
+from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
@@ -53,6 +53,7 @@ def add_parser(commands: Commands) -> None:
         action="store_true",
         help="afterwards, run all persistent queries (CREATE ... AS SELECT and INSERT ... SELECT) until Ctrl-C",
     )
+    add_kafka_config(parser)
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -144,7 +145,7 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
     Statements that only read use read-only mode, which works while another process owns the directory. If
     there are persistent queries and no owner, open the cluster for writing to update their tables first.
     """
-    if _writes(text):
+    if _writes(text) or is_url(arguments.dir):
         with writing(arguments, create=True) as cluster:
             yield cluster
         return

@@ -7,7 +7,7 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.cli.arguments import Commands, Parser, add_command, whole
+from streamlog.cli.arguments import Commands, Parser, add_command, add_kafka_config, whole
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.opening import reading
 from streamlog.cli.terminal import Terminal
@@ -39,7 +39,8 @@ def add_parser(commands: Commands) -> None:
     streams = family.add_subparsers(
         metavar="SUBCOMMAND", dest="subcommand", title="subcommands", parser_class=Parser
     )
-    add_command(streams, "list", run_list, LIST, LIST_DESCRIPTION)
+    add_kafka_config(family)
+    add_kafka_config(add_command(streams, "list", run_list, LIST, LIST_DESCRIPTION))
 
     running = add_command(streams, "run", run_run, "run the applications in a Python file", RUN)
     running.add_argument("program", metavar="PROGRAM")
@@ -118,7 +119,7 @@ def run_run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.cli.commands.streams_program import applications
     from streamlog.cli.commands.streams_reports import saving_measurements
 
-    with applications(arguments.program) as found:
+    with applications(arguments.program, arguments.dir) as found:
         if arguments.workers:
             reports = _run_in_workers(found, arguments, terminal)
         else:
@@ -196,7 +197,7 @@ def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool)
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.cli.commands.streams_program import applications
 
-    with applications(arguments.program) as found:
+    with applications(arguments.program, arguments.dir) as found:
         descriptions = {app.name: app.describe() for app in found}
         if arguments.svg:
             if len(found) > 1:
@@ -216,7 +217,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.cli.commands.streams_program import applications
 
-    with applications(arguments.program) as found:
+    with applications(arguments.program, arguments.dir) as found:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
         for app in found:

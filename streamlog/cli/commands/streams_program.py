@@ -9,7 +9,9 @@ from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
-from streamlog.cli.failures import CommandError
+from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.opening import is_url
+from streamlog.client.cluster.internals import backend_of
 from streamlog.streams import Streams
 
 
@@ -18,8 +20,11 @@ class _StopImport(BaseException):
 
 
 @contextmanager
-def applications(path: str) -> Iterator[list[Streams]]:
-    """Yield the applications of a program, and close their clusters afterwards."""
+def applications(path: str, location: str) -> Iterator[list[Streams]]:
+    """Yield the applications of a program, and close their clusters afterwards.
+
+    The program chooses its cluster. If `location`, the value of `--dir`, is a URL, it must be the same one.
+    """
     file = Path(path)
     if not file.is_file():
         raise CommandError(f"no such file: {path}; specify a Python file that creates a Streams object")
@@ -37,10 +42,21 @@ def applications(path: str) -> Iterator[list[Streams]]:
                 "directory to Streams(...), or open the cluster without `with`"
             )
     try:
+        for app in found:
+            _check_url(app, path, location)
         yield found
     finally:
         for app in found:
             app.cluster.close()
+
+
+def _check_url(app: Streams, path: str, url: str) -> None:
+    used = backend_of(app.cluster).directory.location
+    if is_url(url) and used != url.rstrip("/"):
+        raise UsageError(
+            f"application {app.name!r} uses {used}, and --dir cannot change that; pass the URL in {path}: "
+            f"Streams(streamlog.connect({url!r}), {app.name!r})"
+        )
 
 
 def _import_program(file: Path) -> Any:

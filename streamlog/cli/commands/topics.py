@@ -11,17 +11,24 @@ from streamlog.cli.arguments import (
     add_command,
     add_config,
     add_family,
+    add_kafka_config,
     add_replication,
     add_sync,
     whole,
 )
 from streamlog.cli.failures import CommandError, UsageError
-from streamlog.cli.opening import reading, reject_internal, topic_of, writing
+from streamlog.cli.opening import is_url, reading, reject_internal, topic_of, writing
 from streamlog.cli.terminal import Terminal, show, size
+from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.topic import Topic, record_counts
+from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
 
 CONFIG_HELP = "a Kafka topic option, such as retention.ms=3600000 (may be repeated)"
+ESTIMATES = (
+    "streamlog: Kafka reports no sizes, and the record counts are offset ranges, which include transaction "
+    "markers and compacted records"
+)
 
 
 def add_parser(commands: Commands) -> None:
@@ -78,6 +85,8 @@ def add_parser(commands: Commands) -> None:
         help="reset an option to its default (may be repeated)",
     )
     add_sync(alter)
+    for parser in topics.choices.values():
+        add_kafka_config(parser)
 
 
 def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -111,7 +120,9 @@ def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
-        found = [_summary(cluster.topic(name)) for name in cluster.topics]
+        found = [_summary(cluster, cluster.topic(name), arguments) for name in cluster.topics]
+    if found and is_url(arguments.dir):
+        terminal.note(ESTIMATES)
     if terminal.json:
         terminal.document(found)
     elif not found:
@@ -122,28 +133,46 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.table(
             ("topic", "partitions", "records", "size", "cleanup"),
             [
-                (t["topic"], t["partitions"], t["records"], size(t["bytes"]), t["cleanup_policy"])
+                (t["topic"], t["partitions"], t["records"], _size(t["bytes"]), t["cleanup_policy"])
                 for t in found
             ],
         )
     return 0
 
 
-def _summary(topic: Topic) -> dict[str, Any]:
-    partitions = topic.partitions
-    return {
-        "topic": topic.name,
-        "partitions": len(partitions),
-        "records": sum(record_counts(topic).values()),
-        "bytes": sum(p.size_bytes for p in partitions),
-        "cleanup_policy": topic.config["cleanup.policy"],
-    }
+def _size(count: int | None) -> str | None:
+    return None if count is None else size(count)
+
+
+def _record_counts(topic: Topic, arguments: argparse.Namespace) -> dict[int, int]:
+    """Count each partition's records. On Kafka that would require reading them, so count the offsets."""
+    if is_url(arguments.dir):
+        return {p.number: p.high_watermark - p.log_start_offset for p in topic}
+    return record_counts(topic)
+
+
+def _summary(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
+    try:
+        policy = topic.config["cleanup.policy"]
+    except TopicAuthorizationError:
+        policy = None
+    with backend_of(cluster).together():
+        return {
+            "topic": topic.name,
+            "partitions": len(topic),
+            "records": sum(_record_counts(topic, arguments).values()),
+            "bytes": None if is_url(arguments.dir) else sum(p.size_bytes for p in topic),
+            "cleanup_policy": policy,
+        }
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
         topics = [topic_of(cluster, name, arguments.dir) for name in arguments.topics or cluster.topics]
-        found = [_description(topic, arguments.all_config) for topic in topics]
+        with backend_of(cluster).together():
+            found = [_description(topic, arguments) for topic in topics]
+    if found and is_url(arguments.dir):
+        terminal.note(ESTIMATES)
     if terminal.json:
         terminal.document(found)
         return 0
@@ -172,7 +201,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
                     p["log_start_offset"],
                     p["high_watermark"],
                     p["records"],
-                    size(p["bytes"]),
+                    _size(p["bytes"]),
                 )
                 for p in topic["partitions"]
             ],
@@ -185,8 +214,8 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return 0
 
 
-def _description(topic: Topic, all_config: bool) -> dict[str, Any]:
-    records = record_counts(topic)
+def _description(topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
+    records, all_config = _record_counts(topic, arguments), getattr(arguments, "all_config", False)
     return {
         "topic": topic.name,
         "topic_id": topic.topic_id,
@@ -204,7 +233,7 @@ def _description(topic: Topic, all_config: bool) -> dict[str, Any]:
                 "high_watermark": p.high_watermark,
                 "log_end_offset": p.log_end_offset,
                 "records": records[p.number],
-                "bytes": p.size_bytes,
+                "bytes": None if is_url(arguments.dir) else p.size_bytes,
             }
             for p in topic.partitions
         ],
@@ -224,7 +253,7 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
             and not arguments.yes
             and sys.stdin.isatty()
             and sys.stderr.isatty()
-            and not _confirmed(topics)
+            and not _confirmed(topics, arguments)
         ):
             raise CommandError("nothing was deleted")
         for topic in topics:
@@ -236,8 +265,9 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return 0
 
 
-def _confirmed(topics: list[Topic]) -> bool:
-    what = ", ".join(f"{t.name} ({plural(sum(record_counts(t).values()), 'record')})" for t in topics)
+def _confirmed(topics: list[Topic], arguments: argparse.Namespace) -> bool:
+    counts = {topic.name: sum(_record_counts(topic, arguments).values()) for topic in topics}
+    what = ", ".join(f"{name} ({plural(count, 'record')})" for name, count in counts.items())
     sys.stderr.write(f"Permanently delete {what}? [y/N] ")
     sys.stderr.flush()
     return sys.stdin.readline().strip().lower() in ("y", "yes")
@@ -257,5 +287,6 @@ def run_alter(arguments: argparse.Namespace, terminal: Terminal) -> int:
             if not terminal.json and not terminal.quiet:
                 terminal.line(f"altered topic {topic.name}")
         if terminal.json:
-            terminal.document([_description(topic, False) for topic in topics])
+            with backend_of(cluster).together():
+                terminal.document([_description(topic, arguments) for topic in topics])
     return 0
