@@ -17,13 +17,13 @@ from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.log_handler import LogHandler
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.dead_letters import dead_letters
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.resending import Resent, pending_letters, resend, resent_filter
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
 from streamlog.connectors.worker import Status, Worker
+from streamlog.errors.redacting import without_passwords
 
 __all__ = [
     "ConnectorInfo",

@@ -21,10 +21,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.flow_registry import publish
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.groups.letters import make_topic
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
-from streamlog.connectors.running.dead_letters import make_topic
+from streamlog.connectors.running.describing import component_of
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.requests import handle_requests
@@ -343,6 +345,7 @@ class Worker:
                 "connector %s is paused and copies nothing; run `streamlog connect resume %s` to resume it"
             )
             Logger("streamlog.connectors").log(WARNING, message, connector.name, connector.name)
+        publish(self._cluster, component_of(connector))
         with self._changing:
             self._start(connector)
 

@@ -77,7 +77,7 @@ def sql(run: Run, name: str, tmp_path: Path) -> None:
     )
     assert run("sql", script).code == 0
     assert run("sql", f"INSERT INTO {table} VALUES ('/')").code == 0
-    assert run("sql", f"SELECT n FROM {table}_n WHERE page = ?", "/", "--json").json_lines == [{"n": 3}]
+    assert run("sql", f"SELECT n FROM {table}_n WHERE page = ?", "/", "--json").json == [{"n": 3}]
     assert run("sql", f"DROP TABLE {table}_n; DROP STREAM {table}").code == 0
 
 

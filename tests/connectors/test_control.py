@@ -86,3 +86,19 @@ def test_kafka_connection_sees_stored_state_only(cluster) -> None:
         assert sink.lag >= 1
         with pytest.raises(UnsupportedOperationError, match="only the process that runs a connector"):
             remote.connectors.pause("log")
+
+
+def test_connectors_appear_in_the_flow_and_the_events(cluster) -> None:
+    with connectors.Worker(cluster) as worker:
+        start(worker)
+        worker.sink("broken", lambda records: 1 / 0, "numbers")
+        waiting.until(lambda: worker.failures)
+    edges = {(edge.source, edge.target, edge.kind) for edge in cluster.flow().edges}
+    assert {
+        ("source:ticks", "topic:numbers", "data"),
+        ("topic:numbers", "sink:log", "data"),
+        ("sink:log", "topic:letters", "dead_letters"),
+    } <= edges
+    running, failed = [event.message for event in cluster.events() if event.name == "broken"]
+    assert running == "connector broken is RUNNING"
+    assert failed.startswith("connector broken is FAILED: ZeroDivisionError")

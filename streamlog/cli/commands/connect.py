@@ -247,7 +247,7 @@ def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> Non
 @contextmanager
 def _without_secrets() -> Iterator[None]:
     """Turn a ConfigError into a UsageError, removing passwords from its message."""
-    from streamlog.connectors.running.redacting import without_passwords
+    from streamlog.errors.redacting import without_passwords
 
     try:
         yield

@@ -17,9 +17,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.connectors.running.redacting import describe_error
 from streamlog.connectors.running.refusals import Refusals, Refused, RefusedRecordError
 from streamlog.errors import (
     CommitFailedError,
@@ -33,6 +32,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     TransactionAbortableError,
 )
+from streamlog.errors.redacting import describe_error
 from streamlog.runtime import ERROR, INFO, WARNING, Logger
 
 if TYPE_CHECKING:
@@ -89,7 +89,9 @@ class Connector:
         self.name = name
         self.topics = topics
         self.subject = subject
-        self.state = STOPPED
+        self._state = STOPPED
+        self.reports_events = True
+        """False for the tasks of another connector, which reports their combined state."""
         self.records = 0
         self.error: str | None = None
         self.failure: ConnectorError | None = None
@@ -109,6 +111,18 @@ class Connector:
         self.is_stopping = False
         self._retry_ms = 0
         self._failing_since_ms = 0
+
+    @property
+    def state(self) -> str:
+        return self._state
+
+    @state.setter
+    def state(self, state: str) -> None:
+        before, self._state = self._state, state
+        if state != before and self.reports_events:
+            error = f": {self.error}" if state in (RETRYING, FAILED) else ""
+            message = f"connector {self.name} is {state}{error}"
+            backend_of(self.cluster).metrics.events.add("connector", message, name=self.name)
 
     # -- called by the worker --------------------------------------------------------------------------------
 

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.connectors.running.dead_letters import VALUE_LEFT_OUT, headers_about, own_headers
-from streamlog.connectors.running.redacting import describe_error
+from streamlog.client.groups.letters import VALUE_LEFT_OUT, headers_about, own_headers
 from streamlog.errors import RecordTooLargeError
+from streamlog.errors.redacting import describe_error
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import WARNING, Logger
 

@@ -19,11 +19,11 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.connectors.running.dead_letters import (
+from streamlog.client.groups.letters import (
+    ERROR_HEADER,
     LETTER_BYTES_MAX,
     ORIGINAL_DELETED,
     VALUE_LEFT_OUT,
-    error_facts,
     own_headers,
 )
 from streamlog.errors import ConfigError, InvalidProducerEpochError, ProducerFencedError, StreamlogError
@@ -102,7 +102,7 @@ def resend(
                 for one in (error, error.__cause__)
             ):
                 raise
-        runtime.waiter().wait(1 + runtime.random.getrandbits(16) % RETRY_MS_MAX)
+        runtime.waiter().wait(1 + runtime.random.randrange(RETRY_MS_MAX))
 
 
 def resent_filter(cluster: Cluster, topic: str) -> Callable[[int, int], bool]:
@@ -254,7 +254,11 @@ class _Run:
 
     def _original(self, letter: Record) -> Record:
         """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
-        about = error_facts(letter)
+        about = {
+            found[1]: (value or b"").decode("utf-8", "replace")
+            for name, value in letter.headers
+            if (found := ERROR_HEADER.fullmatch(name))
+        }
         where = f"{letter.topic}-{letter.partition}@{letter.offset}"
         origin, number = about.get("topic", ""), about.get("partition", "")
         if VALUE_LEFT_OUT in letter.headers:

@@ -126,7 +126,7 @@ class SharedSourceConnector(Connector):
             self._end([TopicPartition(self._tasks_topic, number)])
             task = SourceConnector(self.cluster, self.name, self._options, self.subject, self.topics[0], own)
             self._tasks[number] = task
-            task.is_paused = self.is_paused
+            task.is_paused, task.reports_events = self.is_paused, False
             task.start()
 
     def _end(self, tasks: Iterable[TopicPartition]) -> None:

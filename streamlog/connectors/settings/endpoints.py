@@ -24,12 +24,12 @@ from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
 from streamlog.connectors.running.positions import copy_position, stored_positions
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
 from streamlog.connectors.worker import Worker
 from streamlog.errors import ConfigError
+from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import closest
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ import re
 from typing import Any, Final
 from urllib.parse import quote
 
-from streamlog.connectors.running.redacting import hide
 from streamlog.connectors.settings.properties import read_properties
 from streamlog.errors import ConfigError
+from streamlog.errors.redacting import hide
 from streamlog.files import open_text
 
 _PLACEHOLDER: Final = re.compile(r"\$\{(\w+):([^}]*)\}")

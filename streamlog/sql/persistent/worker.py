@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cancellation import Cancellation, Cancelled, check_cancelled
 from streamlog.client.cluster.derived_topics import MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, readable_config
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogError
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
@@ -135,6 +135,8 @@ class Worker:
                 if not self.is_inline:
                     Logger().log(ERROR, "query %s has failed: %s", self.name, error)
                 self.failure = error
+                message = f"query {self.name} has failed: {self.error}"
+                backend_of(self._cluster).metrics.events.add("query", message, name=self.name)
                 raise
         finally:
             self._on_exit()

@@ -6,8 +6,8 @@ import pytest
 
 import streamlog
 from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
+from streamlog.client.groups.letters import make_topic
 from streamlog.connectors.running import positions
-from streamlog.connectors.running.dead_letters import make_topic
 from streamlog.errors import ConfigError
 from streamlog.sql.persistent import catalogue
 

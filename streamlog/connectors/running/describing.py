@@ -1,0 +1,38 @@
+"""Describe a connector for `cluster.flow()`, without its paths, addresses or credentials."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from streamlog.client.cluster.flow_registry import Component
+from streamlog.connectors.running.connector import Connector
+from streamlog.connectors.running.source_part import PREFIX
+
+BUILT_IN: Final = {
+    "FileSink": "file",
+    "FileSource": "files",
+    "HttpSource": "HTTP",
+    "LakeSink": "data lake",
+    "MirrorSource": "mirror",
+    "PostgresSource": "PostgreSQL CDC",
+    "QuerySource": "SQL query",
+    "SearchSink": "search index",
+    "SqlSink": "SQL database",
+    "WebhookSink": "webhook",
+}
+"""The description of each built-in source and sink, by class name."""
+
+
+def component_of(connector: Connector) -> Component:
+    """Return the description of a connector. A user's own source or sink is described by its name."""
+    subject, topics, is_sink = connector.subject, tuple(connector.topics), connector.kind == "sink"
+    name = str(getattr(subject, "__name__", type(subject).__name__))
+    return Component(
+        kind=connector.kind,
+        name=connector.name,
+        detail=BUILT_IN.get(name, name),
+        group=PREFIX + connector.name if is_sink else None,
+        inputs=topics if is_sink else (),
+        outputs=() if is_sink else topics,
+        dead_letters=connector.dead_letters,
+    )
