@@ -206,7 +206,9 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         return self._topic(self._blocking.topic(name))
 
     def _topic(self, blocking: BlockingTopic) -> Topic:
-        return Topic(self._workers, backend_of(self._blocking), blocking.name, self._blocking.consumer)
+        return Topic(
+            self._workers, backend_of(self._blocking), blocking.name, self._blocking.consumer, self._blocking
+        )
 
     async def create_topic(
         self,
@@ -594,11 +596,16 @@ class Topic(TopicInfo):
     __slots__ = ("_blocking", "_make_partition", "_workers")
 
     def __init__(
-        self, workers: Workers, backend: Backend, name: str, make_consumer: Callable[..., BlockingConsumer]
+        self,
+        workers: Workers,
+        backend: Backend,
+        name: str,
+        make_consumer: Callable[..., BlockingConsumer],
+        cluster: BlockingCluster | None = None,
     ) -> None:
         """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
         super().__init__(backend, name, make_consumer)
-        self._blocking = BlockingTopic(backend, name, make_consumer)
+        self._blocking = BlockingTopic(backend, name, make_consumer, cluster)
         self._make_partition = partial(Partition, workers, backend, name)
         self._workers = workers
 

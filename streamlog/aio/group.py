@@ -26,6 +26,7 @@ from streamlog.client.groups.handling import (
     StoppedDuringBackoff,
     check_run,
     first_offsets,
+    log_unavailable_registry,
     poll_interval_error,
     undeserializable_record,
 )
@@ -36,6 +37,7 @@ from streamlog.errors import (
     CommitFailedError,
     DeserializationError,
     IllegalStateError,
+    SchemaRegistryUnavailableError,
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import Record, TopicPartition
@@ -336,6 +338,10 @@ class _Run:
             except DeserializationError as error:
                 await self._skip_undeserializable(consumer, error)
                 continue
+            except SchemaRegistryUnavailableError as error:
+                log_unavailable_registry(str(consumer.config.group_id), error)
+                await asyncio.sleep(SLICE_MS / 1000)
+                continue
             if records:
                 await self._handle(consumer, records)
                 if consumer in self._expelled:
@@ -414,7 +420,7 @@ class _Run:
 
     async def _give_up(self, record: Record, error: Exception) -> None:
         """Apply `on_error` to a record that has no retries left, and write its dead letter."""
-        if self._policy.raises:
+        if self._policy.raises(error):
             raise error
         if callable(self._policy.on_error):
             await _maybe_await(self._policy.on_error(record, error))

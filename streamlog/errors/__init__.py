@@ -13,6 +13,8 @@ StreamlogError
   simulation           SimulationStalledError
   streams, SQL         StreamProcessingError, TopologyChangedError, SqlError, QueryCancelledError
   connectors           ConnectorError
+  schema registry      SchemaRegistryError (InvalidSchemaError, IncompatibleSchemaError,
+                       SchemaNotFoundError, SchemaRegistryUnavailableError)
   storage              StorageError (ClusterLockedError, ReadOnlyError, DiskFullError, StoreFullError,
                        ReadersFullError, CorruptStoreError, UnsupportedFormatError,
                        NetworkFileSystemError, NotAStreamlogDirectoryError), StoreForkedError
@@ -44,6 +46,13 @@ from typing import TYPE_CHECKING
 
 # These two modules define most of the names in `__all__`.
 from streamlog.errors.protocol import *
+from streamlog.errors.schemas import (
+    IncompatibleSchemaError,
+    InvalidSchemaError,
+    SchemaNotFoundError,
+    SchemaRegistryError,
+    SchemaRegistryUnavailableError,
+)
 from streamlog.errors.security import *
 
 if TYPE_CHECKING:
@@ -284,6 +293,7 @@ __all__ = [
     "IllegalGenerationError",
     "IllegalSaslStateError",
     "IllegalStateError",
+    "IncompatibleSchemaError",
     "InconsistentClusterIdError",
     "InconsistentGroupProtocolError",
     "InconsistentTopicIdError",
@@ -302,6 +312,7 @@ __all__ = [
     "InvalidReplicationFactorError",
     "InvalidRequestError",
     "InvalidRequiredAcksError",
+    "InvalidSchemaError",
     "InvalidSessionTimeoutError",
     "InvalidShareSessionEpochError",
     "InvalidTimestampError",
@@ -345,6 +356,9 @@ __all__ = [
     "ReplicaNotAvailableError",
     "ResourceNotFoundError",
     "SaslAuthenticationError",
+    "SchemaNotFoundError",
+    "SchemaRegistryError",
+    "SchemaRegistryUnavailableError",
     "SecurityDisabledError",
     "SerializationError",
     "ShareSessionLimitReachedError",

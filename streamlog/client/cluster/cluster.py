@@ -230,7 +230,7 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
     def _topic(self, name: str) -> Topic:
         from streamlog.client.cluster.topic import Topic
 
-        return Topic(self._backend, name, self.consumer)
+        return Topic(self._backend, name, self.consumer, self)
 
     def create_topic(
         self,
@@ -522,6 +522,7 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
             policy=policy,
             make_producer=partial(processing_producer, self),
             producer_options=producer or {},
+            cluster=self,
             options=options,
         )
 

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.reading import PartitionLog
     from streamlog.client.backend import Backend, LogBackend
     from streamlog.client.cluster.arrow import TopicView
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
 
 READ_BYTES_MAX = 8 * 1024 * 1024
@@ -303,13 +304,20 @@ class TopicInfo:
         name (str): The topic name.
     """
 
-    __slots__ = ("name", "_backend", "_make_consumer")
+    __slots__ = ("name", "_backend", "_make_consumer", "_cluster")
 
-    def __init__(self, backend: Backend, name: str, make_consumer: Callable[..., Consumer]) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        name: str,
+        make_consumer: Callable[..., Consumer],
+        cluster: Cluster | None = None,
+    ) -> None:
         """Create a handle. Use `Cluster.topic` instead of calling this directly."""
         self.name = name
         self._backend = backend
         self._make_consumer = make_consumer
+        self._cluster = cluster
 
     def __repr__(self) -> str:
         try:
@@ -463,6 +471,7 @@ class Topic(TopicInfo):
 
         Args:
             value: The format of the values. `"json"` creates a column for each field of the JSON objects.
+                It also decodes values that have a registered schema, whose types the columns then have.
                 `"str"` and `"bytes"` create a single column named `value`.
             key: The format of the keys, `"str"` or `"bytes"`.
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
@@ -511,9 +520,8 @@ class Topic(TopicInfo):
     def _view(self, *arguments: Any) -> TopicView:
         from streamlog.client.cluster.arrow import TopicView
 
-        return TopicView(
-            self.name, partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS), len(self), *arguments
-        )
+        make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
+        return TopicView(self.name, make_consumer, len(self), *arguments, cluster=self._cluster)
 
     def delete(self) -> None:
         """Delete the topic and all its records.

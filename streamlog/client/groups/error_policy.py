@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn
 from streamlog.config.durations import duration_ms
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ConfigError
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import Record
 
 BACKOFF: Final = 0.1
@@ -54,10 +55,9 @@ class ErrorPolicy:
         self.on_error, self.retries, self.dead_letters = on_error, retries, dead_letters
         self._backoff_ms = _backoff_ms(backoff)
 
-    @property
-    def raises(self) -> bool:
-        """Whether a record that has no retries left ends the run."""
-        return self.on_error == "raise" and self.dead_letters is None
+    def raises(self, error: Exception) -> bool:
+        """Return whether an error ends the run, once its record has no retries left."""
+        return (self.on_error == "raise" and self.dead_letters is None) or not is_fault_of_record(error)
 
     def ends_poll(self, elapsed_us: int) -> bool:
         """Return whether a failed record should end its poll, so that retries do not hold up a rebalance."""

@@ -23,9 +23,11 @@ from streamlog.errors import (
     CommitFailedError,
     ConfigError,
     DeserializationError,
+    SchemaRegistryUnavailableError,
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -87,6 +89,11 @@ def undeserializable_record(error: DeserializationError) -> Record:
     if error.record is None:
         raise error  # raised by application code, so there is no record to skip
     return error.record
+
+
+def log_unavailable_registry(group_id: str, error: SchemaRegistryUnavailableError) -> None:
+    """Report that a worker cannot deserialize its next record yet, and will poll again."""
+    Logger().log(WARNING, "group %r is waiting for the schema registry: %s", group_id, error)
 
 
 def first_offsets(records: list[Record]) -> dict[TopicPartition, int]:
@@ -233,7 +240,7 @@ class GroupRun:
     def _consume(self, consumer: Consumer) -> None:
         while self._should_poll(consumer):
             try:
-                records = consumer.poll(POLL_SECONDS)
+                records = self._poll(consumer)
             except DeserializationError as error:
                 self._skip_undeserializable(consumer, error)
                 continue
@@ -245,6 +252,14 @@ class GroupRun:
                         raise removal_error
             if not self._stopping:
                 self._commit(consumer)  # also moves past trailing transaction markers, so the lag reaches 0
+
+    def _poll(self, consumer: Consumer, max_records: int | None = None) -> list[Record]:
+        try:
+            return consumer.poll(POLL_SECONDS, max_records)
+        except SchemaRegistryUnavailableError as error:
+            log_unavailable_registry(self._group.group_id, error)
+            self._runtime.waiter().wait(SLICE_MS)
+            return []
 
     def _should_poll(self, consumer: Consumer) -> bool:
         """Return whether to poll again, either for new records or to repeat those whose commit failed."""
@@ -325,7 +340,7 @@ class GroupRun:
             self._letters.write(record, error)
 
     def _apply_on_error(self, record: Record, error: Exception) -> None:
-        if self.policy.raises:
+        if self.policy.raises(error):
             raise error
         if callable(self.policy.on_error):
             self.policy.on_error(record, error)

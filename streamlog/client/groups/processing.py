@@ -29,7 +29,6 @@ from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import (
-    POLL_SECONDS,
     GroupRun,
     StoppedDuringBackoff,
     poll_interval_error,
@@ -39,6 +38,7 @@ from streamlog.client.groups.handling import (
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.record_serdes import record_serializer
 from streamlog.client.serde import resolve_serializer, to_bytes
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
     from streamlog.client.report import Report
@@ -105,6 +106,7 @@ class ProcessRun(GroupRun):
         make_producer: Callable[..., Producer],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
+        cluster: HasSchemas,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}
         super().__init__(backend, group, handler, workers, policy, {**isolation, **options})
@@ -121,6 +123,7 @@ class ProcessRun(GroupRun):
         config = ProducerConfig.from_options({}, self._producer_options)
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
+        self._serialize_record = record_serializer(config, cluster)
         self._bytes_max = config.max_request_size
         self._letter_bytes_max = max(self._bytes_max, min(LETTER_BYTES_MAX, config.buffer_memory))
         is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
@@ -246,7 +249,7 @@ class ProcessRun(GroupRun):
             backend_of(producer).buffer_of(self.to)  # a missing topic must not be blamed on a record
         try:
             singly = self._singly.get(consumer, 0)
-            self._last_polled[consumer] = records = consumer.poll(POLL_SECONDS, 1 if singly else None)
+            self._last_polled[consumer] = records = self._poll(consumer, 1 if singly else None)
             self._singly[consumer] = max(0, singly - len(records))
         except DeserializationError as error:
             record = undeserializable_record(error)
@@ -331,19 +334,25 @@ class ProcessRun(GroupRun):
         elif type(result) is not bytes and is_record_like(result):
             named = result
             key, result = named.key, named.value
-        if self._serialize_key is not None:
-            key = self._serialize_key(key)
-        if self._serialize_value is not None:
-            result = self._serialize_value(result)
-        key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
         topic = self.to if named is None else _topic_of(named, read) or self.to
+        headers = getattr(named, "headers", None)
+        if self._serialize_record is not None:
+            if topic is None:
+                return None, (key, result)
+            key, result, headers = self._serialize_record(topic, key, result, headers)
+            if headers and named is None:
+                named = Record(topic)
+        else:
+            key = key if self._serialize_key is None else self._serialize_key(key)
+            result = result if self._serialize_value is None else self._serialize_value(result)
+        key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
         if topic is None:
             return None, (key, value)
         size = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
         if named is None:
             check_size(size, self._bytes_max, topic)
             return topic, (key, value)
-        headers = check_headers(getattr(named, "headers", ()) or ())
+        headers = check_headers(headers or ())
         check_size(size + headers_bytes(headers), self._bytes_max, topic)
         buffer = backend_of(producer).buffer_of(topic)
         partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
