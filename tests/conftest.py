@@ -32,7 +32,7 @@ settings.register_profile("random", deadline=None, derandomize=False)
 settings.register_profile("seeded", deadline=None, derandomize=True)
 settings.load_profile("seeded")
 
-DEFAULT = "not long and not storm and not kafka and not systems"
+DEFAULT = "not long and not storm and not kafka and not systems and not browser"
 """The default marker expression, as in pyproject.toml."""
 CASES_MAX = 2
 """The maximum number of cases of a parametrized test that plain `pytest` runs."""
