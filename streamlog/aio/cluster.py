@@ -23,6 +23,7 @@ from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import in_loop, in_thread
 from streamlog.aio.producer import Producer
+from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.sql import Statement
 from streamlog.aio.waiting import Workers
 from streamlog.backends.connecting import connect as blocking_connect
@@ -517,6 +518,11 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
             A report of the work that was done.
         """
         return await self._workers.call(self._blocking.clean)
+
+    @property
+    def schemas(self) -> SchemaRegistry:
+        """The schema registry. Its methods are those of `streamlog.Cluster.schemas`, as coroutines."""
+        return SchemaRegistry(self._workers, self._blocking.schemas)
 
     def sql(self, text: str, *parameters: Any) -> Statement:
         """Create a SQL statement, which runs when it is awaited or iterated.

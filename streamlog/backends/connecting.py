@@ -7,6 +7,7 @@ from typing import Any
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.remote import KAFKA, connect_kafka
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.errors import ConfigError
 
 DIRECTORY = "streamlog://"
@@ -21,6 +22,9 @@ def connect(url: str, **options: Any) -> Cluster:
         **options: For a local cluster, the arguments of `streamlog.open`. For Kafka, `timeout` (the seconds
             to wait for a broker to respond, 10 by default) and librdkafka's connection options, such as
             `security_protocol="SASL_SSL"`. With a Kafka URL, the arguments of `open` are ignored.
+            `schema_registry_url` makes `cluster.schemas` and the serdes use the schema registry at that
+            address, which may include `user:password@`. `schema_registry_timeout` is the number of seconds
+            for which requests to it are retried, 30 by default.
 
     Returns:
         The cluster.
@@ -37,6 +41,11 @@ def connect(url: str, **options: Any) -> Cluster:
             print(cluster.topics)
         ```
     """
+    registry = remote_registry(options)
+    return with_registry(_connected(url, options), registry)
+
+
+def _connected(url: str, options: dict[str, Any]) -> Cluster:
     if not isinstance(url, str):
         raise ConfigError(
             f"invalid url={url!r} for connect(): expected a string", option="url", value=url, allowed="a str"

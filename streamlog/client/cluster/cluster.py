@@ -18,6 +18,7 @@ from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.cluster.registry import closes_in_thread, registry
+from streamlog.client.cluster.schemas import HasSchemas
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
     from streamlog.storage.cleaner_report import CleanerReport
 
 
-class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
+class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSchemas, HasSql, HasConnectors):
     """An open cluster, which manages topics and creates producers and consumers.
 
     Get one from `streamlog.open` or `streamlog.connect`. A cluster is a context manager that closes itself on
@@ -349,11 +350,13 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
     def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
         """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
         from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
+        from streamlog.client.record_serdes import record_serializer
 
         self._check_open()
+        serializer = record_serializer(config, self)
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
-        producer = Producer(backend, self._producers.remove)
-        handle = Producer(backend, lambda _: self._producers.remove(producer), lifeline)
+        producer = Producer(backend, self._producers.remove, None, serializer)
+        handle = Producer(backend, lambda _: self._producers.remove(producer), lifeline, serializer)
         self._producers.add(producer, handle, lifeline)
         return handle
 
@@ -382,6 +385,10 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, HasSql, HasConnectors):
         lifeline = Lifeline()
         given = {name: getattr(config, name) for name in ("key_deserializer", "value_deserializer")}
         detached = {name: lifeline.function(name, function) for name, function in given.items()}
+        if any(function is not None for function in given.values()):
+            from streamlog.client.record_serdes import bound_deserializer  # not needed to read bytes
+
+            detached = {name: bound_deserializer(spec, name, self) for name, spec in detached.items()}
         consumer = self._clients.consumer(msgspec.structs.replace(config, **detached), self._consumers.remove)
         handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline)
         self._consumers.add(consumer, handle, lifeline)

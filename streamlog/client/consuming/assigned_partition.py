@@ -53,7 +53,8 @@ thousands of others.
 CLOCK_RECORDS: Final = 20
 """Number of records between clock checks during iteration."""
 
-Deserializer = Callable[[Any], Any]
+Deserializer = Callable[[Record], Any]
+"""Returns the deserialized key or value of a record."""
 
 
 class KeptColumns(msgspec.Struct, frozen=True, gc=False):
@@ -312,8 +313,8 @@ class AssignedPartition:
                 record.partition,
                 record.offset,
                 record.timestamp,
-                record.key if key is None else key(record.key),
-                record.value if value is None else value(record.value),
+                record.key if key is None else key(record),
+                record.value if value is None else value(record),
                 record.headers,
             )
         except DeserializationError as error:

@@ -81,6 +81,12 @@ class ConsumerEngine:
         self.clock = cluster.runtime.clock
         self.deserialize_key = _deserializer(config.key_deserializer, "key_deserializer")
         self.deserialize_value = _deserializer(config.value_deserializer, "value_deserializer")
+        self._may_block: list[Callable[[Record], bool]] = [
+            one.may_block
+            for one in (self.deserialize_key, self.deserialize_value)
+            if one and hasattr(one, "may_block")
+        ]
+        """Tests for records whose deserializers may have to look up a schema."""
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
         """Partitions that may have decoded records. This avoids scanning thousands of assigned partitions."""
@@ -246,6 +252,9 @@ class ConsumerEngine:
         assigned = self.next_filled()
         if assigned is None:
             return None
+        for may_block in self._may_block:
+            if may_block(assigned.buffer[assigned.next_index]):
+                return None
         try:
             return assigned.take(1, self.deserialize_key, self.deserialize_value)[0]
         except StreamlogError as error:
@@ -516,6 +525,6 @@ def _interrupted() -> IllegalStateError:
 def _deserializer(spec: object, option: str) -> Deserializer | None:
     if spec is None:
         return None
-    from streamlog.client.serde import resolve_deserializer  # not needed by consumers that read bytes
+    from streamlog.client.record_serdes import record_deserializer  # not needed to read bytes
 
-    return resolve_deserializer(spec, option)
+    return record_deserializer(spec, option)

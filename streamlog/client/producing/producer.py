@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.client.record_serdes import RecordSerializer
     from streamlog.client.transactions.transaction import Transaction
 
 
@@ -64,6 +65,7 @@ class Producer(SuggestsNames):
         backend: ProducerBackend,
         on_close: Callable[[Producer], object],
         lifeline: Lifeline | None = None,
+        serialize_record: RecordSerializer | None = None,
     ) -> None:
         config = backend.config
         self._lifeline = lifeline
@@ -71,6 +73,7 @@ class Producer(SuggestsNames):
         # `send` looks for a topic's buffer here first. It is empty if every record must go to the backend.
         self._topics = backend.topics
         self._on_close = on_close
+        self._serialize_record = serialize_record
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
@@ -149,7 +152,7 @@ class Producer(SuggestsNames):
         if not is_known:
             buffer = self._backend.buffer_of(topic)
         if buffer.serializes:
-            key, value = self._serialized(key, value)
+            key, value, headers = self._serialized(topic, key, value, headers)
         if type(value) is not bytes and value is not None:
             value = to_bytes(value, "value_serializer")
         if type(key) is not bytes and key is not None:
@@ -185,12 +188,14 @@ class Producer(SuggestsNames):
                     return future
         return self._backend.append(buffer, partition, key, value, checked, timestamp, size)
 
-    def _serialized(self, key: Any, value: Any) -> tuple[Any, Any]:
+    def _serialized(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
+        if self._serialize_record is not None:
+            return self._serialize_record(topic, key, value, headers)
         if self._serialize_key is not None:
             key = self._serialize_key(key)
         if self._serialize_value is not None:
             value = self._serialize_value(value)
-        return key, value
+        return key, value, headers
 
     def send_many(self, topic: str, items: Iterable[Any]) -> SentMany:
         """Send many records in one call, which is several times faster than calling `send()` for each.
@@ -221,13 +226,18 @@ class Producer(SuggestsNames):
         self._backend.check_open()
         listed = items if isinstance(items, list) else list(items)
         columns = split_items(listed)
-        if columns is None:
+        of_records = self._serialize_record
+        if columns is None or (of_records is not None and of_records.adds_headers):
             return self._send_mixed(topic, listed)
         keys, values, are_bytes = columns
-        if self._serialize_key is not None:
-            keys = [self._serialize_key(key) for key in keys]
-        if self._serialize_value is not None:
-            values = [self._serialize_value(value) for value in values]
+        if of_records is not None:
+            self._backend.buffer_of(topic)  # a missing topic must not get a subject
+            keys, values = of_records.columns(topic, keys, values)
+        else:
+            if self._serialize_key is not None:
+                keys = [self._serialize_key(key) for key in keys]
+            if self._serialize_value is not None:
+                values = [self._serialize_value(value) for value in values]
         if not are_bytes or self._serialize_key is not None or self._serialize_value is not None:
             keys, values = checked_columns(keys, values)
         now_ms = self._backend.buffer_of(topic).wall_ns() // 1_000_000
@@ -409,6 +419,11 @@ class Producer(SuggestsNames):
 def backend_of(producer: Producer) -> ProducerBackend:
     """Return a producer's backend, for use by other parts of the library."""
     return producer._backend
+
+
+def record_serializer_of(producer: Producer) -> RecordSerializer | None:
+    """Return a producer's serializer, if it needs the topic of each record."""
+    return producer._serialize_record
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:
