@@ -52,7 +52,9 @@ if TYPE_CHECKING:
 
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.flow import Flow
+    from streamlog.client.cluster.inspecting import Console
     from streamlog.client.cluster.listening import Listener
+    from streamlog.client.cluster.partition_states import PartitionState
     from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
 
@@ -288,6 +290,20 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
             The running listener. Use it in a plain `with` statement to close it at the end of the block.
         """
         return self._blocking.listen(host, port, **options)
+
+    def ui(self, port: int = 0, allow_changes: bool = False, allow_faults: bool = False) -> Console:
+        """Start the web console in background threads. See `streamlog.Cluster.ui`.
+
+        Returns:
+            The console. Use it in a plain `with` statement to close it at the end of the block.
+        """
+        return self._blocking.ui(port, allow_changes, allow_faults)
+
+    async def describe_partitions(
+        self, topics: str | Iterable[str] | None = None
+    ) -> dict[str, tuple[PartitionState, ...]]:
+        """Return the state of many partitions in one call. See `streamlog.Cluster.describe_partitions`."""
+        return await self._workers.call(self._blocking.describe_partitions, topics)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:

@@ -41,6 +41,12 @@ def monotonic_seconds() -> float:
     return seconds
 
 
+def thread_cpu_seconds() -> float:
+    """Return the CPU time that the current thread has used."""
+    seconds: float = _time.thread_time()
+    return seconds
+
+
 class Clock(Protocol):
     """A source of monotonic and wall-clock time."""
 

@@ -59,6 +59,7 @@ class ReaderCluster(Cluster):
         self._producers = OpenProducers(reader)
         self._consumers = OpenConsumers(reader)
         self._stores = {}
+        self._called_before_closing = {}
         self._closed = False
 
     def __repr__(self) -> str:
@@ -165,6 +166,8 @@ class ReaderCluster(Cluster):
         """Close consumers and state stores. The last reader also closes the environments. Idempotent."""
         if self._closed or closes_in_thread(self):
             return
+        for call in list(self._called_before_closing.values()):
+            call()
         self._closed = True
         self._consumers.stop()
         for consumer in list(self._consumers):
