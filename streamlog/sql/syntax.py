@@ -211,6 +211,8 @@ class Source(Node, frozen=True):
     """The windows of `TABLE(TUMBLE(...))`, HOP or SESSION, which add their bounds to the rows as columns."""
     as_of: Expression | None = None
     """The time in `FOR SYSTEM_TIME AS OF`."""
+    is_topic: bool = False
+    """Whether it is written `TOPIC 'name'`, which reads the topic even if a stream or table has that name."""
 
 
 class Join(Node, frozen=True):

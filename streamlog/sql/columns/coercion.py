@@ -102,7 +102,7 @@ class Coercion:
         self, node: syntax.Expression, operand: Compiled, column: syntax.Expression, other: Compiled
     ) -> Compiled | None:
         """Convert a string constant that is compared with a column such as `rowtime`, or return None."""
-        is_time = isinstance(column, syntax.Name) and column.name.lower() in _MILLISECONDS
+        is_time = isinstance(column, syntax.Name) and column.name.lower().rpartition(".")[2] in _MILLISECONDS
         if not is_time or other.type.name != "BIGINT" or operand.type != STRING:
             return None
         text = self._compiler.constant(node)

@@ -252,8 +252,11 @@ class Plan:
         results = [*(column.expression for column in self.selected), *self.order]
         if self.having is not None:
             results.append(self.having)
-        self.is_grouped = bool(self.groups) or any(
-            _is_aggregate(part) for one in results for part in parts_of(one)
+        has_group_window = query.window is not None and query.window.time is not None
+        self.is_grouped = (
+            bool(self.groups)
+            or has_group_window
+            or any(_is_aggregate(part) for one in results for part in parts_of(one))
         )
         self.results = self.rows
         for one in (query.where, *self.groups):
@@ -293,10 +296,14 @@ class Plan:
         return [self._resolved(one) for one in group_by]
 
     def _check_functions(self) -> None:
-        """Report an unknown function before any errors in its arguments."""
+        """Report an unknown or misplaced function before any errors in its arguments."""
         for part in own_parts_of(self.query):
             if isinstance(part, syntax.Call) and part.name not in AGGREGATES and not is_function(part.name):
                 raise error_at(self.text, part.at, part.width, unknown_function(part.name, AGGREGATES))
+            if isinstance(part, syntax.Over):
+                self._reject_windows(*part.arguments, *part.partition_by, *part.order_by)
+        if self.query.having is not None:
+            self._reject_windows(self.query.having)
 
     def _selected(self, query: syntax.Query, table: Table) -> list[Selected]:
         found = []
@@ -422,6 +429,23 @@ class Plan:
             if _is_aggregate(part):
                 message = f"{part.name} is an aggregate, which is allowed only in SELECT, HAVING and ORDER BY"
                 raise error_at(self.text, part.at, part.width, message)
+        self._reject_windows(expression)
+
+    def _reject_windows(self, *nodes: syntax.Node) -> None:
+        for part in (part for node in nodes for part in parts_of(node)):
+            if isinstance(part, syntax.Over):
+                message = (
+                    "OVER is allowed only in SELECT and ORDER BY, and cannot be nested; move it to a subquery"
+                )
+                raise error_at(self.text, part.at, part.width, message)
+
+    @property
+    def unselected_bounds(self) -> list[Selected]:
+        """The bounds that a WINDOW clause adds to the result because the query does not select them."""
+        if self.query.window is None or self.query.window.time is not None:
+            return []
+        known = [name.lower() for name in self.names]
+        return [Selected(name, syntax.Name(name)) for name in WINDOW_COLUMNS if name not in known]
 
     @property
     def inputs(self) -> list[syntax.Expression]:

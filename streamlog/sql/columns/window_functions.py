@@ -4,12 +4,17 @@
 including rows with the same time. `ROWS BETWEEN 6 PRECEDING AND CURRENT ROW` limits the frame to the current
 row and the six before it.
 
-Not implemented: RANGE with numeric offsets, GROUPS and EXCLUDE.
+`RANGE INTERVAL 1 HOUR PRECEDING` limits it to the rows whose time is at most an hour earlier.
+
+Not implemented: GROUPS and EXCLUDE.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
+from datetime import date, timedelta
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +26,7 @@ from streamlog.sql.columns.ordering import keys_of, ordered
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.folds import WithNulls
 from streamlog.sql.functions.functions import wrong_argument_count
+from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
 from streamlog.streams.rows.expressions import col
 
@@ -32,6 +38,8 @@ class Part(msgspec.Struct):
     """The values of each argument."""
     peers: list[int]
     """For each row, the index of its first peer (the first row with the same sort key)."""
+    order: Sequence[Any] = ()
+    """For RANGE with an offset, the ORDER BY value of each row."""
 
     def __len__(self) -> int:
         return len(self.peers)
@@ -132,6 +140,8 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
             is_equal = all(column[rows[place]] == column[rows[place - 1]] for column in order)
             peers[place] = peers[place - 1] if is_equal else place
         part = Part([[column[row] for row in rows] for column in arguments], peers)
+        if node.span is not None:
+            part.order = [order[0][row] for row in rows]
         results = FUNCTIONS[node.name][0](part) if node.name in FUNCTIONS else _of_frames(node, part)
         for row, result in zip(rows, results, strict=True):
             found[row] = result
@@ -151,7 +161,37 @@ def _frames(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
             for row in range(count)
         ]
     ends = dict(zip(part.peers, range(1, count + 1), strict=True))  # The end of each peer group.
+    if node.span is not None:
+        return _ranges(node.span, node.order_by[0].is_descending, part, ends)
     return [(0, ends[first]) for first in part.peers]
+
+
+def _ranges(
+    span: tuple[float | None, float | None], is_descending: bool, part: Part, ends: dict[int, int]
+) -> list[tuple[int, int]]:
+    """Return the frames of RANGE with offsets. An offset from NULL reaches only the other NULLs."""
+    values = [_position(one) for one in part.order if one is not None]
+    if is_descending:
+        values = [-one for one in values]
+    is_exact = any(isinstance(one, Decimal) for one in values)
+    low, high = (Decimal(str(one)) if is_exact and one is not None else one for one in span)
+    skipped = len(part) - len(values) if part.order[0] is None else 0
+    frames = []
+    for row, first in enumerate(part.peers):
+        start, end = 0 if low is None else first, len(part) if high is None else ends[first]
+        if part.order[row] is not None:
+            value = values[row - skipped]
+            start = start if low is None else skipped + bisect_left(values, value + low)
+            end = end if high is None else skipped + bisect_right(values, value + high)
+        frames.append((start, max(start, end)))
+    return frames
+
+
+def _position(value: Any) -> Any:
+    """Return a number unchanged, and a date or timestamp as milliseconds."""
+    if isinstance(value, (date, str)):
+        return (to_timestamp(value) - EPOCH) / timedelta(milliseconds=1)
+    return value
 
 
 def _type_of_column(column: Sequence[Any]) -> SqlType:

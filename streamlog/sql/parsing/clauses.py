@@ -9,7 +9,17 @@ from streamlog.sql.functions.constants import IN_NEW_STATEMENTS, check_constants
 from streamlog.sql.functions.limits import WINDOWS_PER_RECORD_MAX
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import parts_of
-from streamlog.sql.syntax import Call, CreateAs, Explain, InsertQuery, Literal, Query, Statement, Window
+from streamlog.sql.syntax import (
+    Call,
+    CreateAs,
+    Explain,
+    InsertQuery,
+    Literal,
+    Query,
+    Source,
+    Statement,
+    Window,
+)
 
 
 def check_clauses(text: str, statement: Statement) -> None:
@@ -27,9 +37,15 @@ def check_clauses(text: str, statement: Statement) -> None:
             _check_window(text, part)
         elif isinstance(part, Call):
             _check_literals(text, part)
-        elif isinstance(part, Query) and part is not whole and part.emit is not None:
-            message = f"EMIT {part.emit} is allowed only at the end of a statement, not in a subquery"
-            raise error_at(text, part.at, part.width, message)
+        elif isinstance(part, Query) and part is not whole:
+            given = {
+                f"EMIT {part.emit}": part.emit,
+                "GRACE PERIOD": part.grace_ms,
+                "RETENTION": part.retention_ms,
+            }
+            for clause in (name for name, value in given.items() if value is not None):
+                message = f"{clause} is allowed only at the end of a statement, not in a subquery"
+                raise error_at(text, part.at, part.width, message)
 
 
 def _check_window(text: str, window: Window) -> None:
@@ -63,8 +79,12 @@ def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     `is_push` is true for a push query. It allows LIMIT and OFFSET because the caller reads the rows one at
     a time, so they can be counted.
     """
+    for part in parts_of(query):
+        if isinstance(part, Source) and part.is_topic:
+            raise error_at(text, part.at, part.width, "TOPIC 'name' is allowed only in a pull query")
     for order in query.order_by:
-        raise error_at(text, order.at, order.width, "ORDER BY is not supported in a persistent or push query")
+        message = "ORDER BY is not supported in a persistent or push query, except with LIMIT in a subquery"
+        raise error_at(text, order.at, order.width, message)
     names = [name.upper() for name, _ in query.counts]
     names += ["LIMIT"] * (query.limit is not None) + ["OFFSET"] * (query.offset > 0)
     if names and not is_push:

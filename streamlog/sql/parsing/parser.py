@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from streamlog.sql.functions.types import NAMES, SYNONYMS
 from streamlog.sql.lexer import Word, error_at
+from streamlog.sql.parsing import time_windows
 from streamlog.sql.parsing.clauses import check_clauses
 from streamlog.sql.parsing.expression_parser import RESERVED
 from streamlog.sql.parsing.query_parser import QueryParser
@@ -132,7 +133,7 @@ class _Parser(QueryParser):
 
     def _statement(self) -> Statement:
         word = self._word
-        if self._is("SELECT", "WITH"):
+        if self._is("SELECT", "WITH", "("):
             return self._query()
         make = self._STATEMENTS.get(word.upper)
         if make is None:
@@ -168,8 +169,8 @@ class _Parser(QueryParser):
         kind = self._need("STREAM", "TABLE")
         if_not_exists = self._exists(is_not=True)
         name = self._name()
-        columns = self._list(self._column, ")") if self._take("(") else None
-        options = self._options() if self._take("WITH") else ()
+        columns, options, grace_ms = self._schema() if self._take("(") else (None, (), None)
+        options += self._options() if self._take("WITH") else ()
         if columns is None and self._take("AS"):
             begin = self._word
             query = self._query()
@@ -182,8 +183,33 @@ class _Parser(QueryParser):
                 ["AS", ";"] if options else ["(", "WITH", "AS", ";"] if columns is None else ["WITH", ";"]
             )
         return Create(
-            kind, name, columns, options, or_replace, if_not_exists, is_source, at=word.at, width=word.width
+            kind,
+            name,
+            columns,
+            options,
+            or_replace,
+            if_not_exists,
+            is_source,
+            grace_ms,
+            at=word.at,
+            width=word.width,
         )
+
+    def _schema(self) -> tuple[tuple[Column, ...], Options, int | None]:
+        """Parse a list of columns. Also return the `timestamp` option and the delay of its WATERMARK, if any."""
+        columns: list[Column] = []
+        watermarks: list[tuple[str, int]] = []
+
+        def item() -> None:
+            if self._is("WATERMARK") and self._words[self._place + 1].upper == "FOR":
+                self._place += 2
+                watermarks.append(time_windows.watermark(self))
+            else:
+                columns.append(self._column())
+
+        self._list(item, ")")
+        options = tuple(("timestamp", name) for name, _ in watermarks)
+        return tuple(columns), options, watermarks[-1][1] if watermarks else None
 
     def _reject_connectors(self) -> None:
         following = self._words[min(self._place + 1, len(self._words) - 1)]
@@ -259,8 +285,9 @@ class _Parser(QueryParser):
         self._need("INTO")
         name = self._name("a stream or table")
         columns = self._list(lambda: self._name("a column"), ")") if self._take("(") else None
-        options = self._options() if columns is None and self._take("WITH") else ()
-        if options or (columns is None and self._is("SELECT")):
+        has_options = columns is None and self._is("WITH") and self._is_call()
+        options = self._options() if has_options and self._take("WITH") else ()
+        if options or (columns is None and self._is("SELECT", "WITH")):
             begin = self._word
             query = self._query()
             return InsertQuery(name, query, self._text_from(begin), options, at=word.at, width=word.width)

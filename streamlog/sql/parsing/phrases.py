@@ -12,7 +12,8 @@ DATE '2026-01-05'                               CAST('2026-01-05' AS DATE)
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -40,6 +41,7 @@ from streamlog.sql.syntax import (
 if TYPE_CHECKING:
     from streamlog.sql.parsing.expression_parser import ExpressionParser
 
+_MS: Final = timedelta(milliseconds=1)
 _OF_DISTINCT: Final = {
     "COUNT": "COUNT_DISTINCT", "SUM": "SUM_DISTINCT", "AVG": "AVG_DISTINCT", "STRING_AGG": "STRING_AGG_DISTINCT",
     "LISTAGG": "STRING_AGG_DISTINCT", "COLLECT_LIST": "COLLECT_SET", "ARRAY_AGG": "COLLECT_SET", "MIN": "MIN",
@@ -137,22 +139,23 @@ def _over(parser: ExpressionParser, made: Over) -> Over:
         order_by = parser._list(parser._order)
     elif not parser._is("ROWS", "RANGE"):
         rows = (None, None)
+    span: tuple[float | None, float | None] | None = None
     if kind := parser._take("ROWS", "RANGE"):
         is_both = parser._take("BETWEEN") is not None
-        low = _frame_bound(parser, -1)
-        rows = (low, 0)
+        rows = (_frame_bound(parser, kind, -1), 0)
         if is_both:
             parser._need("AND")
-            rows = (low, _frame_bound(parser, 1))
-        if kind == "RANGE":  # A RANGE frame includes all peers of a row.
-            if rows not in ((None, 0), (None, None)):
-                raise error_at(parser._text, made.at, made.width, "RANGE does not support offsets; use ROWS")
-            rows = None if rows[1] == 0 else rows
+            rows = (rows[0], _frame_bound(parser, kind, 1))
+        if kind == "RANGE" and rows != (None, None):  # A RANGE frame includes all peers of a row.
+            rows, span = None, None if rows == (None, 0) else rows
+        if span is not None and len(order_by) != 1:
+            message = "RANGE with an offset requires exactly one ORDER BY expression"
+            raise error_at(parser._text, made.at, made.width, message)
     parser._need(")")
-    return replace(made, partition_by=partition_by, order_by=order_by, rows=rows)
+    return replace(made, partition_by=partition_by, order_by=order_by, rows=rows, span=span)
 
 
-def _frame_bound(parser: ExpressionParser, side: int) -> int | None:
+def _frame_bound(parser: ExpressionParser, kind: str, side: int) -> Any:
     """Parse a frame bound, such as UNBOUNDED PRECEDING, 6 PRECEDING or CURRENT ROW."""
     if parser._take("CURRENT"):
         parser._need("ROW")
@@ -160,8 +163,20 @@ def _frame_bound(parser: ExpressionParser, side: int) -> int | None:
     if parser._take("UNBOUNDED"):
         parser._need("PRECEDING" if side < 0 else "FOLLOWING")
         return None
-    count = parser._count()
-    return -count if parser._need("PRECEDING", "FOLLOWING") == "PRECEDING" else count
+    offset = parser._count() if kind == "ROWS" else _range_offset(parser)
+    return -offset if parser._need("PRECEDING", "FOLLOWING") == "PRECEDING" else offset
+
+
+def _range_offset(parser: ExpressionParser) -> float:
+    """Parse a number, or an interval as milliseconds."""
+    node = parser._expression(8)
+    value = node.value if isinstance(node, Literal) else None
+    if isinstance(value, timedelta):
+        value = value / _MS if value % _MS else value // _MS
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or value < 0:
+        message = "the offset of RANGE must be a non-negative number, or an interval of at most weeks"
+        raise error_at(parser._text, node.at, node.width, message)
+    return value
 
 
 def time_literal(parser: ExpressionParser, at: int, width: int) -> Expression | None:

@@ -9,13 +9,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import Word, error_at
-from streamlog.sql.parsing import phrases
+from streamlog.sql.parsing import phrases, time_windows
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, NO_ALIAS, ExpressionParser
 from streamlog.sql.parsing.rewriting import parts_of
 from streamlog.sql.syntax import (
     Expression,
     Join,
     Literal,
+    Over,
     Query,
     Selected,
     Source,
@@ -26,6 +27,8 @@ from streamlog.sql.syntax import (
 SOURCES_MAX: Final = 1_000
 """The maximum number of sources in a WITH query, after the names of other WITH queries are expanded."""
 SET_OPERATORS: Final = ("UNION", "EXCEPT", "INTERSECT")
+_OF_ROWS: Final = ("select", "source", "joins", "window", "where", "having")
+"""The clauses that are evaluated before DISTINCT."""
 
 
 def _united(begin: Word, one: Query, others: Sequence[tuple[str, Query]]) -> Query:
@@ -46,25 +49,44 @@ class QueryParser(ExpressionParser):
         while kind := self._take(*SET_OPERATORS):
             is_all = kind == "UNION" and self._take("ALL") is not None
             self._take("DISTINCT")
-            other = self._rows()
+            other = self._rewritten(self._rows())
             if kind == "INTERSECT" and others:  # INTERSECT binds tighter than UNION and EXCEPT.
                 kind, one = others.pop()
                 other = _united(begin, one, [("INTERSECT", other)])
             others.append((f"{kind} ALL" if is_all else kind, other))
         if others:
-            made = _united(begin, made, others)
+            made = _united(begin, self._rewritten(made), others)
         query: dict[str, Any] = {}
         if self._take("ORDER"):
             self._need("BY")
             query["order_by"] = self._list(self._order)
+        if self._take("GRACE"):
+            self._need("PERIOD")
+            query["grace_ms"] = self._duration_ms()
+        if self._take("RETENTION"):
+            query["retention_ms"] = self._duration_ms()
         if self._take("EMIT"):
             query["emit"] = self._need("CHANGES", "FINAL")
         query |= self._counts("LIMIT", "OFFSET", "FETCH")
         if not self._ends_query():
             self._fail([*CLAUSES, ";"], [*CLAUSES, "JOIN", "UNION"])
         self._named = outer
-        made = replace(made, **query)
-        return phrases.without_using(made) if any(join.using for join in made.joins) else made
+        return self._rewritten(replace(made, **query))
+
+    def _rewritten(self, query: Query) -> Query:
+        """Rewrite the forms that stand for others: USING, windows in GROUP BY, and DISTINCT after OVER."""
+        if any(join.using for join in query.joins):
+            query = phrases.without_using(query)
+        query = time_windows.with_group_window(self._text, query)
+        if query.is_distinct and any(
+            isinstance(part, Over) for one in query.select for part in parts_of(one)
+        ):
+            place: dict[str, Any] = {"at": query.at, "width": query.width}
+            rows = {name: getattr(query, name) for name in _OF_ROWS}
+            source = Source("", None, Query(**rows, **place), **place)
+            rows = dict.fromkeys(("window", "where", "having"), None) | {"joins": (), "source": source}
+            return replace(query, select=(Selected(Star(**place), **place),), **rows)
+        return query
 
     def _counts(self, *names: str) -> dict[str, Any]:
         """Parse LIMIT and OFFSET into fields for the enclosing node.
@@ -91,6 +113,8 @@ class QueryParser(ExpressionParser):
     def _rows(self) -> Query:
         """Parse a SELECT up to, but not including, any set operation or ORDER BY."""
         begin = self._word
+        if self._take("("):
+            return _united(begin, self._subquery(begin).query, ())
         self._need("SELECT")
         query: dict[str, Any] = {"is_distinct": self._take("DISTINCT") is not None}
         select = self._list(self._selected)
@@ -154,17 +178,35 @@ class QueryParser(ExpressionParser):
         if self._take("AS"):
             return self._name("an alias")
         word = self._word
+        if self._is_as_of() or (self._is("RETENTION") and self._words[self._place + 1].kind == "number"):
+            return None
         is_name = word.kind == "quoted" or (word.kind == "word" and word.upper not in NO_ALIAS)
         return self._name() if is_name else None
 
+    def _is_as_of(self) -> bool:
+        return self._is("FOR") and self._words[self._place + 1].upper == "SYSTEM_TIME"
+
     def _source(self) -> Source:
+        is_function = self._is("TABLE", *time_windows.KINDS) and self._is_call()
+        source = time_windows.window_table(self) if is_function else self._named_source()
+        alias, as_of = self._alias(), None
+        if self._is_as_of():
+            for word in ("FOR", "SYSTEM_TIME", "AS", "OF"):
+                self._need(word)
+            as_of = self._expression()
+        return replace(source, alias=alias or self._alias(), as_of=as_of)
+
+    def _named_source(self) -> Source:
+        """Parse a name or a subquery."""
         word = self._word
         if self._take("("):
-            query = self._subquery(word).query
-            return Source("", self._alias(), query, at=word.at, width=word.width)
+            return Source("", None, self._subquery(word).query, at=word.at, width=word.width)
+        if self._is("TOPIC") and (text := self._words[self._place + 1]).kind == "text":
+            self._place += 2
+            return Source(text.text, is_topic=True, at=text.at, width=text.width)
         name = self._topic_name("a stream, table or topic")
         width = self._words[self._place - 1].at + self._words[self._place - 1].width - word.at
-        return Source(name, self._alias(), self._named.get(name.upper()), at=word.at, width=width)
+        return Source(name, None, self._named.get(name.upper()), at=word.at, width=width)
 
     def _join(self) -> Join:
         word = self._word

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial, reduce
 from typing import Any
 
 from msgspec.structs import replace
@@ -98,6 +99,13 @@ def conditions_of(condition: Expression) -> list[Expression]:
     if isinstance(condition, Binary) and condition.operator == "AND":
         return [*conditions_of(condition.left), *conditions_of(condition.right)]
     return [condition]
+
+
+def conjunction(conditions: Sequence[Expression]) -> Expression | None:
+    """Combine conditions with AND, or return None if there are none."""
+    if not conditions:
+        return None
+    return reduce(partial(Binary, "AND", at=conditions[0].at, width=conditions[0].width), conditions)
 
 
 def shape(value: Any) -> Any:

@@ -59,6 +59,24 @@ def _lambda(node: syntax.Lambda, write: Write) -> str:
     return f"({', '.join(node.names)}) => {write(node.body)}"
 
 
+def _over(node: syntax.Over, write: Write) -> str:
+    clauses = [f"PARTITION BY {_list(node.partition_by, write)}"] if node.partition_by else []
+    if node.order_by:
+        clauses.append(f"ORDER BY {_list(node.order_by, write)}")
+    for kind, frame in (("ROWS", node.rows), ("RANGE", node.span)):
+        if frame is not None:
+            clauses.append(
+                f"{kind} BETWEEN {_bound(frame[0], 'PRECEDING')} AND {_bound(frame[1], 'FOLLOWING')}"
+            )
+    return f"{node.name}({_list(node.arguments, write)}) OVER ({' '.join(clauses)})"
+
+
+def _bound(offset: float | None, side: str) -> str:
+    if not offset:
+        return f"UNBOUNDED {side}" if offset is None else "CURRENT ROW"
+    return f"{abs(offset)} {'PRECEDING' if offset < 0 else 'FOLLOWING'}"
+
+
 _WRITTEN: Final[dict[type, Callable[[Any, Write], str]]] = {
     syntax.Literal: lambda node, write: _value(node.value),
     syntax.Name: lambda node, write: (f"{node.source}." if node.source else "").lower() + node.name.lower(),
@@ -87,4 +105,8 @@ _WRITTEN: Final[dict[type, Callable[[Any, Write], str]]] = {
         f"STRUCT({', '.join(f'{name} := {write(value)}' for name, value in node.fields)})"
     ),
     syntax.Lambda: _lambda,
+    syntax.Over: _over,
+    syntax.Order: lambda node, write: (
+        write(node.expression) + " DESC" * node.is_descending + " NULLS FIRST" * node.nulls_first
+    ),
 }

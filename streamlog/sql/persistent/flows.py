@@ -53,9 +53,16 @@ class Flow(msgspec.Struct):
     spread: tuple[frozenset[str], ...] | None = None
     """The values that decide which task has a row, each as the columns that hold it. None if unknown."""
     times: Mapping[str, tuple[int, int]] = {}
-    """For each column that follows event time, the range of its value minus the record's timestamp, in ms."""
+    """For each column that follows event time, the range of its value minus the record's timestamp, in ms.
+
+    In a table, it only says that rows stop changing when records with such timestamps would be late.
+    """
     grace_ms: int = GRACE_MS
     """How far a record's timestamp can be behind the stream time of the next step without being late."""
+    bounds: frozenset[str] = frozenset()
+    """Those of `times` that are the bounds of windows, and never NULL."""
+    has_missing_times: bool = False
+    """Whether the other columns of `times` can be NULL, as after an outer join."""
 
     def is_spread_by(self, columns: Collection[str]) -> bool:
         """Return whether rows with equal values in these columns are already in the same task."""

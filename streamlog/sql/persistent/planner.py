@@ -76,6 +76,10 @@ class Planner:
     def _found(
         self, text: str, source: syntax.Source, before: Entry | None = None
     ) -> tuple[Declared | None, TopicSource]:
+        if source.is_topic:
+            if source.name not in self._cluster.topics:
+                raise error_at(text, source.at, source.width, f"there is no topic {source.name!r}")
+            return None, self.topic(source.name)
         entry = self._catalogue.find(source.name)
         if entry is not None and entry.create is not None:
             known = entry.declared

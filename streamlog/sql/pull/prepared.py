@@ -72,7 +72,18 @@ class Prepared:
     def _made_ready(self, text: str, query: syntax.Query, parameters: Values) -> _Ready | None:
         """Compile a query for reuse, or return None if it cannot be cached."""
         context, name = self._context, query.source.name
-        if query.joins or query.source.query is not None or not name or depends(query):
+        source = query.source
+        has_windows = source.windows is not None or (
+            query.window is not None and query.window.time is not None
+        )
+        if (
+            query.joins
+            or source.query is not None
+            or source.is_topic
+            or has_windows
+            or not name
+            or depends(query)
+        ):
             return None
         table = context.stores.table(name)
         if table is None:

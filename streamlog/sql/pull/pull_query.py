@@ -21,9 +21,7 @@ from streamlog.errors import SqlError
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.ordering import GroupKeys, ordered
 from streamlog.sql.columns.plan import (
-    WINDOW_COLUMNS,
     Plan,
-    Selected,
     Table,
     chosen_rows,
     is_predicate,
@@ -33,6 +31,7 @@ from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
+from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.rewriting import changed, conditions_of, parts_of
@@ -112,8 +111,9 @@ class PullQuery:
             if not plan.is_grouped:
                 message = "WINDOW requires GROUP BY or an aggregate"
                 raise error_at(text, query.window.at, query.window.width, message)
-            known = [name.lower() for name in plan.names]
-            shown += [Selected(name, syntax.Name(name)) for name in WINDOW_COLUMNS if name not in known]
+            if query.window.time is not None:
+                check_time(text, query.window.time, plan.rows)
+        shown += plan.unselected_bounds
         self.names = [*plan.names, *(column.name for column in shown[len(plan.names) :])]
         self.types = [
             self._exploded.type_of(text, column.expression, plan.results.check(column.expression).type)

@@ -23,6 +23,7 @@ from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import NewFields, find_unknown_column
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
 from streamlog.sql.functions.types import UNKNOWN, SqlType
@@ -96,7 +97,7 @@ class _Statement:
 
     def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> None:
         self._context, self._text, self._query, self._parameters = context, text, query, parameters
-        self._sources: dict[str, tuple[TopicSource | Materialised, bool]] = {}
+        self._sources: dict[tuple[str, bool], tuple[TopicSource | Materialised, bool]] = {}
         self._new_fields: list[NewFields] = []
         self._members: dict[Any, Members] = {}
         self._now: dict[str, Any] = {}
@@ -142,8 +143,17 @@ class _Statement:
         query = self._with_values(query)
         sources = [query.source, *(join.source for join in query.joins)]
         tables = [self._table(source) for source in sources]
-        topics = [None if one.query or not one.name else self._sources[one.name][0] for one in sources]
+        topics = [
+            None if one.query or not one.name else self._sources[one.name, one.is_topic][0] for one in sources
+        ]
         query = with_cell_text(query, topics, parameters)
+        tables = [
+            (
+                table if source.windows is None else WindowTable(text, table, source.windows, parameters),
+                is_table,
+            )
+            for source, (table, is_table) in zip(sources, tables, strict=True)
+        ]
         names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
         query = with_precedence(
             query, names, [topic or one for topic, (one, _) in zip(topics, tables, strict=True)]
@@ -153,10 +163,12 @@ class _Statement:
             for name, source, (table, is_table) in zip(names, sources, tables, strict=True)
             if not is_table and "rowtime" in map(str.lower, table.columns)
         )
-        if query.window is not None and not times:
+        if query.window is not None and query.window.time is None and not times:
             message = "WINDOW requires a stream, or a subquery with a column named rowtime"
             raise error_at(text, query.window.at, query.window.width, message)
         time = times[0] if len(times) == 1 else syntax.Call("GREATEST", times)
+        if query.window is not None and query.window.time is not None:
+            time = query.window.time
         table = tables[0][0]
         if query.joins:
             sides = [Side(name, table) for name, (table, _) in zip(names, tables, strict=True)]
@@ -172,14 +184,16 @@ class _Statement:
             return self._subquery(source.query, source.united), False
         if not source.name:
             return SingleRow(), False
-        if source.name not in self._sources:
-            context = self._context
-            context.catch_up([source.name])
-            stored = context.stores.table(source.name)
-            self._sources[source.name] = (
+        key, context = (source.name, source.is_topic), self._context
+        if key not in self._sources:
+            stored = None
+            if not source.is_topic:
+                context.catch_up([source.name])
+                stored = context.stores.table(source.name)
+            self._sources[key] = (
                 context.planner.table(self._text, source) if stored is None else (stored, True)
             )
-        table, is_table = self._sources[source.name]
+        table, is_table = self._sources[key]
         if isinstance(table, Materialised):
             return table, is_table
         if not table.is_sample or not table.inferred_fields:
