@@ -183,8 +183,8 @@ def test_star_expands_to_the_columns_of_all_sources(cluster):
             "did you mean RANK?",
         ),
         (
-            "SELECT SUM(id) OVER (ORDER BY id RANGE 3 PRECEDING) FROM orders",
-            "use ROWS",
+            "SELECT SUM(id) OVER (ORDER BY id RANGE id PRECEDING) FROM orders",
+            "non-negative number",
         ),
         ("SELECT LEN(DISTINCT customer) FROM orders", "COUNT, SUM"),
         ("SELECT PERCENTILE(cents) FROM orders", "PERCENTILE takes 2 arguments, not 1"),
