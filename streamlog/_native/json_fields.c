@@ -1,4 +1,4 @@
-/* Decode some fields of JSON objects directly into columns: sql/columns/value_formats.py.
+/* Decode some fields of JSON objects directly into columns: sql/columns/value_formats.py and typed_json.py.
 
    msgspec is the reference. This scanner accepts only JSON that msgspec accepts with the same result, and lists the
    other records for the caller to decode. It creates constants, short numbers and unescaped strings itself, and
@@ -10,6 +10,9 @@
 #include "speedups.h"
 
 #include <float.h>
+#ifdef __SSE2__
+#include <emmintrin.h>
+#endif
 
 enum {
     DEPTH_MAX = 32,
@@ -27,6 +30,10 @@ typedef struct {
     const char *name;
     Py_ssize_t size;
     PyObject *column; /* borrowed */
+    char kind;        /* the declared type, as in `typed_fields`, or 0 */
+    Py_ssize_t found; /* the number of rows from the start that have had the field */
+    PyObject *timestamp; /* the last timestamp, which rows with equal times share */
+    int64_t microseconds;
 } Field;
 
 typedef struct {
@@ -61,6 +68,7 @@ static const unsigned char is_literal[256] = {
     SIXTEEN(1), 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1, 1, 1, SIXTEEN(1), SIXTEEN(1),
 };
 
+#ifndef __SSE2__
 /* Return whether eight bytes are all literal. A subtraction sets the high bit of a byte that was too small. */
 static inline int are_literal(Position at) {
     const uint64_t ones = 0x0101010101010101u;
@@ -68,11 +76,22 @@ static inline int are_literal(Position at) {
     memcpy(&word, at, sizeof word);
     return !((word | (word - ones * ' ') | ((word ^ ones * '"') - ones) | ((word ^ ones * '\\') - ones)) & ones * 0x80);
 }
+#endif
 
 static inline Position skip_literals(Position at, Position limit) {
+#ifdef __SSE2__
+    for (; limit - at >= 16; at += 16) {
+        const __m128i bytes = _mm_loadu_si128((const __m128i *)at);
+        const __m128i special = _mm_or_si128(_mm_cmpeq_epi8(bytes, _mm_set1_epi8('"')), _mm_cmpeq_epi8(bytes, _mm_set1_epi8('\\')));
+        /* The comparison is signed, so it also finds the bytes that are not ASCII. */
+        const int others = _mm_movemask_epi8(_mm_or_si128(special, _mm_cmplt_epi8(bytes, _mm_set1_epi8(' '))));
+        if (others) return at + __builtin_ctz((unsigned)others);
+    }
+#else
     for (int count = 0; count < 16; count++, at++)
         if (!is_literal[*at]) return at;
     while (limit - at >= 16 && (are_literal(at) & are_literal(at + 8))) at += 16;
+#endif
     while (is_literal[*at]) at++;
     return at;
 }
@@ -222,6 +241,33 @@ static inline Position read_value(Decoder *decoder, Position start, Position lim
     return *value == NULL ? NULL : end;
 }
 
+static inline PyObject *shared_timestamp(Field *field, int64_t microseconds) {
+    if (microseconds < 0) return NULL;
+    if (field->timestamp == NULL || field->microseconds != microseconds) {
+        Py_XSETREF(field->timestamp, new_timestamp(microseconds));
+        field->microseconds = microseconds;
+    }
+    return Py_XNewRef(field->timestamp);
+}
+
+/* Read a value like `read_value`, and convert it to the type of its field. Any other value rejects the record. */
+static inline Position read_typed(Decoder *decoder, Field *field, Position start, Position limit, PyObject **value) {
+    Position end;
+    if (field->kind == 't' && *start == '"') {
+        end = skip_literals(start + 1, limit);
+        *value = *end++ == '"' ? shared_timestamp(field, parse_timestamp(start + 1, end - start - 2)) : NULL;
+        return *value == NULL ? NULL : end;
+    }
+    if ((end = read_value(decoder, start, limit, value)) == NULL || !field->kind || *value == Py_None) return end;
+    PyTypeObject *type = Py_TYPE(*value);
+    const char kind = type == &PyLong_Type ? 'i' : type == &PyUnicode_Type ? 's' : type == &PyFloat_Type ? 'd' : type == &PyBool_Type ? 'b' : 0;
+    if (kind == field->kind) return end;
+    if (kind == 'i' && field->kind == 'd') Py_SETREF(*value, PyNumber_Float(*value));
+    else if (kind == 'i' && field->kind == 't') Py_SETREF(*value, shared_timestamp(field, timestamp_of_ms(*value)));
+    else Py_CLEAR(*value);
+    return *value == NULL ? NULL : end;
+}
+
 /* ---------------------------------------------------------------- records */
 
 /* Find a field by name. The search begins at `*next`, because records tend to have their fields in one order. */
@@ -251,8 +297,11 @@ static int read_record(Decoder *decoder, PyObject *record, Py_ssize_t row) {
         Field *field = find_field(decoder, name, at - 1 - name, &next);
         if ((at = skip_colon(at)) == NULL) return 0;
         PyObject *value = NULL;
-        if ((at = field == NULL ? skip_value(at, limit, 0) : read_value(decoder, at, limit, &value)) == NULL) return 0;
-        if (field != NULL) Py_SETREF(((PyListObject *)field->column)->ob_item[row], value);
+        if ((at = field == NULL ? skip_value(at, limit, 0) : read_typed(decoder, field, at, limit, &value)) == NULL) return 0;
+        if (field != NULL) {
+            Py_SETREF(((PyListObject *)field->column)->ob_item[row], value);
+            field->found = row + 1;
+        }
         if ((has_more = *(at = skip_space(at)) == ',')) at = skip_space(at + 1);
     }
     return *at == '}' && skip_space(at + 1) == limit;
@@ -290,6 +339,44 @@ static PyObject *read_records(Decoder *decoder, PyObject *records, Py_ssize_t co
     return rejected;
 }
 
+/* Read records that have all fields, or are None. Returns NULL without an error at the first other one. */
+static PyObject *read_complete_records(Decoder *decoder, PyObject *records, Py_ssize_t count) {
+    for (Py_ssize_t row = 0; row < count; row++) {
+        PyObject *record = Py_NewRef(row < PyList_GET_SIZE(records) ? PyList_GET_ITEM(records, row) : Py_None);
+        int is_accepted = read_record(decoder, record, row);
+        for (Py_ssize_t index = 0; record != Py_None && index < decoder->field_count; index++) is_accepted &= decoder->fields[index].found > row;
+        Py_DECREF(record);
+        if (is_accepted) continue;
+        if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_Exception)) PyErr_Clear();
+        return NULL;
+    }
+    Py_RETURN_TRUE;
+}
+
+/* Implement `typed_fields` if there are `kinds`, and otherwise `json_fields`. */
+static PyObject *decode_records(PyObject *records, PyObject *names, const char *kinds, PyObject *decode) {
+    const Py_ssize_t count = PyList_GET_SIZE(records);
+    Decoder decoder = {NULL, PyTuple_GET_SIZE(names), decode, NULL, 1};
+    while (decoder.slots < SHARED_SLOTS_MAX && decoder.slots < 2 * (size_t)count) decoder.slots *= 2;
+    decoder.fields = PyMem_Calloc((size_t)decoder.field_count, sizeof(Field));
+    decoder.shared = PyMem_Calloc(decoder.slots, sizeof(PyObject *));
+    PyObject *columns = decoder.fields && decoder.shared ? new_columns(decoder.fields, names, count) : PyErr_NoMemory();
+    for (Py_ssize_t index = 0; columns != NULL && kinds != NULL && index < decoder.field_count; index++) decoder.fields[index].kind = kinds[index];
+    PyObject *outcome = columns == NULL ? NULL : (kinds == NULL ? read_records : read_complete_records)(&decoder, records, count);
+    for (size_t slot = 0; decoder.shared != NULL && slot < decoder.slots; slot++) Py_XDECREF(decoder.shared[slot]);
+    for (Py_ssize_t index = 0; decoder.fields != NULL && index < decoder.field_count; index++) Py_XDECREF(decoder.fields[index].timestamp);
+    PyMem_Free(decoder.shared);
+    PyMem_Free(decoder.fields);
+    if (outcome != NULL && kinds == NULL) return Py_BuildValue("NN", columns, outcome);
+    if (outcome != NULL) {
+        Py_DECREF(outcome);
+        return columns;
+    }
+    Py_XDECREF(columns);
+    if (PyErr_Occurred()) return NULL;
+    Py_RETURN_NONE;
+}
+
 PyDoc_STRVAR(json_fields_doc,
              "json_fields(values, names, decode) -> tuple[list[list], list[int]] | None\n\n"
              "Return a column for each of the distinct names, and the indexes of the values that the caller must decode.");
@@ -298,23 +385,24 @@ static PyObject *json_fields(PyObject *module, PyObject *const *args, Py_ssize_t
     (void)module;
     if (nargs != 3) return PyErr_Format(PyExc_TypeError, "json_fields() takes 3 arguments");
     RETURN_NONE_UNLESS(PyList_CheckExact(args[0]) && PyTuple_CheckExact(args[1]));
-    const Py_ssize_t count = PyList_GET_SIZE(args[0]);
-    Decoder decoder = {NULL, PyTuple_GET_SIZE(args[1]), args[2], NULL, 1};
-    while (decoder.slots < SHARED_SLOTS_MAX && decoder.slots < 2 * (size_t)count) decoder.slots *= 2;
-    decoder.fields = PyMem_Calloc((size_t)decoder.field_count, sizeof(Field));
-    decoder.shared = PyMem_Calloc(decoder.slots, sizeof(PyObject *));
-    PyObject *columns = decoder.fields && decoder.shared ? new_columns(decoder.fields, args[1], count) : PyErr_NoMemory();
-    PyObject *rejected = columns == NULL ? NULL : read_records(&decoder, args[0], count);
-    for (size_t slot = 0; decoder.shared != NULL && slot < decoder.slots; slot++) Py_XDECREF(decoder.shared[slot]);
-    PyMem_Free(decoder.shared);
-    PyMem_Free(decoder.fields);
-    if (rejected != NULL) return Py_BuildValue("NN", columns, rejected);
-    Py_XDECREF(columns);
-    if (PyErr_Occurred()) return NULL;
-    Py_RETURN_NONE;
+    return decode_records(args[0], args[1], NULL, args[2]);
+}
+
+PyDoc_STRVAR(typed_fields_doc,
+             "typed_fields(values, names, kinds, decode) -> list[list] | None\n\n"
+             "Return a column for each name, if all values have all the fields. `kinds` has a byte for the type of each:\n"
+             "s for strings, i for integers, d for doubles, b for booleans and t for timestamps.");
+
+static PyObject *typed_fields(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
+    (void)module;
+    if (nargs != 4) return PyErr_Format(PyExc_TypeError, "typed_fields() takes 4 arguments");
+    RETURN_NONE_UNLESS(PyList_CheckExact(args[0]) && PyTuple_CheckExact(args[1]) && PyBytes_CheckExact(args[2]));
+    RETURN_NONE_UNLESS(PyBytes_GET_SIZE(args[2]) == PyTuple_GET_SIZE(args[1]));
+    return prepare_timestamps() < 0 ? NULL : decode_records(args[0], args[1], PyBytes_AS_STRING(args[2]), args[3]);
 }
 
 PyMethodDef json_functions[] = {
     {"json_fields", (PyCFunction)(void (*)(void))json_fields, METH_FASTCALL, json_fields_doc},
+    {"typed_fields", (PyCFunction)(void (*)(void))typed_fields, METH_FASTCALL, typed_fields_doc},
     {NULL, NULL, 0, NULL},
 };

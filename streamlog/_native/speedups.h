@@ -482,4 +482,19 @@ typedef struct {
    stopped at a batch that needs the Python fallback, and -1 on error, after discarding the records. */
 int read_log(LogRead *read, int64_t next_offset);
 
+/* ---------------------------------------------------------------- SQL timestamps: timestamps.c */
+
+extern PyMethodDef timestamp_functions[];
+
+/* Load the datetime module's C API, which `new_timestamp` needs. Returns -1 on error. */
+int prepare_timestamps(void);
+
+/* Convert `2026-01-05T10:00:00[.123][Z]`, or an int of milliseconds, to microseconds since the epoch. Both return
+   -1 for any other form, and for a time that is not from 1970 to 9999. */
+int64_t parse_timestamp(const unsigned char *at, Py_ssize_t size);
+int64_t timestamp_of_ms(PyObject *integer);
+
+/* Create a naive datetime from the result of either. */
+PyObject *new_timestamp(int64_t microseconds);
+
 #pragma GCC visibility pop

@@ -6,20 +6,24 @@ Pull, push and persistent queries share this conversion, and all of them skip a 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from datetime import date
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.errors import InvalidTimestampError
 from streamlog.sql.functions.date_patterns import java_parse
-from streamlog.sql.functions.timestamps import to_ms
+from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.streams.rows.event_time import LAST_MS, EventTimes, TimeRule
+from streamlog.streams.rows.rows import has_none
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
 
+_MS = timedelta(milliseconds=1)
+_epoch_ms = getattr(speedups, "epoch_ms", None)
 ReadTimes = Callable[["Columns"], tuple[Sequence[Any], list[Any]]]
 """Returns the values of the time column, and each record's event time or None."""
 
@@ -34,8 +38,14 @@ class EventTime(msgspec.Struct, frozen=True):
 
 def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]:
     """Convert values to milliseconds since the epoch, or to None if they are not times from 1970 to 9999."""
-    if set(map(type, column)) == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
+    found: list[Any] | None = None if _epoch_ms is None or pattern is not None else _epoch_ms(column)
+    if found is not None:
+        return found
+    kinds = set(map(type, column))
+    if kinds == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
         return list(column)
+    if kinds == {datetime}:
+        return [None if one.tzinfo or one < EPOCH else (one - EPOCH) // _MS for one in column]
     parsed = {one: _milliseconds(one, pattern) for one in {one for one in column if type(one) is str}}
     return [parsed[one] if type(one) is str else _milliseconds(one, pattern) for one in column]
 
@@ -63,7 +73,7 @@ class ColumnTimeRule(TimeRule):
 
     def extract(self, columns: Columns, wall_ms: int) -> EventTimes:
         given, times = self._read(columns)
-        if None not in times:
+        if not has_none(times):
             return EventTimes(times, {})
         name = self._event_time.column
         errors: dict[int, Exception] = {

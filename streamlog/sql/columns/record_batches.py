@@ -48,14 +48,9 @@ def latest_records(topic: str, parts: Iterable[Columns], layout: Keys | None) ->
 
 
 def with_origins(part: Columns, batch: Batch) -> Columns:
-    """Add the partition, offsets and headers of a batch's input records. This takes time per record."""
-    origins = batch.read_from
-    return replace(
-        part,
-        partition=origins[0][0].partition,
-        offsets=[columns.offsets[index] for columns, index in origins],
-        headers=[columns.headers[index] if columns.headers else () for columns, index in origins],
-    )
+    """Add the partition, offsets and headers of a batch's input records."""
+    found = batch.read_from.positions()
+    return replace(part, partition=found.partition, offsets=found.offsets, headers=found.headers)
 
 
 def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:

@@ -12,7 +12,7 @@ Invariant: the order does not depend on how many records are read or taken at a 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog.columns import Columns, joined
@@ -59,12 +59,44 @@ class Origin:
                 return TopicPartition(columns.topic, columns.partition), columns.offsets[index]
         raise AssertionError(f"no record has position {place}")
 
-    def records(self, places: Sequence[int]) -> list[tuple[Columns, int]]:
-        """Return the records at many positions, each as its columns and its index in them."""
+    def records(self, places: Sequence[int]) -> Located:
+        """Return the records at many positions. Raise KeyError if a position has no record."""
+        for columns, order, *_ in self._parts if places else ():
+            start = bisect_left(order, places[0])
+            if order[start : start + len(places)] == places:
+                return Located([columns] * len(places), range(start, start + len(places)))
         if not self._records:
             for part in self._parts:
                 self._records |= {place: (part.columns, index) for index, place in enumerate(part.order)}
-        return [self._records[place] for place in places]
+        records = [self._records[place] for place in places]
+        return Located([columns for columns, _ in records], [index for _, index in records])
+
+
+class Located:
+    """The input record of each of some rows, as its columns and its index in them."""
+
+    def __init__(self, columns: list[Columns], indexes: Sequence[int]) -> None:
+        self._columns, self._indexes = columns, indexes
+
+    def __len__(self) -> int:
+        return len(self._indexes)
+
+    def __getitem__(self, row: int) -> tuple[Columns, int]:
+        return self._columns[row], self._indexes[row]
+
+    def __iter__(self) -> Iterator[tuple[Columns, int]]:
+        return zip(self._columns, self._indexes, strict=True)
+
+    def positions(self) -> Columns:
+        """Return the offsets and headers of the records, with the topic and partition of the first one."""
+        first, indexes = self._columns[0], self._indexes
+        if isinstance(indexes, range):
+            offsets = first.offsets[indexes.start : indexes.stop]
+            headers = first.headers[indexes.start : indexes.stop] if first.headers else [()] * len(indexes)
+        else:
+            offsets = [columns.offsets[index] for columns, index in self]
+            headers = [columns.headers[index] if columns.headers else () for columns, index in self]
+        return Columns(first.topic, first.partition, offsets, headers=headers)
 
 
 class Buffer:
