@@ -29,7 +29,8 @@ from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
-from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, find_function
+from streamlog.sql.functions.fast_forms import Variable, fast_form
+from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
     OPERATORS,
@@ -67,6 +68,7 @@ __all__ = ["Compiled", "Compiler", "Known", "Scope", "Values", "value_of"]
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
 _NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
 """The types for which Python's arithmetic operators have SQL semantics."""
+_INTEGERS: Final = ("INTEGER", "BIGINT")
 _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _ONE_OPERATOR: Final = re.compile(r"\((\w+) ([-+*<>]|[<>=!]=) (\w+)\)")
 """The source of an operation on two variables or constants that needs no NULL checks or conversions."""
@@ -198,7 +200,38 @@ class Compiler:
         elif sign == "/" and type.scale is not None:
             divide = first_version.divide_decimals if node.is_first_version else divide_decimals
             call = f"{self.value(divide)}({{}}, {{}}, {self.value(type)})".format
-        return self._made(both, call, type, makes_null=True)
+        made = self._made(both, call, type, makes_null=True)
+        if type.name in _INTEGERS and (
+            fast := self._fast(sign, nodes, both, OPERATORS[sign], sees_null=False)
+        ):
+            made.source = fast
+        return made
+
+    def _fast(
+        self,
+        name: str,
+        nodes: Sequence[syntax.Expression],
+        arguments: Sequence[Compiled],
+        function: Callable[..., Any],
+        sees_null: bool = True,
+    ) -> str | None:
+        """Return the source of a call that uses the function's fast form, if it has one for these arguments."""
+        variable = [index for index, node in enumerate(nodes) if not isinstance(node, syntax.Literal)]
+        if len(variable) != 1:
+            return None
+        (index,), values = variable, [getattr(node, "value", None) for node in nodes]
+        before, after = values[:index], values[index + 1 :]
+
+        def call(value: Any) -> Any:
+            return function(*before, value, *after) if sees_null or value is not None else None
+
+        form = fast_form(name, [*before, Variable(arguments[index].type, call), *after])
+        if form is None:
+            return None
+        value = self.temporary()
+        fast = form.template.format(value, *map(self.value, form.values))
+        is_fast = f"type({value} := {arguments[index].source}) is {self.value(form.kind)}"
+        return f"({fast} if {is_fast} else {self.value(call)}({value}))"
 
     def constant(self, node: syntax.Expression) -> object:
         """Return the value of a literal or parameter, or None for any other expression."""
@@ -260,6 +293,13 @@ class Compiler:
             if has_limits:
                 inside = f"{low.source} <= {{}} <= {high.source}"
                 return self._made([operand], (f"not {inside}" if node.is_not else inside).format, BOOLEAN)
+            value, first, last = (self.temporary() for _ in range(3))
+            pairs = zip((value, first, last), (operand, low, high), strict=True)
+            # `|` does not short-circuit, so all three names are assigned.
+            has_null = " | ".join(f"(({name} := {one.source}) is None)" for name, one in pairs)
+            with_null = f"{self.value(between)}({value}, {first}, {last}, {node.is_not})"
+            inside = f"{'not ' * node.is_not}{first} <= {value} <= {last}"
+            return Compiled(f"({with_null} if {has_null} else {inside})", BOOLEAN)
         sources = f"{operand.source}, {low.source}, {high.source}"
         return Compiled(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
@@ -270,7 +310,9 @@ class Compiler:
         constants = [self.constant(value) for value in node.values]
         for value, found in zip(node.values, values, strict=True):
             self._check_comparable(value, operand.type, found.type)
-        if all(type(one) is str for one in constants) and operand.type == STRING:
+        kinds = set(map(type, constants))
+        is_integer = operand.type.name in _INTEGERS and operand.is_sure
+        if (kinds == {str} and operand.type == STRING) or (kinds == {int} and is_integer):
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
             return self._made([operand], among.format, BOOLEAN)
         sources = ", ".join(value.source for value in values)
@@ -394,7 +436,8 @@ class Compiler:
         self._check_constants(name, given)
         is_sure = found.is_always or all(one.is_sure and not one.may_be_anything for one in arguments)
         sources = ", ".join(argument.source for argument in arguments)
-        source = f"{self.value(found.call)}({sources})"
+        source = self._fast(built_in_name(node.name) or "", given, arguments, found.call)
+        source = source or f"{self.value(found.call)}({sources})"
         if is_parsed(name, arguments[0].type if arguments else UNKNOWN):
             source = f"{self.value(cast)}({arguments[0].source}, {self.value(found.type)})"
         elif name in PARSING_FUNCTIONS:

@@ -27,6 +27,12 @@ _UP_TO_12: Final = r"1[0-2]|0?\d"
 _UP_TO_24: Final = r"2[0-4]|[01]?\d"
 _UP_TO_59: Final = r"[0-5]?\d"
 _OFFSET: Final = r"Z|(?:GMT|UTC)?[+-]\d\d?(?::?\d\d){0,2}|GMT|UTC"
+_RESOLUTIONS: Final = {
+    "Sn": timedelta(microseconds=1),
+    "s": timedelta(seconds=1),
+    "m": timedelta(minutes=1),
+    "HhKka": timedelta(hours=1),
+}
 
 
 class _Field(NamedTuple):
@@ -147,6 +153,14 @@ def check_pattern(pattern: str) -> None:
             f"{pattern!r:.80} is not a Java date pattern such as 'yyyy-MM-dd'; use STRFTIME or STRPTIME for it"
         )
     _parts(pattern)
+
+
+def resolution(pattern: str) -> timedelta:
+    """Return a span such that all times from one multiple of it to the next are formatted alike, in UTC."""
+    letters = {token["letter"] for token in _TOKENS.finditer(pattern)}
+    return next(
+        (span for some, span in _RESOLUTIONS.items() if letters.intersection(some)), timedelta(days=1)
+    )
 
 
 def java_format(timestamp: datetime, pattern: str) -> str:

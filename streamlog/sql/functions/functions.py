@@ -124,8 +124,10 @@ def _wrapped(
     name: str, function: Implementation, sees_null: bool, hides_errors: bool = True
 ) -> Implementation:
     def call(*values: Any) -> Any:
-        if not sees_null and None in values:
-            return None
+        if not sees_null:
+            for value in values:  # Unlike `None in values`, this calls no comparison methods.
+                if value is None:
+                    return None
         try:
             return function(*values)
         except _INVALID_INPUT as error:

@@ -18,6 +18,7 @@ from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_time
 from streamlog.sql.functions.types import DIGITS_MAX, EXACT, SqlType, cast, text_of
 
 _NUMBERS: Final = (int, float, Decimal)
+_EXACT_NUMBERS: Final = frozenset({int, Decimal})
 _SPANS: Final = (timedelta, Months)
 _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
     operator.add: EXACT.add,
@@ -29,6 +30,8 @@ _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
 
 def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
     """Coerce DECIMAL and DOUBLE, or a date or time and a string or epoch milliseconds, to one type."""
+    if type(left) is type(right):
+        return left, right
     if type(left) is Decimal or type(right) is Decimal:
         return (float(left), float(right)) if {type(left), type(right)} == {Decimal, float} else (left, right)
     for one, other, is_swapped in ((left, right, False), (right, left, True)):
@@ -65,6 +68,8 @@ def _equal(left: Any, right: Any) -> bool:
 
 
 def _sum(left: Any, right: Any) -> Any:
+    if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
+        return left + right if type(left) is type(right) is int else EXACT.add(left, right)
     if isinstance(left, _SPANS) and isinstance(right, (str, date)):
         left, right = right, left
     if isinstance(left, str) and isinstance(right, str):
@@ -73,6 +78,10 @@ def _sum(left: Any, right: Any) -> Any:
 
 
 def _difference(left: Any, right: Any) -> Any:
+    if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
+        return left - right if type(left) is type(right) is int else EXACT.subtract(left, right)
+    if type(right) is timedelta:
+        return _moved(left, right, -1)
     is_about_time = isinstance(left, date) or (isinstance(right, date) and isinstance(left, (str, int)))
     if is_about_time and not isinstance(right, (*_SPANS, int)):
         return _apart(left, right)
@@ -82,6 +91,8 @@ def _difference(left: Any, right: Any) -> Any:
 def _moved(left: Any, right: Any, sign: int) -> Any:
     """Add or subtract numbers, dates, timestamps and intervals, depending on `sign`."""
     try:
+        if type(left) is datetime and type(right) is timedelta:
+            return left + right if sign > 0 else left - right
         if isinstance(right, _SPANS) and isinstance(left, (str, date, int)):
             return moved(left, right, sign)
         if isinstance(left, date) and isinstance(right, int):  # The integer is a number of days.
@@ -107,6 +118,8 @@ def _apart(left: Any, right: Any) -> timedelta | int | None:
 
 
 def _product(left: Any, right: Any) -> Any:
+    if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
+        return left * right if type(left) is type(right) is int else EXACT.multiply(left, right)
     for one, other in ((left, right), (right, left)):
         if isinstance(one, timedelta) and isinstance(other, _NUMBERS):
             return one * float(other)
@@ -144,6 +157,8 @@ def divide_parts(left: Any, right: Any) -> Any:
 
 def _remainder(left: Any, right: Any) -> Any:
     """Return the remainder with the sign of the dividend, as in Java and SQL. Python uses the divisor's."""
+    if type(left) is type(right) is int and left >= 0 and right > 0:
+        return left % right
     if not right or not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
         return None
     if Decimal in (type(left), type(right)) and float not in (type(left), type(right)):

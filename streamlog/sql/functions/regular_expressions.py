@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import lru_cache, wraps
 from typing import Any, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import SqlError
@@ -23,6 +24,8 @@ TIMEOUT_S = 1.0
 PATTERN_SIZE_MAX: Final = 100_000
 """The maximum length of a pattern with its counted repetitions written out, as `regex` does in memory."""
 _UNTIMED_STEPS_MAX: Final = 1e8
+_CACHED_STRINGS_MAX: Final = 20_000
+_CACHED_LENGTH_MAX: Final = 200
 
 _TOKENS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\[])*\]|\{(\d+)(?:,\d*)?\}|.", re.DOTALL)
 _NOT_POLYNOMIAL: Final = re.compile(r"\)[*+{]|\(\?(?!:|P<|i\))|\\[0-9gX]")
@@ -113,6 +116,42 @@ def _extract(pattern: str, text: str, group: int = 0) -> Any:
     return None if match is None else match[group]
 
 
+class _Extracted(dict[str, "str | None"]):
+    """The results of REGEXP_EXTRACT for one pattern and group, by string.
+
+    Columns such as URLs and user agents repeat their values, and a query often has the same call in WHERE and
+    in the select list. The results for recent short strings are therefore kept.
+    """
+
+    def __init__(self, pattern: str, group: int) -> None:
+        self._pattern, self._group, found = pattern, group, compile_pattern(pattern)
+        self._search, self._short = found.compiled.search, min(found.untimed_length, _CACHED_LENGTH_MAX)
+
+    def __missing__(self, text: str) -> str | None:
+        if len(text) < self._short:
+            check_cancelled()
+            match = self._search(text, None, None, False)  # The last argument is `concurrent`.
+            result: str | None = None if match is None else match[self._group]
+        else:
+            result = _limited_extract(self._pattern, text, self._group)
+        if len(text) <= _CACHED_LENGTH_MAX:
+            if len(self) >= _CACHED_STRINGS_MAX:
+                self.clear()
+            self[text] = result
+        return result
+
+
+_limited_extract: Final = _time_limited(_extract)
+_extractors: Final[WeakValueDictionary[tuple[str, int], _Extracted]] = WeakValueDictionary()
+
+
+def extractor(pattern: str, group: int = 0) -> Mapping[str, str | None] | None:
+    """Return a mapping from any string to the result of REGEXP_EXTRACT, or None if there is no such group."""
+    if not 0 <= group <= compile_pattern(pattern).compiled.groups:
+        return None
+    return _extractors.setdefault((pattern, group), _Extracted(pattern, group))
+
+
 def _matches(pattern: str, text: str) -> Iterator[Any]:
     found = compile_pattern(pattern)
     matches: Iterator[Any] = found.compiled.finditer(text, **found.options(text))
@@ -174,7 +213,7 @@ def _template(replacement: str, compiled: Any) -> str:
 
 
 FUNCTIONS: Final[Definitions] = {
-    "REGEXP_EXTRACT": (_time_limited(_extract), STRING),
+    "REGEXP_EXTRACT": (_limited_extract, STRING),
     "REGEXP_EXTRACT_ALL": (_time_limited(_extract_all), STRING_ARRAY),
     "REGEXP_MATCHES": (_time_limited(lambda text, pattern: _extract(pattern, text) is not None), BOOLEAN),
     "REGEXP_REPLACE": (_time_limited(_replace), STRING),

@@ -8,7 +8,14 @@ from datetime import date, datetime, time, timedelta
 from typing import Any, Final
 
 from streamlog.runtime.clock import SystemClock
-from streamlog.sql.functions.date_patterns import DAY_NAMES, MONTH_NAMES, java_format, java_parse, parse_local
+from streamlog.sql.functions.date_patterns import (
+    DAY_NAMES,
+    MONTH_NAMES,
+    java_format,
+    java_parse,
+    parse_local,
+    resolution,
+)
 from streamlog.sql.functions.signatures import Definitions
 from streamlog.sql.functions.timestamps import (
     EPOCH,
@@ -52,6 +59,7 @@ TAKE_PATTERNS: Final = (
 """The functions whose second argument is a date pattern, and whose optional third is a time zone."""
 
 _MONDAY: Final = datetime(2000, 1, 3)
+_RECENT_TIMES_MAX: Final = 1_000
 _wall_ms: Final = SystemClock().wall_ms
 
 
@@ -78,6 +86,43 @@ def _day(value: Any) -> date:
 
 def _format_timestamp(value: Any, pattern: str, zone: str = "UTC") -> str:
     return java_format(to_local(to_timestamp(value), zone), pattern)
+
+
+def timestamp_formatter(
+    format: Callable[[Any], str | None], kind: type, pattern: str, zone: str = "UTC"
+) -> Callable[[Any], str | None]:
+    """Wrap a function that formats times with a pattern, so that it runs once for each day, minute or second.
+
+    Args:
+        format: The function. It returns None if it fails.
+        kind: The type of the times: `datetime`, or `int` for milliseconds.
+        pattern: The date pattern.
+        zone: The time zone. Its offset can change at any second.
+    """
+    span = resolution(pattern) if zone == "UTC" else min(resolution(pattern), SPANS["second"])
+    if span < SPANS["second"]:
+        return format
+    origin, width = (0, span // SPANS["millisecond"]) if kind is int else (EPOCH, span)
+    latest: tuple[Any, Any, str | None] = origin, origin, None
+    recent: dict[Any, str] = {}
+
+    def formatted(time: Any) -> str | None:
+        nonlocal latest
+        try:
+            start, end, text = latest
+            if start <= time < end:
+                return text
+            start = time - (time - origin) % width
+            end = start + width
+        except (TypeError, OverflowError):  # The time has a zone, or is at the end of the year 9999.
+            return format(time)
+        if (text := recent.get(start) or format(time)) is not None:
+            if len(recent) >= _RECENT_TIMES_MAX:
+                recent.clear()
+            recent[start], latest = text, (start, end, text)
+        return text
+
+    return formatted
 
 
 def _parse_date(text: str, pattern: str) -> date:

@@ -79,13 +79,21 @@ def _encodable(
 ) -> list[Sequence[Any]]:
     """Convert the columns that need more than msgspec's own encoding."""
     return [
-        [_converted(one, as_numbers) for one in column]
+        _converted_column(column, as_numbers)
         if type.contains("DECIMAL")
         or (as_numbers and type.contains(*TEMPORAL, ANY))
         or (type.contains("DOUBLE") and _may_be_infinite(column))
         else column
         for column, type in zip(columns, types, strict=True)
     ]
+
+
+def _converted_column(column: Sequence[Any], as_numbers: bool) -> Sequence[Any]:
+    if not as_numbers and set(map(type, column)) == {Decimal}:
+        strings = list(map(str, column))
+        if "E" not in "".join(strings).upper():  # `str` uses an exponent for very large and small numbers.
+            return strings
+    return [_converted(one, as_numbers) for one in column]
 
 
 def _may_be_infinite(column: Sequence[Any]) -> bool:
