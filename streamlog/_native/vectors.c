@@ -80,6 +80,23 @@ static PyObject *is_uniform(PyObject *module, PyObject *column) {
     Py_RETURN_TRUE;
 }
 
+PyDoc_STRVAR(split_lines_doc,
+             "split_lines(data) -> list | None\n\n"
+             "Return the lines of a bytes object that end with a newline, without it.");
+
+static PyObject *split_lines(PyObject *module, PyObject *data) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyBytes_CheckExact(data));
+    const char *at = PyBytes_AS_STRING(data), *limit = at + PyBytes_GET_SIZE(data), *end;
+    PyObject *lines = PyList_New(0);
+    for (; lines != NULL && (end = memchr(at, '\n', (size_t)(limit - at))) != NULL; at = end + 1) {
+        PyObject *line = PyBytes_FromStringAndSize(at, end - at);
+        if (line == NULL || PyList_Append(lines, line) < 0) Py_CLEAR(lines);
+        Py_XDECREF(line);
+    }
+    return lines;
+}
+
 /* ---------------------------------------------------------------- operators */
 
 enum { ADD, SUBTRACT, MULTIPLY, LESS, AT_MOST, EQUAL, UNEQUAL, GREATER, AT_LEAST, OPERATOR_COUNT };
@@ -152,5 +169,6 @@ PyMethodDef vector_functions[] = {
     {"is_uniform", is_uniform, METH_O, is_uniform_doc},
     {"masked", (PyCFunction)(void (*)(void))masked, METH_FASTCALL, masked_doc},
     {"operate", (PyCFunction)(void (*)(void))operate, METH_FASTCALL, operate_doc},
+    {"split_lines", split_lines, METH_O, split_lines_doc},
     {NULL, NULL, 0, NULL},
 };

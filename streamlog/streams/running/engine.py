@@ -33,6 +33,7 @@ from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.metrics import Traffic
 from streamlog.streams.running.reader import Reader
 from streamlog.streams.running.scheduler import Scheduler
+from streamlog.streams.running.sending import combined
 from streamlog.streams.running.topics import make_computed_outputs, make_topics
 from streamlog.streams.steps.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, Fold
@@ -494,10 +495,10 @@ class Engine:
         if new := {send.topic for task in self.tasks.values() for send in task.sends} - self._known_topics:
             make_computed_outputs(self.program, self.cluster, self.plans, new)
             self._known_topics |= new
+        for send in combined(send for task in self.tasks.values() for send in task.sends):
+            for routed in self._copartitioning.route(send):
+                _write(producer, routed)
         for task in self.tasks.values():
-            for send in task.sends:
-                for routed in self._copartitioning.route(send):
-                    _write(producer, routed)
             for fold in task.folds.values():
                 if fold.spec.source_topic is None:
                     for send in written(fold.changes(self.cluster), fold.place.topic, task.partition):
