@@ -12,6 +12,7 @@ enum { CONSTANT_RECORDS_MAX = 1 << 20 }; /* batch_columnar.py */
 extern PyMethodDef column_functions[]; /* columns.c */
 extern PyMethodDef json_functions[]; /* json_fields.c */
 extern PyMethodDef vector_functions[]; /* vectors.c */
+extern PyMethodDef group_functions[]; /* groups.c */
 extern PyMethodDef client_functions[]; /* client.c */
 int prepare_client(void);
 extern PyMethodDef list_functions[]; /* lists.c */
