@@ -5,7 +5,6 @@ stream.group_by(key) [.window(...)] .count("store") | .reduce(...) | .aggregate(
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from streamlog.errors import ConfigError
@@ -13,8 +12,8 @@ from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.awaiting import blocking
 from streamlog.streams.rows.expressions import Column, Selector, col
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, StoreSpec, looks_at, plain_name
-from streamlog.streams.rows.windows import TimeWindows, Windows
+from streamlog.streams.rows.topology import Node, plain_name
+from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregate as AnyAggregate
 from streamlog.streams.steps.aggregates import Aggregates, aggregate_with, count, reduce
 from streamlog.streams.steps.sessions import KeyWindows
@@ -22,7 +21,6 @@ from streamlog.streams.steps.sessions import KeyWindows
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streamlog.streams.steps.aggregating import Spec
     from streamlog.streams.stream import Stream
     from streamlog.streams.table import Table
 
@@ -37,7 +35,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
         self._of = of
         self._key = key
         self._key_format = key_format
-        self._windows: Windows | None = None
+        self._windows = _windows_of_table(of) if of.kind == "table" else None  # type: ignore[arg-type]
         self._late: str | None = None
 
     def window(self, windows: Windows, late: str | None = None) -> Grouped[K, V]:
@@ -114,8 +112,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
             clicks.group_by(col.page).aggregate("pages", n=count(), ms=sum_(col.ms))
             ```
         """
-        from streamlog.streams.steps.aggregating import Aggregate, Spec, receive_partials, send_partials
-        from streamlog.streams.steps.key_window_operators import aggregate_by_key
+        from streamlog.streams.steps.aggregation import add_aggregation
 
         if isinstance(store, AnyAggregate):
             store, one = one, store
@@ -127,50 +124,17 @@ class Grouped(SuggestsNames, Generic[K, V]):
                 value=repr(store)[:80],
                 allowed="a name, or an aggregate",
             )
-        aggregates = Aggregates(one, named, self._of.value_format)
-        if self._is_table:
-            aggregates.check_tables()
-        program, windows = self._of.program, self._windows
+        aggregates = Aggregates(
+            one,
+            named,
+            self._of.value_format,
+            is_table=self._is_table,
+            allows_members=not isinstance(self._windows, KeyWindows),
+        )
         name = store or self._default_name(aggregates)
-        spec = Spec(
-            aggregates,
-            self._key,
-            windows,
-            self._late,
-            StoreSpec(
-                name,
-                aggregates.store_format(program.format("json", "value")),
-                self._key_format,
-                windows,
-            ),
+        return add_aggregation(
+            self._of, name, aggregates, self._key, self._key_format, self._windows, late=self._late
         )
-        program.aggregates[name], program.results[name] = aggregates, aggregates.results
-        if self._late is not None:
-            program.outputs.setdefault(self._late, None)
-        kind: Any = aggregate_by_key if isinstance(windows, KeyWindows) else Aggregate
-        node = self._combined(spec)
-        if self._key is not None or self._of.is_moved:
-            node = program.add(
-                Move(
-                    node,
-                    name,
-                    send=partial(send_partials, aggregates),
-                    receive=partial(receive_partials, aggregates),
-                    is_commutative=not aggregates.is_ordered and not isinstance(windows, KeyWindows),
-                )
-            )
-        node = program.add(
-            Node(
-                "aggregate",
-                [node],
-                lambda task: kind(spec, task, node),
-                detail=f"{name!r}, {aggregates}",
-                passes=[EACH],
-                store=spec.store,
-                is_table=True,
-            )
-        )
-        return program.table(node, self._key_format, aggregates.state_format, windows, aggregates.results)
 
     def cogroup(
         self,
@@ -213,46 +177,6 @@ class Grouped(SuggestsNames, Generic[K, V]):
             store, aggregate_with(initial, lambda state, one: adds[one[0]](state, one[1]), merge=merge)
         )
 
-    def _combined(self, spec: Spec) -> Node:
-        """Add the first half of the aggregation, which runs before any repartitioning."""
-        from streamlog.streams.steps.combining import Combine, CombineChanges
-
-        program = self._of.program
-        detail = ", ".join(str(part) for part in (self._key, self._windows) if part is not None)
-        if self._is_table:
-            node = Node(
-                "group_by",
-                [self._of.node],
-                lambda task: CombineChanges(spec, task, node, None),
-                detail=detail,
-                asks=[VALUES, OLDS, EACH],
-            )
-            return program.add(node)
-
-        def open(task: Any) -> Combine:
-            move = next(
-                (
-                    other
-                    for other in program.topology.nodes
-                    if isinstance(other, Move) and node in other.parents
-                ),
-                None,
-            )
-            is_here = move is None or move.is_inline
-            return Combine(spec, task, node, task.store(spec.store) if is_here else None)
-
-        node = Node(
-            "group_by" if self._key is not None else "group_by_key",
-            [self._of.node],
-            open,
-            detail=detail,
-            asks=looks_at(spec.key, *spec.aggregates.columns),
-            passes=[EACH],
-            takes_values=spec.key is not None or bool(spec.aggregates.columns) or spec.late is not None,
-        )
-        node.has_stream_time = isinstance(spec.windows, TimeWindows)
-        return program.add(node)
-
     @property
     def _is_table(self) -> bool:
         return self._of.kind == "table"
@@ -262,6 +186,25 @@ class Grouped(SuggestsNames, Generic[K, V]):
         by = "key" if self._key is None else str(self._key)
         words = f"{aggregates}-by-{by}" + (f"-{self._windows}" if self._windows else "")
         return plain_name(words)
+
+
+def _windows_of_table(table: Table[Any, Any]) -> Windows | None:
+    """Return the windows within which a table's rows are grouped, or raise ConfigError."""
+    windows = table.windows
+    if windows is None:
+        return None
+    if not isinstance(windows, TimeWindows):
+        raise ConfigError(
+            "a table of session or sliding windows cannot be grouped again, because each key has its own "
+            "windows; call to_stream() first",
+            option="group_by",
+            value=repr(table),
+            allowed="table.to_stream().group_by(...)",
+        )
+    node: Node = table.node
+    while node.kind not in ("final", "aggregate") and node.parents:
+        node = node.parents[0]
+    return FinalWindows(windows) if node.kind == "final" else windows
 
 
 def _tagged(number: int) -> Callable[[Any], list[Any]]:

@@ -266,6 +266,8 @@ class Table(SuggestsNames, Generic[K, V]):
     def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
         """Group the rows by a key computed from their values. A changed row's old value is retracted.
 
+        A windowed table is grouped within each window, and the result has the same windows.
+
         Args:
             key: A function or expression of the value.
             format: The format of the keys, as in `Stream.rekey`.
@@ -274,13 +276,6 @@ class Table(SuggestsNames, Generic[K, V]):
             The groups, to be aggregated.
 
         Raises:
-            ConfigError: The table is windowed.
+            ConfigError: The table has session or sliding windows.
         """
-        if self.windows is not None:
-            raise ConfigError(
-                "a windowed table cannot be grouped again; call to_stream() first",
-                option="group_by",
-                value=repr(self),
-                allowed="table.to_stream().group_by(...)",
-            )
         return self.program.grouped(self, Column(key, "group_by"), self.program.key_format(format))

@@ -26,6 +26,7 @@ from streamlog.streams import (
     tumbling,
 )
 from streamlog.streams.steps import aggregates
+from streamlog.streams.steps.aggregates import packing
 from streamlog.streams.tasks import checkpoint
 from streamlog.streams.tasks.large_values import PREFIX
 from streamlog.testing import TopologyDriver
@@ -271,20 +272,20 @@ def test_state_may_exceed_the_record_size_limit(store, checkpoints, monkeypatch)
 
 
 def test_large_partials_are_repartitioned_in_pieces(cluster, monkeypatch):
-    monkeypatch.setattr(aggregates, "PARTIAL_BYTES_MAX", 1_000)
+    monkeypatch.setattr(packing, "PARTIAL_BYTES_MAX", 1_000)
     names = [f"visitor-{number % 700:020}" for number in range(1_000)]
     cluster.create_topic("visits", partitions=2)
     with cluster.producer(value_serializer="json") as producer:
         producer.send_many("visits", [(None, {"day": "monday", "name": name}) for name in names])
     cluster.sql("CREATE STREAM visits (day STRING, name STRING)")
-    sizes, pieces = [], aggregates.Aggregates.packed_pieces
+    sizes, pieces = [], packing.Packing.pieces
 
     def measured(self, partial):
         found = pieces(self, partial)
         sizes.extend(len(msgspec.msgpack.encode(piece)) for piece in found)
         return found
 
-    monkeypatch.setattr(aggregates.Aggregates, "packed_pieces", measured)
+    monkeypatch.setattr(packing.Packing, "pieces", measured)
     cluster.sql(
         "CREATE TABLE names AS SELECT day, HISTOGRAM(name) AS h, COUNT(*) AS n FROM visits GROUP BY day"
     )
@@ -293,8 +294,8 @@ def test_large_partials_are_repartitioned_in_pieces(cluster, monkeypatch):
 
 
 def test_repartitioned_list_is_joined_once_per_batch(cluster, monkeypatch):
-    joins, join = [], aggregates.Aggregates.join
-    monkeypatch.setattr(aggregates.Aggregates, "join", lambda *given: joins.append(1) or join(*given))
+    joins, join = [], aggregates.Aggregates.updated
+    monkeypatch.setattr(aggregates.Aggregates, "updated", lambda *given: joins.append(1) or join(*given))
     app = Streams(cluster, "app")
     app.stream("in", value="json").group_by(lambda number: "all").aggregate("s", collect())
     with TopologyDriver(app, {"in": 2}) as driver:

@@ -200,6 +200,7 @@ _PART: Final[Any] = {
     "example": "a fraction from 0 to 1, such as 0.95",
 }
 _BY: Final[Any] = {"constants": 1, "constant": lambda by: isinstance(by, str), "example": "a string"}
+_DISTINCT_DECIMALS: Final = SqlAggregate(folds.CountDistinctDecimals, BIGINT, 0)
 COUNT_ROWS: Final = SqlAggregate(lambda of: count(), BIGINT, 0, columns=0)
 AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "COUNT": SqlAggregate(folds.CountValues, BIGINT, 0),
@@ -208,7 +209,12 @@ AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "AVG": _numeric(average, folds.DecimalAverage, DOUBLE),
     "MIN": _extreme(min_, folds.DoubleMin),
     "MAX": _extreme(max_, folds.DoubleMax),
-    "COUNT_DISTINCT": SqlAggregate(folds.CountDistinct, BIGINT, 0),
+    "COUNT_DISTINCT": SqlAggregate(
+        folds.CountDistinct,
+        BIGINT,
+        0,
+        variant=lambda types, _: _DISTINCT_DECIMALS if types[0].name == "DECIMAL" else None,
+    ),
     "SUM_DISTINCT": _numeric(_of_distinct(sum_), _of_distinct(folds.DecimalSum), _sum_type),
     "AVG_DISTINCT": _numeric(_of_distinct(average), _of_distinct(folds.DecimalAverage), DOUBLE),
     "COLLECT_LIST": _sequence(

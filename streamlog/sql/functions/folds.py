@@ -8,18 +8,23 @@ from __future__ import annotations
 import math
 from base64 import b64decode
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import reduce
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, Final
 
-from streamlog.sql.functions.identity import kinds_of, unique, written_out
+from streamlog.sql.functions.identity import kinds_of, storable, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import EXACT, SqlType, text_of
 from streamlog.streams.rows.expressions import Selector
+from streamlog.streams.rows.groupwise import COUNT, SUM, fold_groups
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
+from streamlog.streams.steps.aggregates.identity import identities, identity
+from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted
+from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 
 _AVERAGE_DIGITS: Final = 28
 """The minimum number of significant digits in the average of DECIMAL values."""
@@ -43,11 +48,26 @@ def _nan_aware(choose: Callable[..., Any]) -> Any:
     return staticmethod(call)
 
 
+def _unordered(value: Any) -> int:
+    """Return the same sort key for all values, which then sort by their identities."""
+    return 0
+
+
+def _distinct(values: Iterable[Any]) -> Iterator[Any]:
+    """Return the first of each run of equal values."""
+    return (next(run) for _, run in groupby(values, identity))
+
+
 class DoubleMin(_Min):
     choose = _nan_aware(min)
 
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        total = sum(filter(None, column))
+        return (_Min if total == total else Aggregate).gather_all(self, groups, count, column)
 
-class DoubleMax(_Max):
+
+class DoubleMax(DoubleMin, _Max):
+    name = "max_"
     choose = _nan_aware(max)
 
 
@@ -55,6 +75,7 @@ class DecimalSum(Aggregate):
     """An exact sum. Python's `+` would round it to 28 digits."""
 
     name = "sum_"
+    commutes = True
 
     def gather(self, values: list[Any]) -> Decimal:
         return reduce(EXACT.add, values, Decimal(0))
@@ -70,6 +91,7 @@ class DecimalAverage(Aggregate):
     """An average from an exact sum. The state is [sum, count]."""
 
     name = "average"
+    commutes = True
 
     def gather(self, values: list[Any]) -> list[Any]:
         return [reduce(EXACT.add, values, Decimal(0)), len(values)]
@@ -144,9 +166,20 @@ class CountValues(Aggregate):
     """The number of non-NULL values."""
 
     name = "count"
+    commutes = True
 
     def gather(self, values: list[Any]) -> int:
         return len(values)
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        return fold_groups(COUNT, groups, count, column)
+
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+        return fold_groups(SUM, groups, count, partials)
+
+    def join_all(self, states: list[Any], partials: list[Any]) -> list[Any]:
+        pairs = zip(states, partials, strict=True)
+        return [old if new is None else new if old is None else old + new for old, new in pairs]
 
     def join(self, state: int | None, partial: int) -> int:
         return partial if state is None else state + partial
@@ -174,12 +207,46 @@ class Distinct(Aggregate):
     def combined(self, partial: Any, later: Any) -> Any:
         return self.join(partial, later)
 
+    def with_members(self, is_table: bool) -> Aggregate:
+        if not is_table or self._limit is not None:
+            return self
+        return OfSorted(self, lambda values: self.result(self.gather(list(values))), _unordered)
+
 
 class CountDistinct(Distinct):
     name = "count_distinct"
+    commutes = True
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        return DistinctCount(self, is_table, self.identities)
+
+    def identities(self, values: list[Any]) -> list[bytes]:
+        """Return bytes that are equal for equal values. As in a key, 5 equals '5', and a date equals its text."""
+        kinds = set(map(type, values))
+        if kinds == {str}:
+            return list(map(str.encode, values))
+        if kinds == {int}:
+            return identities(values)
+        return [
+            identity(value) if type(value) is Decimal else one.encode() if type(one) is str else identity(one)
+            for value, one in zip(values, storable(values), strict=True)
+        ]
 
     def result(self, state: list[Any]) -> int:
         return len(state)
+
+
+class CountDistinctDecimals(CountDistinct):
+    def identities(self, values: list[Any]) -> list[bytes]:
+        """Convert the strings that earlier releases stored."""
+        return super().identities([_as_decimal(one) if type(one) is str else one for one in values])
+
+
+def _as_decimal(text: str) -> Decimal | str:
+    try:
+        return Decimal(text)
+    except ArithmeticError:
+        return text
 
 
 class OfDistinct(Distinct):
@@ -198,6 +265,7 @@ class Histogram(Aggregate):
     """The number of occurrences of each value, keyed by its string form."""
 
     name = "histogram"
+    commutes = True
 
     def gather(self, values: list[Any]) -> dict[str, int]:
         return dict(Counter(map(text_of, values)))
@@ -216,6 +284,7 @@ class Top(Aggregate):
     """The `limit` largest values, in descending order."""
 
     name = "topk"
+    commutes = True
     holds = 2
 
     def __init__(self, argument: Selector, limit: int, is_distinct: bool) -> None:
@@ -230,6 +299,14 @@ class Top(Aggregate):
 
     def combined(self, partial: Any, later: Any) -> Any:
         return self.join(partial, later)
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        return OfSorted(self, self._largest) if is_table else self
+
+    def _largest(self, values: SortedValues) -> list[Any]:
+        return list(
+            islice(_distinct(reversed(values)) if self._is_distinct else reversed(values), self._limit)
+        )
 
 
 class Latest(Aggregate):
@@ -253,6 +330,7 @@ class _Moments(Aggregate):
     """Mergeable count, means and centered sums of products: [n, mean x, mean y, xx, yy, xy]."""
 
     name = "moments"
+    commutes = True
 
     def gather(self, values: list[Any]) -> list[float]:
         both = [value if isinstance(value, (list, tuple)) else (value, value) for value in values]
@@ -295,6 +373,7 @@ class Percentile(Aggregate):
     """A percentile, interpolated linearly between adjacent values unless `is_discrete` is true."""
 
     name = "percentile"
+    commutes = True
     holds = 2
 
     def __init__(self, argument: Selector, part: float, is_discrete: bool = False) -> None:
@@ -307,8 +386,13 @@ class Percentile(Aggregate):
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         return partial if state is None else state + partial
 
+    def with_members(self, is_table: bool) -> Aggregate:
+        return OfSorted(self, self._of_sorted) if is_table else self
+
     def result(self, state: list[Any]) -> Any:
-        values = _sorted(state)
+        return self._of_sorted(_sorted(state))
+
+    def _of_sorted(self, values: list[Any] | SortedValues) -> Any:
         if self._is_discrete:
             return values[max(0, math.ceil(self._part * len(values)) - 1)]
         place = self._part * (len(values) - 1)
@@ -336,6 +420,11 @@ class Mode(Aggregate):
     def split(self, partial: list[list[Any]]) -> tuple[Any, Any]:
         return halves(partial)
 
+    def with_members(self, is_table: bool) -> Aggregate:
+        if not is_table:
+            return self
+        return OfSorted(self, lambda values: self.result(self.gather(list(values))), _unordered)
+
     def result(self, state: list[list[Any]]) -> Any:
         return max(state, key=lambda one: int(one[1]))[0]
 
@@ -354,6 +443,12 @@ class ValueAt(Aggregate):
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         return partial if state is None else self.gather([state, partial])
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        if not is_table:
+            return self
+        ordered: Callable[[Any], Iterator[Any]] = iter if self._choose is min else reversed
+        return OfSorted(self, lambda values: next(ordered(values))[0], itemgetter(1))
 
     def result(self, state: list[Any]) -> Any:
         return state[0]
@@ -375,6 +470,9 @@ class JoinedStrings(Aggregate):
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         return partial if state is None else state + partial
 
+    def with_members(self, is_table: bool) -> Aggregate:
+        return OfSorted(self, self._separator.join) if is_table else self
+
     def result(self, state: list[Any]) -> str:
         return self._separator.join(state)
 
@@ -389,6 +487,8 @@ class Correlation(_Moments):
 class TopRows(Top):
     """The `limit` structs with the largest `sort_col`. Of equal ones, the earlier comes first."""
 
+    commutes = False
+
     def __init__(self, argument: Selector, limit: int, type: SqlType) -> None:
         super().__init__(argument, limit, False)
         self._from_stored = _FROM_STORED.get(type.name)
@@ -396,6 +496,13 @@ class TopRows(Top):
     def gather(self, values: list[Any]) -> list[Any]:
         rows = [row for row in values if row["sort_col"] is not None]
         return sorted(rows, key=self._key, reverse=True)[: self._limit]
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        def order(row: dict[str, Any]) -> tuple[Any, ...]:
+            value = row["sort_col"]
+            return () if value is None else (True,) if value != value else self._key(row)
+
+        return OfSorted(self, lambda rows: self.gather(self._largest(rows)), order) if is_table else self
 
     def _key(self, row: dict[str, Any]) -> Any:
         value = row["sort_col"]
@@ -410,6 +517,7 @@ class RetractableMoments(Aggregate):
     """
 
     name = "exact moments"
+    commutes = True
 
     def __init__(self, argument: Selector, of: Aggregate) -> None:
         super().__init__(argument)

@@ -52,6 +52,7 @@ class ExactFold(Aggregate):
         """Wrap the aggregate `of`, whose arguments have the given `types`."""
         super().__init__(argument)
         self.name, self.holds = of.name, 2 if of.holds == 2 else 0
+        self.commutes = of.commutes
         # Drop the precision of the types, because a sum can have more digits than its operands.
         self._of, self._types = of, [SqlType(type.name) for type in types]
 

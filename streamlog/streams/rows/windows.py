@@ -77,6 +77,20 @@ class TimeWindows(Windows):
         return range(max(first, first % self.advance_ms), last + 1, self.advance_ms)
 
 
+class FinalWindows(TimeWindows):
+    """The windows of an aggregation over final results, whose rows get the window's start as their timestamp.
+
+    A task emits all final results of a window together, so a window is complete when stream time reaches its
+    start.
+    """
+
+    def __init__(self, of: TimeWindows) -> None:
+        super().__init__(of.size_ms, of.advance_ms, of.grace_ms, of.keep_ms)
+
+    def closes_ms(self, end_ms: int) -> int:
+        return end_ms - self.size_ms
+
+
 ALL: Final = slice(None)
 
 

@@ -1,25 +1,32 @@
 """The first half of an aggregation, which reduces a batch's rows to one partial per key and window.
 
-    chunks of rows --add--> one Gathered per window --take--> Parts, or Singles (see `aggregating.py`)
+    chunks of rows --add--> one Gathered per window --take--> Parts, or Singles (see `partials.py`)
 
 Rows arrive in chunks that fit into the CPU cache, and the result is passed on once per batch. This half runs
 before any repartitioning, so it can judge lateness by the time of the record's own input partition.
+
+Hopping windows share panes: a row is reduced once, in the interval between two window starts that it belongs
+to, and each window then combines the partials of its panes.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import compress, repeat
 from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.rows.groupwise import LISTS, MAX, fold_groups, number_keys
 from streamlog.streams.rows.rows import Rows, has_none
-from streamlog.streams.rows.topology import EACH, Node
-from streamlog.streams.rows.windows import Share, TimeWindows, share_out
-from streamlog.streams.steps.aggregates import Aggregates
-from streamlog.streams.steps.aggregating import Part, Single, Spec, read_at, report_late
+from streamlog.streams.rows.topology import Node
+from streamlog.streams.rows.windows import FinalWindows, Share, TimeWindows, share_out
+from streamlog.streams.steps.aggregates.several import Aggregates, Columns
+from streamlog.streams.steps.aggregating import Spec, in_time, read_at, report_late
 from streamlog.streams.steps.computing import all_computed
-from streamlog.streams.tasks.store import Store
+from streamlog.streams.steps.partials import NO_WINDOW, Part, Single, merged
+from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
@@ -27,27 +34,76 @@ if TYPE_CHECKING:
 
 
 class Gathered:
-    """The partials of one window so far."""
+    """The rows of one window or pane so far: the group of each, and the columns to aggregate."""
 
-    __slots__ = ("partials", "newest_ms")
+    __slots__ = ("_aggregates", "_counts", "_numbers", "_groups", "_columns", "_newest_ms")
 
     def __init__(self, aggregates: Aggregates) -> None:
-        self.partials = aggregates.begin()
-        self.newest_ms = -1
+        self._aggregates = aggregates
+        self._counts: Counter[Any] | None = Counter() if aggregates.counts_only else None
+        self._numbers: dict[Any, int] = {}
+        self._groups: list[int] = []
+        self._columns: Columns = [[] for _ in aggregates.columns]
+        self._newest_ms = -1
+
+    def add(self, keys: list[Any], columns: Columns, newest_ms: int) -> None:
+        self._newest_ms = max(self._newest_ms, newest_ms)
+        if self._counts is not None:
+            self._counts.update(keys)
+            return
+        self._groups += number_keys(self._numbers, keys)
+        for own, column in zip(self._columns, columns, strict=True):
+            own += column
+
+    def part(self, start_ms: int | None, are_encoded: bool) -> Part:
+        """Reduce the rows. `are_encoded` tells whether the keys are record keys already."""
+        aggregates, counts = self._aggregates, self._counts
+        if counts is not None:
+            keys, added = list(counts), [list(counts.values())] * len(aggregates.parts)
+        else:
+            keys = list(self._numbers)
+            added = aggregates.gathered(self._groups, len(keys), self._columns)
+            if all(map(has_none, added)):  # rows without any value do not create a group
+                chosen = [partial is not None for partial in aggregates.as_rows(added)]
+                keys, added = list(compress(keys, chosen)), [list(compress(one, chosen)) for one in added]
+        if are_encoded:
+            return Part(
+                start_ms, keys, added, self._newest_ms, by_key=counts if aggregates.is_single else None
+            )
+        encoded: list[Any] = written_keys(keys)
+        part = Part(start_ms, encoded, added, self._newest_ms)
+        # 5 and "5" are the same key once they are encoded.
+        return part if len(set(encoded)) == len(keys) else merged(aggregates, start_ms, [part])
 
 
 class Combine:
     """The first half of an aggregation over a stream."""
 
-    def __init__(self, spec: Spec, task: Task, node: Node, store: Store | None) -> None:
+    def __init__(self, spec: Spec, task: Task, node: Node, store: Store | None, emits_each: bool) -> None:
         """Open the step. `store` is None if the partials are repartitioned before they reach the store."""
         self._spec, self._task, self._node = spec, task, node
         self._is_remote = store is None
         self._time = StreamTime() if store is None else store
         if self._is_remote and node.has_stream_time:
             task.track_time(f"{spec.store.name}:combine", self._time, node)
-        self._gathered: dict[int | None, Gathered] = {}
-        self._singles: list[Part | Single] = []
+        aggregates, windows = spec.aggregates, spec.windows
+        needs_rows = spec.late is not None or (aggregates.is_ordered and not aggregates.commutes)
+        self._is_by_row = emits_each or (self._is_remote and needs_rows)
+        self._pane_windows: TimeWindows | None = None
+        if isinstance(windows, TimeWindows):
+            size_ms, advance_ms = windows.size_ms, windows.advance_ms
+            if aggregates.commutes and size_ms > advance_ms and size_ms % advance_ms == 0:
+                self._pane_windows = TimeWindows(advance_ms, advance_ms, windows.grace_ms, 0)
+        elif windows is not None:
+            self._is_by_row = True
+        # Aggregates of the same expression share its column.
+        columns = aggregates.columns
+        kinds = [(type(one), id(one.given if one.is_pure else one)) for one in columns]
+        self._arguments = list(dict(zip(kinds, columns, strict=True)).values())
+        self._positions = number_keys({}, kinds)
+        self._windows: dict[int | None, Gathered] = {}
+        self._panes: dict[int | None, Gathered] = {}
+        self._singles: list[Single] = []
 
     def __call__(self, rows: Rows) -> Sequence[Part | Single]:
         self.add(rows)
@@ -58,60 +114,69 @@ class Combine:
         keys, columns, rows = self._columns(rows)
         if not len(rows):
             return
-        spec, windows = self._spec, self._spec.windows
-        if EACH in self._node.wanted or (
-            self._is_remote and (spec.late is not None or spec.aggregates.is_ordered)
-        ):
+        windows = self._spec.windows
+        if self._is_by_row:
             self._add_singles(keys, columns, rows)
-        elif windows is None:
-            self._gather(None, keys, columns, rows.newest_ms)
-        elif not isinstance(windows, TimeWindows):
-            self._add_singles(keys, columns, rows)
+        elif isinstance(windows, TimeWindows):
+            self._add_to_windows([keys, *columns], rows, windows)
         else:
-            shares, late = _assign_windows(rows, [keys, *columns], self._time, windows)
-            if late:
-                report_late(self._task, spec, [read_at(rows, at) for at in late])
-            for start_ms, newest_ms, (some_keys, *some) in shares:
-                self._gather(start_ms, some_keys, some, newest_ms)
+            self._gather(self._windows, None, rows.newest_ms, [keys, *columns])
 
     def take(self) -> Sequence[Part | Single]:
         """Return the result for the whole batch, and start a new one."""
-        made, self._singles = self._singles, []
-        gathered, self._gathered = self._gathered, {}
-        for start_ms in sorted(gathered, key=lambda start: start or 0):
-            made.append(self._part(start_ms, gathered[start_ms]))
-        return made
+        if self._is_by_row:
+            singles, self._singles = self._singles, []
+            return singles
+        are_encoded, windows = self._spec.key is None, self._spec.windows
+        pieces = {start_ms: [one.part(start_ms, are_encoded)] for start_ms, one in self._windows.items()}
+        for pane_ms, gathered in self._panes.items():
+            assert isinstance(windows, TimeWindows) and pane_ms is not None
+            pane = gathered.part(pane_ms, are_encoded)
+            for start_ms in windows.starts(pane_ms):
+                pieces.setdefault(start_ms, []).append(pane._replace(start_ms=start_ms))
+        self._windows, self._panes = {}, {}
+        return self._parts(pieces)
+
+    def _parts(self, pieces: dict[int | None, list[Part]]) -> list[Part]:
+        """Return one Part for each window that has any keys, in time order."""
+        parts = [
+            some[0] if len(some) == 1 else merged(self._spec.aggregates, start_ms, some)
+            for start_ms, some in sorted(pieces.items(), key=lambda item: item[0] or 0)
+        ]
+        return [part for part in parts if part.keys]
+
+    def _add_to_windows(self, columns: Columns, rows: Rows, windows: TimeWindows) -> None:
+        late: list[int] = []
+        gathered = self._panes
+        if self._pane_windows is not None:
+            shares, late = _assign_windows(rows, columns, self._time, self._pane_windows)
+        # A row that is late for its pane may be late for only some of the pane's windows.
+        if self._pane_windows is None or late:
+            gathered = self._windows
+            shares, late = _assign_windows(rows, columns, self._time, windows)
+        self._time.observe(rows.newest_ms)
+        if late:
+            report_late(self._task, self._spec, [read_at(rows, at) for at in late])
+        for share in shares:
+            self._gather(gathered, *share)
 
     def _gather(
-        self, start_ms: int | None, keys: list[Any], columns: list[list[Any]], newest_ms: int
+        self, gathered: dict[int | None, Gathered], start_ms: int | None, newest_ms: int, columns: Columns
     ) -> None:
-        found = self._gathered.get(start_ms)
+        """Add rows to a window or pane. The first column has their keys."""
+        found = gathered.get(start_ms)
         if found is None:
-            found = self._gathered[start_ms] = Gathered(self._spec.aggregates)
-        self._spec.aggregates.add_to(found.partials, keys, columns)
-        found.newest_ms = max(found.newest_ms, newest_ms)
+            found = gathered[start_ms] = Gathered(self._spec.aggregates)
+        found.add(columns[0], columns[1:], newest_ms)
 
-    def _part(self, start_ms: int | None, gathered: Gathered) -> Part:
-        keys, partials = self._spec.aggregates.end(gathered.partials)
-        by_key = gathered.partials[0] if len(gathered.partials) == 1 else None
-        if self._spec.key is not None:
-            by_key = None
-            keys = written_keys(keys)
-            if len(set(keys)) < len(keys):  # 5 and "5" are the same key once they are encoded
-                again: dict[Any, Any] = {}
-                for key, partial in zip(keys, partials, strict=True):
-                    again[key] = (
-                        self._spec.aggregates.combined(again[key], partial) if key in again else partial
-                    )
-                keys, partials = list(again), list(again.values())
-        return Part(start_ms, keys, partials, gathered.newest_ms, by_key)
+    def _columns(self, rows: Rows, *others: Column) -> tuple[list[Any], Columns, Rows]:
+        """Return the keys, the columns to aggregate followed by `others`, and their rows.
 
-    def _columns(self, rows: Rows) -> tuple[list[Any], list[list[Any]], Rows]:
-        """Return the keys, the columns to aggregate, and their rows. Drop rows without a key or a value."""
+        Rows without a key or a value are dropped.
+        """
         if has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
-        wanted = self._spec.aggregates.columns
-        column = self._spec.key
+        wanted, column = [*self._arguments, *others], self._spec.key
         if column is None:
             results, rows = all_computed(self._task, wanted, rows, self._node) if wanted else ([], rows)
             keys: list[Any] = rows.keys
@@ -120,65 +185,38 @@ class Combine:
             keys = _countable(results.pop(0))
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]
-            self._task.faults.drop(there.count(False))
-            keys, results = (
-                [key for key in keys if key is not None],
-                [
-                    [one for one, is_there in zip(result, there, strict=True) if is_there]
-                    for result in results
-                ],
-            )
+            self._drop(there.count(False))
+            keys, results = list(compress(keys, there)), [list(compress(one, there)) for one in results]
             rows = rows.where(there)
-        return keys, results, rows
+        return keys, [*map(results.__getitem__, self._positions), *results[len(self._arguments) :]], rows
 
-    def _add_singles(self, keys: list[Any], columns: list[list[Any]], rows: Rows) -> None:
-        spec = self._spec
+    def _drop(self, count: int) -> None:
+        """Count rows that have no key."""
+        self._task.faults.drop(count)
+
+    def _add_singles(self, keys: list[Any], columns: Columns, rows: Rows) -> None:
+        spec, windows = self._spec, self._spec.windows
         stored: list[Any] = keys if spec.key is None else written_keys(keys)
-        read: Iterable[Any] = [None] * len(rows)
+        reads: Iterable[Any] = repeat(None)
         if spec.late is not None:
-            read = [read_at(rows, at) for at in range(len(rows))]
-        singles = [
-            Single(key, timestamp, order, self._starts(timestamp), added, None, was)
-            for key, added, timestamp, order, was in zip(
-                stored, self._one_by_one(len(keys), columns), rows.timestamps, rows.order, read, strict=True
-            )
-        ]
-        if self._is_remote and isinstance(spec.windows, TimeWindows):
-            singles = self._in_time(singles, spec.windows.size_ms + spec.windows.grace_ms)
+            reads = [read_at(rows, at) for at in range(len(rows))]
+        starts: Iterable[Any] = repeat(NO_WINDOW)
+        if isinstance(windows, TimeWindows):
+            starts = map(tuple, map(windows.starts, rows.timestamps))
+        added = spec.aggregates.each_alone(len(keys), columns)
+        singles = list(map(Single, stored, rows.timestamps, rows.order, starts, added, repeat(None), reads))
+        if self._is_remote and isinstance(windows, TimeWindows):
+            singles = in_time(self._task, spec, singles, self._time, windows.size_ms + windows.grace_ms)
         self._singles += singles
-
-    def _in_time(self, singles: list[Single], open_ms: int) -> list[Single]:
-        """Remove the windows that started at least `open_ms` ago, and report the rows that have none left."""
-        kept, late = [], []
-        for single in singles:
-            oldest_ms = self._time.observe(single.timestamp) - open_ms
-            starts = [start for start in single.starts if start is not None and start > oldest_ms]
-            if not starts:
-                late.append(single.read or (single.key, None, single.timestamp))
-            else:
-                kept.append(single if len(starts) == len(single.starts) else single._replace(starts=starts))
-        if late:
-            report_late(self._task, self._spec, late)
-        return kept
-
-    def _one_by_one(self, count: int, columns: list[list[Any]]) -> Iterable[Any]:
-        """Return the partial of each row on its own."""
-        rows = zip(*columns, strict=True) if columns else [()] * count
-        return map(self._spec.aggregates.alone, rows)
-
-    def _starts(self, timestamp: int) -> Sequence[int | None]:
-        windows = self._spec.windows
-        return tuple(windows.starts(timestamp)) if isinstance(windows, TimeWindows) else (None,)
 
 
 def _assign_windows(
     rows: Rows, columns: list[list[Any]], time: StreamTime, windows: TimeWindows
 ) -> tuple[list[Share], list[int]]:
-    """Split columns by window and advance stream time. Also return the indexes of the late rows."""
+    """Split columns by window, without advancing stream time. Also return the indexes of the late rows."""
     timestamps, limit_ms = rows.timestamps, max(time.limit_ms, time.next_now_ms)
     if limit_ms == UNLIMITED or rows.newest_ms <= limit_ms:
-        shares, now_ms, late = share_out(timestamps, columns, time.next_now_ms, windows)
-        time.observe(now_ms)
+        shares, _, late = share_out(timestamps, columns, time.next_now_ms, windows)
         return shares, late
     # Stream time follows the rows until one passes the watermark, and then stays at the watermark.
     count = next(index for index, timestamp in enumerate(timestamps) if timestamp > limit_ms)
@@ -186,10 +224,10 @@ def _assign_windows(
     if count:
         first = [column[:count] for column in columns]
         shares, _, late = share_out(timestamps[:count], first, time.next_now_ms, windows)
-    now_ms, rest = time.observe(rows.newest_ms), timestamps[count:]
+    rest = timestamps[count:]
     never_late = TimeWindows(windows.size_ms, windows.advance_ms, rows.newest_ms + 1, 0)
     more, _, _ = share_out(rest, [column[count:] for column in columns], -1, never_late)
-    oldest_ms = now_ms - windows.size_ms - windows.grace_ms
+    oldest_ms = limit_ms - windows.size_ms - windows.grace_ms
     shares += [share for share in more if share[0] > oldest_ms]
     if more[0][0] <= oldest_ms:
         late += [index for index, one in enumerate(rest, count) if windows.starts(one)[-1] <= oldest_ms]
@@ -208,31 +246,94 @@ def _countable(keys: list[Any]) -> list[Any]:
 class CombineChanges(Combine):
     """The first half of an aggregation over a table. Each update retracts the old row and adds the new one."""
 
+    def __init__(self, spec: Spec, task: Task, node: Node, store: Store | None, emits_each: bool) -> None:
+        super().__init__(spec, task, node, store, emits_each)
+        self._is_by_row = emits_each or not spec.aggregates.commutes
+        self._retracted: dict[int | None, Gathered] = {}
+
     def add(self, rows: Rows) -> None:
         singles: list[Single] = []
-        assert rows.olds is not None
-        for values, is_new in ((rows.olds, False), (rows.values or [], True)):
-            there = [value is not None for value in values]
-            some = Rows(rows.keys, values, None, rows.timestamps, rows.order).where(there)
+        others = () if self._spec.start is None else (self._spec.start,)
+        for values, is_new in ((rows.olds or [], False), (rows.shown, True)):
+            if not values:
+                continue
+            keys, columns, some = self._columns(rows.with_values(values), *others)
             if not len(some):
                 continue
-            results, some = all_computed(
-                self._task, [self._key(), *self._spec.aggregates.columns], some, self._node
-            )
-            keys = results.pop(0)
-            for key, partial, timestamp, order in zip(
-                written_keys(keys),
-                self._one_by_one(len(keys), results),
-                some.timestamps,
-                some.order,
-                strict=True,
-            ):
-                if key is not None:
-                    sides = (partial, None) if is_new else (None, partial)
-                    singles.append(Single(key, timestamp, order, (None,), *sides))
+            starts = self._starts(some, columns.pop() if others else None)
+            if starts is not None:
+                starts, (keys, *columns), some = self._open_windows(starts, [keys, *columns], some)
+            if self._is_by_row:
+                singles += self._as_singles(keys, columns, some, starts, is_new)
+            else:
+                gathered = self._windows if is_new else self._retracted
+                for start_ms, newest_ms, own in _by_window(starts, [keys, *columns], some):
+                    self._gather(gathered, start_ms, newest_ms, own)
         singles.sort(key=lambda single: (single.order, single.removed is None))
         self._singles += singles
 
-    def _key(self) -> Column:
-        assert self._spec.key is not None
-        return self._spec.key
+    def take(self) -> Sequence[Part | Single]:
+        if self._is_by_row:
+            return super().take()
+        pieces: dict[int | None, list[Part]] = {}
+        for start_ms, gathered in self._retracted.items():  # first, so that a row leaves before it arrives
+            part = gathered.part(start_ms, False)
+            nothing = [[None] * len(part.keys)] * len(part.added)
+            pieces[start_ms] = [part._replace(added=nothing, removed=part.added)]
+        for start_ms, gathered in self._windows.items():
+            pieces.setdefault(start_ms, []).append(gathered.part(start_ms, False))
+        self._windows, self._retracted = {}, {}
+        return self._parts(pieces)
+
+    def _drop(self, count: int) -> None:
+        """Ignore rows that are in no group. They are not records that were dropped."""
+
+    def _starts(self, rows: Rows, computed: list[int] | None) -> list[int] | None:
+        """Return the start of each row's window, or None if there are no windows."""
+        if self._spec.windows is None or computed is not None:
+            return computed
+        return [split_key(key or b"")[1] for key in rows.keys]
+
+    def _open_windows(
+        self, starts: list[int], columns: Columns, rows: Rows
+    ) -> tuple[list[int], Columns, Rows]:
+        """Drop and report the rows whose windows have expired, because their groups are no longer known."""
+        windows = self._spec.windows
+        assert windows is not None
+        if isinstance(windows, FinalWindows):
+            return starts, columns, rows.with_timestamps(starts)
+        expired_ms = self._time.now_ms - windows.keep_ms
+        if min(starts) > expired_ms:
+            return starts, columns, rows
+        chosen = [start > expired_ms for start in starts]
+        report_late(self._task, self._spec, [(None, None, start) for start in starts if start <= expired_ms])
+        return (
+            list(compress(starts, chosen)),
+            [list(compress(one, chosen)) for one in columns],
+            rows.where(chosen),
+        )
+
+    def _as_singles(
+        self, keys: list[Any], columns: Columns, rows: Rows, starts: list[int] | None, is_new: bool
+    ) -> Iterable[Single]:
+        partials = self._spec.aggregates.each_alone(len(keys), columns)
+        sides: tuple[Iterable[Any], ...] = (partials, repeat(None)) if is_new else (repeat(None), partials)
+        windows: Iterable[Any] = repeat(NO_WINDOW) if starts is None else zip(starts)
+        stored: list[Any] = written_keys(keys)
+        return map(Single, stored, rows.timestamps, rows.order, windows, *sides)
+
+
+def _by_window(
+    starts: list[int] | None, columns: Columns, rows: Rows
+) -> list[tuple[int | None, int, Columns]]:
+    """Split columns by the given window starts. Also return the highest timestamp in each window."""
+    if starts is None:
+        return [(None, rows.newest_ms, columns)]
+    numbers: dict[int, int] = {}
+    groups = number_keys(numbers, starts)
+    indexes = fold_groups(LISTS, groups, len(numbers), list(range(len(starts))))
+    newest = fold_groups(MAX, groups, len(numbers), rows.timestamps)
+    return [
+        (start_ms, newest_ms, [list(map(column.__getitem__, some)) for column in columns])
+        for start_ms, newest_ms, some in zip(numbers, newest, indexes, strict=True)
+    ]

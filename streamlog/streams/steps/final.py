@@ -9,7 +9,6 @@ the batch, so a restart neither repeats nor loses a result.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.rows import Rows
@@ -25,12 +24,23 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.tasks.task import Task
 
-Closed = tuple[Any, Any, int]
-"""The key, value and timestamp of a closed window."""
+Closed = tuple[list[Any], list[Any], list[int]]
+"""The keys, values and timestamps of closed windows."""
 
 
-def final(program: Program, parent: Node, windows: Windows, idle_ms: int | None = None) -> Node:
-    """Add the step that follows a windowed aggregation and emits its closed windows."""
+def final(
+    program: Program, parent: Node, windows: Windows, idle_ms: int | None = None, at_end: bool = False
+) -> Node:
+    """Add the step that follows a windowed aggregation and emits its closed windows.
+
+    Args:
+        program: The program to add the step to.
+        parent: The aggregation.
+        windows: Its windows.
+        idle_ms: How long the input must be idle before all windows close, if they should.
+        at_end: For tumbling and hopping windows, whether a result's timestamp is the last millisecond of its
+            window instead of the highest timestamp in it. Later steps then wait only for the grace period.
+    """
     spec = parent.store
     assert spec is not None
     aggregates = program.aggregates[spec.name]
@@ -41,29 +51,29 @@ def final(program: Program, parent: Node, windows: Windows, idle_ms: int | None 
         if isinstance(windows, KeyWindows):
             closed = ClosingByKey(store, windows, aggregates)
         else:
-            closed = Closing(store, windows, aggregates)
+            closed = Closing(store, windows, aggregates, at_end)
         if idle_ms is not None:
             task.track_time(spec.name, store, parent).closers.append(Closer(idle_ms, closed.last_close_ms))
 
         def operate(rows: Rows | None) -> Rows | None:
             store.catch_up()
-            found = list(closed(rows))
-            if not found:
-                return None
-            keys, values, timestamps = (list(column) for column in zip(*found, strict=True))
-            return Rows(keys, values, None, timestamps, [task.last_order] * len(keys))
+            keys, values, timestamps = closed(rows)
+            return Rows(keys, values, None, timestamps, [task.last_order] * len(keys)) if keys else None
 
         return operate
 
+    delay_ms = windows.closes_ms(windows.size_ms)
+    if at_end and not isinstance(windows, KeyWindows):
+        delay_ms -= windows.size_ms - 1
     node = Node(
         "final",
         [parent],
         open,
         asks=[VALUES],
-        passes=[EACH],
+        passes=[EACH],  # only keeps repartitioned records in order; see `needs_each`
         is_table=True,
         ticks=True,
-        delay_ms=windows.closes_ms(windows.size_ms),
+        delay_ms=max(1, delay_ms),
     )
     node.idle_ms = idle_ms
     return program.add(node)
@@ -72,23 +82,26 @@ def final(program: Program, parent: Node, windows: Windows, idle_ms: int | None 
 class Closing:
     """Finds the tumbling or hopping windows that close in a batch."""
 
-    def __init__(self, store: Store, windows: Windows, aggregates: Aggregates) -> None:
-        self._store, self._windows, self._aggregates = store, windows, aggregates
+    def __init__(self, store: Store, windows: Windows, aggregates: Aggregates, at_end: bool) -> None:
+        self._store, self._windows, self._aggregates, self._at_end = store, windows, aggregates, at_end
 
     def last_close_ms(self) -> int:
         """Return the stream time at which the last window closes, or -1 if there is none."""
         start_ms = self._store.last_start()
         return -1 if start_ms is None else self._windows.closes_ms(start_ms + self._windows.size_ms)
 
-    def __call__(self, rows: Rows | None) -> Iterable[Closed]:
+    def __call__(self, rows: Rows | None) -> Closed:
         store, windows = self._store, self._windows
         open_ms = windows.closes_ms(windows.size_ms)  # how long after its start a window closes
+        keys: list[Any] = []
+        states: list[Any] = []
+        timestamps: list[int] = []
         for start_ms in store.starts(store.now_ms - open_ms + 1, store.next_now_ms - open_ms):
             entries = store.at(start_ms)
-            keys = [key for key, _ in entries.items()]
-            yield from zip(
-                windowed_keys(keys, start_ms),
-                self._aggregates.results(entries.values_of(keys)),
-                [entries.newest_ms] * len(keys),
-                strict=True,
+            own_keys, own_states = entries.columns()
+            keys += windowed_keys(own_keys, start_ms)
+            states += own_states
+            timestamps += [start_ms + windows.size_ms - 1 if self._at_end else entries.newest_ms] * len(
+                own_keys
             )
+        return keys, self._aggregates.results(states), timestamps

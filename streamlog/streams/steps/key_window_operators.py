@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from operator import itemgetter
+from itertools import compress
+from operator import itemgetter, sub
 from typing import TYPE_CHECKING, Any
 
-from streamlog.streams.rows.rows import Rows
-from streamlog.streams.rows.topology import EACH, Node
-from streamlog.streams.steps.aggregating import Single, Spec, report_late
-from streamlog.streams.steps.sessions import KeyWindows, Span, span_key
+from streamlog.streams.rows.rows import Rows, running_max
+from streamlog.streams.rows.topology import OLDS, Node
+from streamlog.streams.steps.aggregating import Spec, report_late
+from streamlog.streams.steps.partials import Single
+from streamlog.streams.steps.sessions import KeyWindows, Span, session, span_key
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
@@ -28,28 +30,33 @@ Update = tuple[bytes, Span, Any, Any, int, int]
 """A window's key and span, its new and old state, the update's timestamp, and its position in the batch."""
 
 
-def aggregate_by_key(spec: Spec, task: Task, node: Node) -> AggregateByKey:
+def aggregate_by_key(spec: Spec, task: Task, node: Node, emits_each: bool) -> AggregateByKey:
     """Return the operator for an aggregation over session or sliding windows."""
     assert isinstance(spec.windows, KeyWindows)
-    return (AggregateSliding if spec.windows.overlap else AggregateSessions)(spec, task, node)
+    return (AggregateSliding if spec.windows.overlap else AggregateSessions)(spec, task, node, emits_each)
 
 
 class AggregateByKey:
     """The base class of the operators that add records to a `KeyWindowStore` and emit the changed windows."""
 
-    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
+    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
         assert isinstance(spec.windows, KeyWindows)
         self._spec, self._task, self._windows, self._aggregates = spec, task, spec.windows, spec.aggregates
         self._store: KeyWindowStore = task.store(spec.store)
-        self._emits_each = EACH in node.wanted
+        self._emits_each, self._wants_olds = emits_each, OLDS in node.wanted
         self._updates: list[Update] = []
 
     def __call__(self, singles: Sequence[Single]) -> Rows | None:
+        store = self._store
+        times = running_max([one.timestamp for one in singles], store.next_now_ms)
+        if times[-1] > (limit_ms := max(store.limit_ms, store.next_now_ms)):
+            times = [time if time < limit_ms else limit_ms for time in times]
         late = [
             single.read or (single.key, None, single.timestamp)
-            for single in singles
-            if not self._add(single, self._store.observe(single.timestamp))
+            for single, now_ms in self._add_in_bulk(singles, times)
+            if not self._add(single, now_ms)
         ]
+        store.observe(max([one.timestamp for one in singles]))
         self._finish()
         self._store.write()
         if late:
@@ -60,7 +67,12 @@ class AggregateByKey:
             return None
         keys, spans, states, olds, timestamps, order = (list(column) for column in zip(*updates, strict=True))
         results = self._aggregates.results
-        return Rows(list(map(span_key, keys, spans)), results(states), None, timestamps, order, results(olds))
+        before = results(olds) if self._wants_olds else None
+        return Rows(list(map(span_key, keys, spans)), results(states), None, timestamps, order, before)
+
+    def _add_in_bulk(self, singles: Sequence[Single], times: list[int]) -> Iterable[tuple[Single, int]]:
+        """Add the records that need no individual handling. Return the others, each with its stream time."""
+        return zip(singles, times, strict=True)
 
     def _add(self, single: Single, now_ms: int) -> bool:
         """Add a record at the given stream time. Return False if it is too late for all of its windows."""
@@ -73,21 +85,53 @@ class AggregateByKey:
 class AggregateSessions(AggregateByKey):
     """The operator for sessions. When sessions merge or grow, the old ones are deleted from the table.
 
-    Adding to a state such as a list copies it. Unless every update is needed, such a state is therefore
-    updated once for a whole run of records that extend the same session.
+    A record within the grace period is never late, and finds no closed session within its gap. If all records
+    of a key in a batch are like that, they are divided into runs, and each run is added to the store once.
+
+    The other records are added one at a time. Adding to a state such as a list copies it, so unless every update
+    is needed, such a state is updated once for all consecutive records that extend the same session.
     """
 
-    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
-        super().__init__(spec, task, node)
+    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
+        super().__init__(spec, task, node, emits_each)
         self._defers = self._aggregates.has_lists and not self._emits_each
         self._deferred: dict[bytes, tuple[Entry, list[Any], int]] = {}
         """By key: a stored session, the partials that its state still lacks, and the last one's position."""
+
+    def _add_in_bulk(self, singles: Sequence[Single], times: list[int]) -> Iterable[tuple[Single, int]]:
+        if self._emits_each or len(singles) == 1:
+            return zip(singles, times, strict=True)
+        keys, timestamps = [one.key for one in singles], [one.timestamp for one in singles]
+        bounds, delay_ms = times, self._windows.grace_ms
+        if not self._aggregates.commutes:  # the order of arrival matters, so it must be that of time
+            bounds, delay_ms = running_max(timestamps, max(self._store.newest_ms, times[0])), 0
+        if max(map(sub, bounds, timestamps)) <= delay_ms:
+            self._add_runs(singles, keys, timestamps)
+            return ()
+        tardy = set(compress(keys, [delay > delay_ms for delay in map(sub, bounds, timestamps)]))
+        chosen = [key not in tardy for key in keys]
+        if any(chosen):
+            self._add_runs(*(list(compress(column, chosen)) for column in (singles, keys, timestamps)))
+        return [pair for pair in zip(singles, times, strict=True) if pair[0].key in tardy]
+
+    def _add_runs(self, singles: Sequence[Any], keys: list[Any], timestamps: list[Any]) -> None:
+        store, aggregates, gap_ms = self._store, self._aggregates, self._windows.size_ms
+        groups, runs = _session_runs(keys, timestamps, gap_ms)
+        added = aggregates.as_columns([one.added for one in singles])
+        partials = aggregates.as_rows(aggregates.combined(groups, len(runs), added))
+        last_rows = dict(zip(groups, singles, strict=True))
+        for number, ((key, start, end), partial) in enumerate(zip(runs, partials, strict=True)):
+            olds = store.between(key, start - gap_ms, end + gap_ms, beyond=1)
+            if olds and olds[-1][0] > end + gap_ms:
+                del olds[-1]
+            merged = session.joined(olds, start, end, partial, aggregates)
+            self._replace(key, olds, merged, last_rows[number].order)
 
     def _add(self, single: Single, now_ms: int) -> bool:
         store, windows, key = self._store, self._windows, single.key
         # Open sessions are more than a gap apart, so a record connects to at most two of them.
         first_end_ms = max(single.timestamp, now_ms - windows.grace_ms) - windows.size_ms
-        nearest = store.between(key, first_end_ms, UNLIMITED, 2)
+        nearest = store.between(key, first_end_ms, first_end_ms - 1, beyond=2)
         olds = [old for old in nearest if old[0] <= single.timestamp + windows.size_ms]
         if key in self._deferred and [old[:2] for old in olds] != [self._deferred[key][0][:2]]:
             self._apply(key)
@@ -113,7 +157,7 @@ class AggregateSessions(AggregateByKey):
         """Add a key's deferred partials to the state of their session."""
         old, partials, position = self._deferred.pop(key)
         if partials:
-            [state] = self._aggregates.join([old[2]], [self._aggregates.all_combined(partials)])
+            state = self._aggregates.join_one(old[2], self._aggregates.all_combined(partials))
             self._replace(key, [old], [old[0], old[1], state], position)
 
     def _replace(self, key: bytes, olds: list[Entry], merged: Entry, position: int) -> None:
@@ -136,8 +180,8 @@ class AggregateSliding(AggregateByKey):
     record is handled separately only if every update is needed, or if one of its windows has closed.
     """
 
-    def __init__(self, spec: Spec, task: Task, node: Node) -> None:
-        super().__init__(spec, task, node)
+    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
+        super().__init__(spec, task, node, emits_each)
         self._deferred: dict[bytes, dict[int, Entry]] = {}
         """The changed entries that are not in the store yet, by key and timestamp."""
         self._positions: dict[bytes, int] = {}
@@ -184,6 +228,24 @@ class AggregateSliding(AggregateByKey):
                 )
 
 
+def _session_runs(keys: list[bytes], timestamps: list[int], gap_ms: int) -> tuple[list[int], list[list[Any]]]:
+    """Divide records into sessions. Return each record's number, and the key, start and end of each session."""
+    groups = [0] * len(keys)
+    runs: list[list[Any]] = []
+    latest: dict[bytes, int] = {}
+    find = latest.get
+    for index in sorted(range(len(keys)), key=timestamps.__getitem__):
+        key, timestamp = keys[index], timestamps[index]
+        number = find(key)
+        if number is None or timestamp - (run := runs[number])[2] > gap_ms:
+            number = latest[key] = len(runs)
+            runs.append([key, timestamp, timestamp])
+        else:
+            run[2] = timestamp
+        groups[index] = number
+    return groups, runs
+
+
 def _runs(times: list[int], gap_ms: int) -> Iterator[list[int]]:
     """Split sorted timestamps wherever two are more than `gap_ms` apart."""
     start = 0
@@ -223,16 +285,20 @@ class ClosingByKey:
         self._last_end_ms = -1
         self._restore_count = 0
 
-    def __call__(self, rows: Rows | None) -> Iterable[tuple[bytes, Any, int]]:
-        """Apply the batch's updates, and yield the key, result and end of each window that has closed."""
+    def __call__(self, rows: Rows | None) -> tuple[list[bytes], list[Any], list[int]]:
+        """Apply the batch's updates, and return the keys, results and ends of the windows that have closed."""
         self._load_restored()
         for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):
             assert key is not None
             self._update(key, result)
+        keys, results, ends = [], [], []
         while self._closing and self._windows.closes_ms(self._closing[0][0]) <= self._store.next_now_ms:
             end_ms, key = heappop(self._closing)
             if key in self._open:
-                yield key, self._open.pop(key), end_ms
+                keys.append(key)
+                results.append(self._open.pop(key))
+                ends.append(end_ms)
+        return keys, results, ends
 
     def last_close_ms(self) -> int:
         """Return the stream time at which the last open window closes, or -1 if none is open."""

@@ -103,18 +103,24 @@ class session(KeyWindows):
     def add(
         self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
     ) -> list[Any] | None:
-        others, start, end, state = [], timestamp, timestamp, None
+        near: list[Any] = []
+        others: list[Any] = []
         for one in kept:
-            if (
-                one[0] - self.size_ms <= timestamp <= one[1] + self.size_ms
-                and self.closes_ms(one[1]) > now_ms
-            ):
-                start, end, state = min(start, one[0]), max(end, one[1]), _merged(aggregates, state, one[2])
-            else:
-                others.append(one)
-        if self.closes_ms(end) <= now_ms:
+            is_near = one[0] - self.size_ms <= timestamp <= one[1] + self.size_ms
+            (near if is_near and self.closes_ms(one[1]) > now_ms else others).append(one)
+        if not near and self.closes_ms(timestamp) <= now_ms:
             return None
-        return sorted([*others, [start, end, _with(aggregates, state, partial)]], key=itemgetter(0))
+        return sorted(
+            [*others, self.joined(near, timestamp, timestamp, partial, aggregates)], key=itemgetter(0)
+        )
+
+    @staticmethod
+    def joined(kept: list[Any], start: int, end: int, partial: Any, aggregates: Aggregates) -> list[Any]:
+        """Return the entry that results from merging sessions and adding records from `start` to `end`."""
+        state = None
+        for one in kept:
+            start, end, state = min(start, one[0]), max(end, one[1]), _merged(aggregates, state, one[2])
+        return [start, end, _with(aggregates, state, partial)]
 
     def starting(
         self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
@@ -209,7 +215,7 @@ def _merged(aggregates: Aggregates, state: Any, later: Any) -> Any:
 
 
 def _with(aggregates: Aggregates, state: Any, partial: Any) -> Any:
-    return state if partial is None else aggregates.join([state], [partial])[0]
+    return state if partial is None else aggregates.join_one(state, partial)
 
 
 def span_key(key: bytes, span: Span) -> bytes:

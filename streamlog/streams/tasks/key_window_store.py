@@ -85,13 +85,16 @@ class KeyWindowStore(StreamTime):
 
     # -- the current batch -----------------------------------------------------------------------------------
 
-    def between(self, key: bytes, first_ms: int, last_ms: int, count_max: int = UNLIMITED) -> list[Entry]:
-        """Return the entries whose last timestamp is from `first_ms` to `last_ms`, including pending ones."""
+    def between(self, key: bytes, first_ms: int, last_ms: int, beyond: int = 0) -> list[Entry]:
+        """Return the entries whose last timestamp is from `first_ms` to `last_ms`, and `beyond` later ones.
+
+        Pending entries are included.
+        """
         slots = self._index.get(key)
         if not slots:
             return []
         start = bisect_left(slots, (first_ms,))
-        end = min(bisect_left(slots, (last_ms + 1,), start), start + count_max)
+        end = bisect_left(slots, (last_ms + 1,), start) + beyond
         unwritten, get = self._unwritten, self._states.entries.get
         return [
             self._entry(slot, unwritten[slot[2]][0] if slot[2] in unwritten else get(slot[2]))

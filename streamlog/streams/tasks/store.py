@@ -4,6 +4,8 @@
               removing a window is cheap
     Store     the entries, and the changelog records of the current batch
 
+The keys that start with `MEMBER_MARK` are kept apart, in `Store.members`, so that readers do not see them.
+
 The task reads pending values; other threads see only committed ones. `restore` rebuilds a store from its
 changelog records, including its stream time, which follows from their timestamps.
 
@@ -17,12 +19,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from itertools import chain, compress, islice
+from operator import not_
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streamlog._native import speedups
 from streamlog.client.serde import INT64
-from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.formats import Bytes, Format, format_of
+from streamlog.streams.rows.rows import has_none
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import StreamTime
 
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
 
 WINDOW_MARK = b"@"
+MEMBER_MARK = b"\xff\x00\xfemember"
+"""The start of the keys of members (see `aggregates/members.py`). It is not UTF-8, and is longer than a number."""
 with_suffix = getattr(speedups, "with_suffix", None)
 
 
@@ -64,13 +70,15 @@ def joined_changes(changes: Iterable[Change]) -> Change:
 class Entries:
     """Values by key, in memory."""
 
-    __slots__ = ("committed", "pending", "newest_ms")
+    __slots__ = ("committed", "pending", "newest_ms", "indexes")
 
     def __init__(self) -> None:
         self.committed: Any = {}
         self.pending: dict[bytes, Any] = {}
         self.newest_ms = -1
         """The highest timestamp of any change."""
+        self.indexes: dict[bytes, Any] = {}
+        """Data that steps derive from the entries. It is discarded when records are restored."""
 
     def __len__(self) -> int:
         return len(self.committed)
@@ -124,6 +132,16 @@ class Entries:
     def items(self) -> list[tuple[bytes, Any]]:
         """Return all keys and values, including pending changes."""
         return list(self.scan() if self.pending else self.committed.items())
+
+    def columns(self) -> tuple[list[bytes], list[Any]]:
+        """Return the keys and the values of `items` as two lists."""
+        current = dict(self.committed.items())
+        current.update(self.pending)
+        keys, values = list(current), list(current.values())
+        if not has_none(values):
+            return keys, values
+        chosen = [value is not None for value in values]
+        return list(compress(keys, chosen)), list(compress(values, chosen))
 
     def scan(self) -> Iterator[tuple[bytes, Any]]:
         """Iterate like `items`, without holding all values in memory. Finish before the next commit."""
@@ -188,7 +206,12 @@ class Store(StreamTime):
     """One store of one task."""
 
     def __init__(
-        self, name: str, format: Format, keep_ms: int | None = None, disk: StateStore | None = None
+        self,
+        name: str,
+        format: Format,
+        keep_ms: int | None = None,
+        disk: StateStore | None = None,
+        numbers: Iterator[int] | None = None,
     ) -> None:
         """Create an empty store.
 
@@ -197,21 +220,42 @@ class Store(StreamTime):
             format: The format of the values in its changelog or source topic.
             keep_ms: For a windowed store, how long a window is retained after its start.
             disk: Where to keep the values. By default they are in memory.
+            numbers: The source of section numbers, if another store uses the same disk.
         """
         super().__init__()
         self.name = name
         self.format = format
         self.disk = disk
         self._file = None if disk is None else DiskFile(disk, format.exact)
+        if self._file is not None and numbers is not None:
+            self._file.numbers = numbers  # type: ignore[assignment]
         self._keep_ms = keep_ms
         self.windows: dict[int, Entries] = {}
         self._starts: list[int] = []  # the sorted keys of `windows`
         self._window_entries = 0
         self.entries = self._new_entries()
         """The entries of a store without windows."""
-        self._changes: list[Change] = []
+        self._changes: list[tuple[int | None, Change]] = []
+        """The changelog records of the current batch, with their windows."""
         self._changed: dict[int, Entries] = {}
         self._timestamps: Entries | None = None
+        self._members: Store | None = None
+
+    @property
+    def members(self) -> Store:
+        """A second store that shares this one's changelog, windows and stream time."""
+        if self._members is None:
+            numbers = None if self._file is None else self._file.numbers
+            members = Store(
+                self.name, format_of("json", "value", "").exact, self._keep_ms, self.disk, numbers
+            )
+            members.limit_ms = -1  # its own records must not advance its time
+            self._members = members
+        return self._members
+
+    @property
+    def member_count(self) -> int:
+        return 0 if self._members is None else len(self._members)
 
     def keep_timestamps(self) -> None:
         """Track the timestamp of each key, for `timestamp_of`. Call this before the store is restored."""
@@ -236,7 +280,7 @@ class Store(StreamTime):
         self._timestamps.commit()
 
     def __len__(self) -> int:
-        return len(self.entries) + self._window_entries
+        return len(self.entries) + self._window_entries + self.member_count
 
     def _new_entries(self) -> Entries:
         return Entries() if self._file is None else _EntriesOnDisk(self._file)
@@ -295,21 +339,27 @@ class Store(StreamTime):
         if start_ms is not None:
             self._changed[start_ms] = entries
         change = Change(windowed_keys(keys, start_ms), encoded, timestamps)
-        self._changes.append(change)
+        self._changes.append((start_ms, change))
         self.observe(newest_ms)
         return change
 
     def changes(self) -> list[Change]:
-        """Return the changelog records of the current batch."""
-        return self._changes
+        """Return the changelog records of the current batch, except for windows that expire with it."""
+        changes = self._changes if self._members is None else self._changes + self._members._changes
+        if self._keep_ms is None:
+            return [change for _, change in changes]
+        expired_ms = self.next_now_ms - self._keep_ms
+        return [change for start_ms, change in changes if start_ms is None or start_ms > expired_ms]
 
     def commit(self) -> None:
         """Commit the pending changes."""
         self.entries.commit()
         self._commit_windows()
         if self._timestamps is not None and self._changes:
-            self._commit_timestamps(joined_changes(self._changes))
+            self._commit_timestamps(joined_changes(change for _, change in self._changes))
         self._changes = []
+        if self._members is not None:
+            self._members.commit()
         self.commit_time()
 
     def _commit_windows(self) -> None:
@@ -332,20 +382,44 @@ class Store(StreamTime):
                 self._window_entries -= len(entries)
                 entries.release()
             del self._starts[:expired]
+            if self._members is not None:
+                self._members.next_now_ms = self.now_ms
+                self._members.commit_time()
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
         if not self.is_windowed:
-            self.restore_decoded(keys, self.format.exact.decode(values), values, timestamps)
+            keys, values, times = self._without_members(None, keys, values, timestamps)
+            if keys:
+                self.restore_decoded(keys, self.format.exact.decode(values), values, times)
             return
         by_window: dict[int, list[tuple[bytes, bytes | None, int]]] = {}
         for key, value, timestamp in zip(keys, values, timestamps, strict=True):
             plain_key, start_ms = split_key(key or b"")
             by_window.setdefault(start_ms, []).append((plain_key, value, timestamp))
         for start_ms, records in by_window.items():
-            own_keys, own_values, times = map(list, zip(*records, strict=True))
-            self.restore_window(start_ms, own_keys, own_values, max(times))
+            own_keys, own_values, own_times = map(list, zip(*records, strict=True))
+            self.restore_window(start_ms, own_keys, own_values, max(own_times))
         self.pass_time(max(timestamps))
+
+    def _without_members(
+        self, start_ms: int | None, keys: Sequence[Any], values: Bytes, timestamps: Sequence[int]
+    ) -> tuple[Sequence[Any], Bytes, Sequence[int]]:
+        """Restore the members among the records of one window, and return the other records."""
+        if MEMBER_MARK not in b"".join(filter(None, keys)):
+            return keys, values, timestamps
+        chosen = [key is not None and key.startswith(MEMBER_MARK) for key in keys]
+        members, encoded = self.members, list(compress(values, chosen))
+        entries = members.at(start_ms)
+        entries.put(
+            list(compress(keys, chosen)), members.format.decode(encoded), max(timestamps), encoded=encoded
+        )
+        entries.indexes.clear()
+        if start_ms is not None:
+            members._changed[start_ms] = entries
+        members.commit()
+        rest = list(map(not_, chosen))
+        return list(compress(keys, rest)), list(compress(values, rest)), list(compress(timestamps, rest))
 
     def restore_decoded(
         self, keys: Sequence[bytes | None], values: list[Any], encoded: Bytes, timestamps: Sequence[int]
@@ -360,8 +434,9 @@ class Store(StreamTime):
 
     def restore_window(self, start_ms: int, keys: list[Any], values: Bytes, newest_ms: int) -> None:
         """Apply records of one window. Their keys have no window suffix."""
+        own_keys, values, _ = self._without_members(start_ms, keys, values, [newest_ms] * len(keys))
         entries = self._changed[start_ms] = self.at(start_ms)
-        entries.put(keys, self.format.exact.decode(values), newest_ms, encoded=values)
+        entries.put(own_keys, self.format.exact.decode(values), newest_ms, encoded=values)
         self._commit_windows()
 
     def records(self, count: int) -> Iterator[Change]:
@@ -370,6 +445,8 @@ class Store(StreamTime):
             for keys, values in entries.parts(count):
                 times = entries.newest_ms if self._timestamps is None else list(map(self.timestamp_of, keys))
                 yield Change(keys, self.format.exact.encode(values), times, start_ms)
+        if self._members is not None:
+            yield from self._members.records(count)
 
 
 def windowed_keys(keys: list[Any], start_ms: int | None) -> list[Any]:

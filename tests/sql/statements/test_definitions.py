@@ -332,8 +332,8 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
             "from a query without GROUP BY",
         ),
         (
-            "CREATE TABLE t AS SELECT name, MAX(id) FROM users GROUP BY name",
-            "MAX is not supported on a table",
+            "CREATE TABLE t AS SELECT name, LATEST_BY_OFFSET(id) FROM users GROUP BY name",
+            "LATEST_BY_OFFSET is not supported on a table",
         ),
         (
             "CREATE TABLE t AS SELECT COUNT(*) FROM clicks GROUP BY id EMIT FINAL",

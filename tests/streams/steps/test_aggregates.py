@@ -259,7 +259,7 @@ def test_invalid_declarations_are_rejected_with_a_hint():
         app = Streams(cluster, "app")
         users = app.table("users", value="json")
         with pytest.raises(ConfigError, match=r"cannot retract updated rows.*reduce"):
-            users.group_by(col.country).aggregate("oldest", max_(col.age))
+            users.group_by(col.country).aggregate("latest", last(col.age))
         with pytest.raises(ConfigError, match="has no windows"):
             users.to_stream(windows=True)
         app.stream("in").group_by_key().count("n")

@@ -1,0 +1,420 @@
+"""The built-in aggregates, and the functions that create them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import reduce as fold
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+from streamlog.errors import ConfigError
+from streamlog.streams.rows.awaiting import blocking
+from streamlog.streams.rows.expressions import Column, Selector, col
+from streamlog.streams.rows.groupwise import COUNT, MAX, MIN, SUM, fold_groups
+from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.signatures import check_signature
+from streamlog.streams.rows.tagging import copied
+from streamlog.streams.steps.aggregates.base import Aggregate, Partials
+from streamlog.streams.steps.aggregates.identity import identities
+from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted
+
+
+def _same_types(one: Any, other: Any) -> tuple[Any, Any]:
+    """Convert a string to the type of the other value, if earlier releases stored that type as a string."""
+    if type(one) is str and isinstance(other, (Decimal, date, time, timedelta, UUID)):
+        return msgspec.convert(one, type(other)), other
+    if type(other) is str and type(one) is not str:
+        other, one = _same_types(other, one)
+    return one, other
+
+
+def _plus(one: Any, other: Any) -> Any:
+    try:
+        return one + other
+    except TypeError:
+        one, other = _same_types(one, other)
+        return one + other
+
+
+class _Numbers(Column):
+    """An argument that must be a number. It is checked here, where the error can name the record."""
+
+    __slots__ = ()
+
+    def of(self, values: list[Any]) -> list[Any]:
+        found = super().of(values)
+        sum([one for one in found if one is not None] if has_none(found) else found)
+        return found
+
+    def fill(self, results: list[Any], values: Iterator[Any]) -> None:
+        results.extend(None if one is None else 0 + one for one in map(self._function, values))
+
+
+class _Count(Aggregate):
+    name = "count"
+    commutes = True
+
+    def gather(self, values: list[Any]) -> int:
+        return len(values)
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        return fold_groups(COUNT, groups, count, column)
+
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+        try:
+            return fold_groups(SUM, groups, count, partials)
+        except TypeError:  # `join` converts Decimals from earlier releases
+            return super().combine_all(groups, count, partials)
+
+    def join_all(self, states: list[Any], partials: list[Any]) -> list[Any]:
+        if states.count(None) == len(states):  # a new window
+            return partials
+        try:
+            return [
+                old if new is None else new if old is None else old + new
+                for old, new in zip(states, partials, strict=True)
+            ]
+        except TypeError:  # `join` converts Decimals from earlier releases
+            return super().join_all(states, partials)
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return partial if state is None else _plus(state, partial)
+
+    def remove(self, state: Any, partial: Any) -> Any:
+        state, partial = _same_types(state or 0, partial)
+        return state - partial
+
+
+class _Sum(_Count):
+    name = "sum_"
+    column = _Numbers
+
+    def gather(self, values: list[Any]) -> Any:
+        return sum(values)
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        return fold_groups(SUM, groups, count, column)
+
+    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Any]) -> None:
+        get = partials.get
+        for key, value in zip(keys, column, strict=True):
+            if value is not None:
+                partials[key] = get(key, 0) + value
+
+
+class _Min(Aggregate):
+    name = "min_"
+    holds = 1
+    commutes = True
+    operation = MIN
+    choose: Callable[..., Any] = staticmethod(min)
+    """The function that selects the value to keep."""
+
+    def gather(self, values: list[Any]) -> Any:
+        return self.choose(values)
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        return fold_groups(self.operation, groups, count, column)
+
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+        try:
+            return self.gather_all(groups, count, partials)
+        except TypeError:  # `join` converts values from earlier releases
+            return super().combine_all(groups, count, partials)
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        if not is_table:
+            return self
+        ordered: Callable[[Any], Iterator[Any]] = iter if self.operation == MIN else reversed
+        return OfSorted(self, lambda values: next(ordered(values)))
+
+    def join(self, state: Any, partial: Any) -> Any:
+        try:
+            return partial if state is None else self.choose(state, partial)
+        except TypeError:
+            return self.choose(*_same_types(state, partial))
+
+
+class _Max(_Min):
+    name = "max_"
+    operation = MAX
+    choose = staticmethod(max)
+
+
+class _Average(Aggregate):
+    name = "average"
+    commutes = True
+    column = _Numbers
+
+    def gather(self, values: list[Any]) -> list[Any]:
+        return [sum(values), len(values)]
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+        sums, counts = fold_groups(SUM, groups, count, column), fold_groups(COUNT, groups, count, column)
+        return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
+
+    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        return partial if state is None else [_plus(state[0], partial[0]), state[1] + partial[1]]
+
+    def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        state = state or [0, 0]
+        total, removed = _same_types(state[0], partial[0])
+        return [total - removed, state[1] - partial[1]]
+
+    def result(self, state: list[Any]) -> Any:
+        total = Decimal(state[0]) if type(state[0]) is str else state[0]  # see `_same_types`
+        return total / state[1] if state[1] else None
+
+
+class _CountDistinct(Aggregate):
+    """The state is the list of values only in session and sliding windows, whose states are merged."""
+
+    name = "count_distinct"
+    holds = 2
+    commutes = True
+
+    def gather(self, values: list[Any]) -> list[Any]:
+        return list(dict(zip(identities(values), values, strict=True)).values())
+
+    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        return self.gather([*(state or ()), *partial])
+
+    def with_members(self, is_table: bool) -> Aggregate:
+        return DistinctCount(self, is_table)
+
+    def result(self, state: list[Any]) -> int:
+        return len(state)
+
+
+class _First(Aggregate):
+    name = "first"
+    holds = 1
+
+    def gather(self, values: list[Any]) -> Any:
+        return values[0]
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return partial if state is None else state
+
+
+class _Last(Aggregate):
+    name = "last"
+    holds = 1
+
+    def gather(self, values: list[Any]) -> Any:
+        return values[-1]
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return partial
+
+
+class _Collect(Aggregate):
+    name = "collect"
+    holds = 2
+
+    def __init__(self, argument: Selector | None = None, limit: int | None = None) -> None:
+        super().__init__(argument)
+        self._limit = limit
+
+    def gather(self, values: list[Any]) -> list[Any]:
+        return values
+
+    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        joined = partial if state is None else state + partial
+        return joined if self._limit is None else joined[: self._limit]
+
+
+class _Reduce(Aggregate):
+    """A partial is the list of values, because `add` need not be associative.
+
+    The functions get copies of states, which they may change. The previous state may still be in use.
+    """
+
+    name = "reduce"
+    holds = 2
+
+    def __init__(
+        self,
+        add: Callable[[Any, Any], Any],
+        subtract: Callable[[Any, Any], Any] | None = None,
+        initial: Callable[[], Any] | None = None,
+        argument: Selector | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> None:
+        super().__init__(argument)
+        check_signature(add, self.name, ["state", "value"])
+        self._description = f"{self.name}({getattr(add, '__name__', add)})"
+        self._add, self._subtract = blocking(add), blocking(subtract)
+        self._initial, self._merge = blocking(initial), blocking(merge)
+
+    def __repr__(self) -> str:
+        return self._description
+
+    def gather(self, values: list[Any]) -> list[Any]:
+        return values
+
+    def join(self, state: Any, partial: list[Any]) -> Any:
+        if state is None and self._initial is None:
+            state, partial = partial[0], partial[1:]
+        elif state is None:
+            state = self._initial()  # type: ignore[misc]
+        return self._checked(fold(self._add, partial, copied(state)))
+
+    def merge(self, state: Any, later: Any) -> Any:
+        return self._checked((self._merge or self._add)(copied(state), copied(later)))
+
+    @property
+    def can_retract(self) -> bool:
+        return self._subtract is not None
+
+    def remove(self, state: Any, partial: list[Any]) -> Any:
+        if self._subtract is None:
+            return super().remove(state, partial)
+        return self._checked(fold(self._subtract, partial, copied(state)))
+
+    def _checked(self, state: Any) -> Any:
+        if state is None:
+            raise TypeError(
+                f"{self} returned None; it must return the next state, even if it changes the old one"
+            )
+        return state
+
+
+class _Fold(_Reduce):
+    name = "aggregate_with"
+
+    def merge(self, state: Any, later: Any) -> Any:
+        if self._merge is None:
+            raise ConfigError(
+                f"{self} needs merge=... in session and sliding windows: a function that combines two states",
+                option="merge",
+                value=None,
+                allowed="a function of two states",
+            )
+        return super().merge(state, later)
+
+
+def count() -> Aggregate:
+    """Count the records."""
+    return _Count()
+
+
+def count_distinct(of: Selector = col) -> Aggregate:
+    """Count the distinct values exactly. The state grows with their number.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored. Equal values,
+            such as 1 and 1.0, count once. They may be lists or dicts.
+    """
+    return _CountDistinct(of)
+
+
+def sum_(of: Selector = col) -> Aggregate:
+    """Compute the sum.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Sum(of)
+
+
+def min_(of: Selector = col) -> Aggregate:
+    """Keep the smallest value.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Min(of)
+
+
+def max_(of: Selector = col) -> Aggregate:
+    """Keep the largest value.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Max(of)
+
+
+def average(of: Selector = col) -> Aggregate:
+    """Compute the arithmetic mean.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Average(of)
+
+
+def first(of: Selector = col) -> Aggregate:
+    """Keep the first value, in the order of the partition.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _First(of)
+
+
+def last(of: Selector = col) -> Aggregate:
+    """Keep the last value, in the order of the partition.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Last(of)
+
+
+def collect(of: Selector = col, limit: int | None = None) -> Aggregate:
+    """Collect the values in a list.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+        limit: The maximum length of the list. Later values are dropped.
+    """
+    return _Collect(of, limit)
+
+
+def reduce(
+    add: Callable[[Any, Any], Any], subtract: Callable[[Any, Any], Any] | None = None, of: Selector = col
+) -> Aggregate:
+    """Combine the values into one, starting with the first value.
+
+    Args:
+        add: A function `(result, value)` that returns the next result.
+        subtract: For a table, a function `(result, old_value)` that retracts a row that was updated.
+        of: An expression or a function of the value. Records for which it is None are ignored.
+    """
+    return _Reduce(add, subtract, argument=of)
+
+
+def aggregate_with(
+    initial: Callable[[], Any],
+    add: Callable[[Any, Any], Any],
+    subtract: Callable[[Any, Any], Any] | None = None,
+    merge: Callable[[Any, Any], Any] | None = None,
+    of: Selector = col,
+) -> Aggregate:
+    """Define a custom aggregate. Its state keeps its types across restarts.
+
+    Args:
+        initial: A function without arguments that returns the first state.
+        add: A function `(state, value)` that returns the next state. It may change the state that it gets.
+        subtract: For a table, a function `(state, old_value)` that retracts a row that was updated.
+        merge: For session and sliding windows, a function that combines two states.
+        of: An expression or a function of the value. Records for which it is None are ignored.
+
+    Raises:
+        ConfigError: `initial` is not callable, or `add` does not take two arguments.
+    """
+    if not callable(initial):
+        raise ConfigError(
+            f"invalid aggregate_with({initial!r:.80}, ...): expected a function that returns the first state, such "
+            f"as list or lambda: {initial!r:.80}",
+            option="initial",
+            value=repr(initial)[:80],
+            allowed="a function without arguments",
+        )
+    return _Fold(add, subtract, initial, of, merge)

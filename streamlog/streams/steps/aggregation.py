@@ -1,0 +1,107 @@
+"""Add the nodes of an aggregation to a topology: `group_by`, a move if one is needed, and `aggregate`."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, Operate, StoreSpec, looks_at
+from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
+from streamlog.streams.steps.aggregating import Aggregate, Spec, needs_each
+from streamlog.streams.steps.combining import Combine, CombineChanges
+from streamlog.streams.steps.key_window_operators import aggregate_by_key
+from streamlog.streams.steps.partials import receive_partials, send_partials
+from streamlog.streams.steps.sessions import KeyWindows
+
+if TYPE_CHECKING:
+    from streamlog.streams.rows.expressions import Column
+    from streamlog.streams.rows.formats import Format
+    from streamlog.streams.steps.aggregates import Aggregates
+    from streamlog.streams.stream import Stream
+    from streamlog.streams.table import Table
+    from streamlog.streams.tasks.task import Task
+
+
+def add_aggregation(
+    of: Stream[Any, Any] | Table[Any, Any],
+    name: str,
+    aggregates: Aggregates,
+    key: Column | None,
+    key_format: Format,
+    windows: Windows | None,
+    *,
+    late: str | None = None,
+    start: Column | None = None,
+    counter: int | None = None,
+    is_net: bool = False,
+    is_local: bool = False,
+) -> Table[Any, Any]:
+    """Aggregate a stream or table. The arguments are described in `Spec`.
+
+    Args:
+        name: The name of the store, and of the repartition topic.
+        is_net: Whether one change for each row of a table and batch is enough. Otherwise even a row that is
+            replaced within the batch creates its group, which then remains with a count of 0.
+        is_local: Whether the rows of each group are known to be in one task already.
+    """
+    program = of.program
+    format = aggregates.store_format(program.format("json", "value"))
+    spec = Spec(aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter)
+    program.aggregates[name], program.results[name] = aggregates, aggregates.results
+    if late is not None:
+        program.outputs.setdefault(late, None)
+    is_table, has_key_windows = of.kind == "table", isinstance(windows, KeyWindows)
+
+    def open_first(task: Task) -> Operate:
+        is_here = not isinstance(parent, Move) or parent.is_inline
+        store = task.store(spec.store) if is_here else None
+        kind = CombineChanges if is_table else Combine
+        return kind(spec, task, first, store, needs_each(program.topology.nodes, last))
+
+    def open_last(task: Task) -> Operate:
+        emits_each = needs_each(program.topology.nodes, last)
+        return (aggregate_by_key if has_key_windows else Aggregate)(spec, task, last, emits_each)
+
+    parent = first = program.add(_first_node(of.node, spec, is_table, is_net, open_first))
+    if (key is not None or of.is_moved) and not is_local:
+        parent = program.add(
+            Move(
+                first,
+                name,
+                send=partial(send_partials, aggregates),
+                receive=partial(receive_partials, aggregates),
+                is_commutative=not aggregates.is_ordered and not has_key_windows,
+            )
+        )
+    last = program.add(
+        Node(
+            "aggregate",
+            [parent],
+            open_last,
+            detail=f"{name!r}, {aggregates}",
+            passes=[EACH],
+            store=spec.store,
+            is_table=True,
+        )
+    )
+    return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
+
+
+def _first_node(parent: Node, spec: Spec, is_table: bool, is_net: bool, open: Any) -> Node:
+    """Return the node of the first half, which runs before any repartitioning."""
+    detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
+    if is_table:
+        nets = (is_net and spec.aggregates.commutes) or isinstance(spec.windows, FinalWindows)
+        asks = [VALUES, OLDS] if nets else [VALUES, OLDS, EACH]
+        return Node("group_by", [parent], open, detail=detail, asks=asks, passes=[EACH])
+    node = Node(
+        "group_by" if spec.key is not None else "group_by_key",
+        [parent],
+        open,
+        detail=detail,
+        asks=looks_at(spec.key, *spec.aggregates.columns),
+        passes=[EACH],
+        takes_values=spec.key is not None or bool(spec.aggregates.columns) or spec.late is not None,
+    )
+    node.has_stream_time = isinstance(spec.windows, TimeWindows)
+    return node
