@@ -23,7 +23,7 @@ import msgspec
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.flow_registry import publish
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.groups.letters import make_topic
+from streamlog.client.cluster.letters import make_topic
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of

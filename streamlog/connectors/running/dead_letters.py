@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from streamlog.client.groups.letters import DeadLetters, make_topic
+from streamlog.client.cluster.letters import DeadLetters, make_topic
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.groups.letters import VALUE_LEFT_OUT, headers_about, own_headers
+from streamlog.client.cluster.letters import VALUE_LEFT_OUT, headers_about, own_headers
 from streamlog.errors import RecordTooLargeError
 from streamlog.errors.redacting import describe_error
 from streamlog.record import NO_TIMESTAMP, Headers, Record

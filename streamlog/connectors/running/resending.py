@@ -19,7 +19,7 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.groups.letters import (
+from streamlog.client.cluster.letters import (
     ERROR_HEADER,
     LETTER_BYTES_MAX,
     ORIGINAL_DELETED,

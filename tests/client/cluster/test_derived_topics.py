@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
-from streamlog.client.groups.letters import make_topic
+from streamlog.client.cluster.letters import make_topic
 from streamlog.connectors.running import positions
 from streamlog.errors import ConfigError
 from streamlog.sql.persistent import catalogue
