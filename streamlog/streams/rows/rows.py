@@ -36,6 +36,7 @@ Later: TypeAlias = T | Callable[[], T]
 
 
 _has_none = getattr(speedups, "has_none", None)
+_running_max = getattr(speedups, "running_max", None)
 
 
 class Rows:
@@ -185,7 +186,8 @@ class Rows:
 
 def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
     """Return the highest timestamp so far at each position, starting from `newest_ms`."""
-    return [newest_ms := timestamp if timestamp > newest_ms else newest_ms for timestamp in timestamps]
+    found: list[int] | None = None if _running_max is None else _running_max(timestamps, newest_ms)
+    return found or [newest_ms := time if time > newest_ms else newest_ms for time in timestamps]
 
 
 def has_none(column: Sequence[Any]) -> bool:
@@ -205,13 +207,20 @@ def joined(parts: Sequence[Rows]) -> Rows:
     if any(part.headers is not None for part in parts):
         headers = [one for part in parts for one in part.headers or [()] * len(part)]
     return Rows(
-        lambda: [key for part in parts for key in part.keys],
-        [value for part in parts for value in part.values or ()] if has_values else None,
-        [value for part in parts for value in part.encoded or ()] if has_encoded else None,
-        lambda: [timestamp for part in parts for timestamp in part.timestamps],
-        lambda: [place for part in parts for place in part.order],
+        lambda: _concatenated(part.keys for part in parts),
+        _concatenated(part.values or () for part in parts) if has_values else None,
+        _concatenated(part.encoded or () for part in parts) if has_encoded else None,
+        lambda: _concatenated(part.timestamps for part in parts),
+        lambda: _concatenated(part.order for part in parts),
         headers=headers,
     )
+
+
+def _concatenated(columns: Iterable[Iterable[T]]) -> list[T]:
+    whole: list[T] = []
+    for column in columns:
+        whole += column
+    return whole
 
 
 def merged(parts: Sequence[Rows]) -> Rows:

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
+from streamlog._native import speedups
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.rows import running_max
@@ -23,6 +25,7 @@ from streamlog.streams.tasks.progress import Progress
 if TYPE_CHECKING:
     from streamlog.streams.rows.event_time import EventTimes
 
+_merged_places = getattr(speedups, "merged_places", None)
 Frontier = tuple[int, int]
 """A time and a topic's rank. Records that are not available yet may be ordered anywhere after this point."""
 
@@ -212,7 +215,7 @@ def take_in_order(
         if some
     }
     if sum(map(len, filled.values())) > limit:
-        last_ms = sorted([time for some in filled.values() for time in some])[limit - 1]
+        last_ms = _time_at(list(filled.values()), limit)
         counts = {tp: bisect_left(some, last_ms) for tp, some in filled.items()}
         left = limit - sum(counts.values())
         for tp, some in filled.items():  # as many records with the last time as fit
@@ -221,6 +224,30 @@ def take_in_order(
             left -= more
         filled = {tp: some[: counts[tp]] for tp, some in filled.items() if counts[tp]}
     return _take_numbered(buffers, filled)
+
+
+def _time_at(lists: Sequence[list[int]], count: int) -> int:
+    """Return the time of the last of the first `count` records, given sorted lists of times."""
+    low, high = min(some[0] for some in lists), max(some[-1] for some in lists)
+    while low < high:
+        middle = (low + high) // 2
+        if sum([bisect_right(some, middle) for some in lists]) >= count:
+            high = middle
+        else:
+            low = middle + 1
+    return low
+
+
+def merged_places(lists: tuple[list[int], ...]) -> list[list[int]]:
+    """Return the position of each time after merging sorted lists. On a tie, the earlier list comes first."""
+    found: list[list[int]] | None = None if _merged_places is None else _merged_places(lists)
+    if found is not None:
+        return found
+    times = [time for some in lists for time in some]
+    places = [0] * len(times)
+    for place, index in enumerate(sorted(range(len(times)), key=times.__getitem__)):
+        places[index] = place
+    return [places[start:end] for start, end in pairwise(accumulate(map(len, lists), initial=0))]
 
 
 def _take_numbered(
@@ -232,16 +259,9 @@ def _take_numbered(
     for tp in times:
         by_task.setdefault(tp.partition, []).append(tp)
     for partitions in by_task.values():
-        orders: list[Sequence[int]] = [range(len(times[partitions[0]]))]
+        orders: Sequence[Sequence[int]] = [range(len(times[partitions[0]]))]
         if len(partitions) > 1:
-            all_times = [time for tp in partitions for time in times[tp]]
-            places = [0] * len(all_times)
-            for place, index in enumerate(sorted(range(len(all_times)), key=all_times.__getitem__)):
-                places[index] = place
-            orders, start = [], 0
-            for tp in partitions:
-                orders.append(places[start : start + len(times[tp])])
-                start += len(times[tp])
+            orders = merged_places(tuple(times[tp] for tp in partitions))
         for tp, order in zip(partitions, orders, strict=True):
             taken[tp] = buffers[tp].take(order)
     return taken

@@ -152,7 +152,7 @@ def _select(columns: Columns, chosen: list[int] | slice) -> Columns:
     """Return some of the records. Unlike `Columns.between`, this allows offsets in any order."""
 
     def selected(column: Any) -> Any:
-        return column[chosen] if isinstance(chosen, slice) else list(map(column.__getitem__, chosen))
+        return column[chosen] if isinstance(chosen, slice) else [column[index] for index in chosen]
 
     fields: list[Any] = [None if column is None else selected(column) for column in _fields(columns)]
     return Columns(columns.topic, columns.partition, *fields)
