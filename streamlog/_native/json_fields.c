@@ -258,6 +258,11 @@ static inline Position read_typed(Decoder *decoder, Field *field, Position start
         *value = *end++ == '"' ? shared_timestamp(field, parse_timestamp(start + 1, end - start - 2)) : NULL;
         return *value == NULL ? NULL : end;
     }
+    if (field->kind == 'n' && *start != 'n') {
+        const int is_quoted = *start == '"';
+        if ((end = skip_number(start += is_quoted)) == NULL || (is_quoted && *end != '"')) return NULL;
+        return (*value = ascii_string(decoder, start, end - start)) == NULL ? NULL : end + is_quoted;
+    }
     if ((end = read_value(decoder, start, limit, value)) == NULL || !field->kind || *value == Py_None) return end;
     PyTypeObject *type = Py_TYPE(*value);
     const char kind = type == &PyLong_Type ? 'i' : type == &PyUnicode_Type ? 's' : type == &PyFloat_Type ? 'd' : type == &PyBool_Type ? 'b' : 0;
@@ -391,7 +396,8 @@ static PyObject *json_fields(PyObject *module, PyObject *const *args, Py_ssize_t
 PyDoc_STRVAR(typed_fields_doc,
              "typed_fields(values, names, kinds, decode) -> list[list] | None\n\n"
              "Return a column for each name, if all values have all the fields. `kinds` has a byte for the type of each:\n"
-             "s for strings, i for integers, d for doubles, b for booleans and t for timestamps.");
+             "s for strings, i for integers, d for doubles, b for booleans, t for timestamps,\n"
+             "and n for the digits of a number, which may be quoted.");
 
 static PyObject *typed_fields(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;

@@ -13,7 +13,7 @@ from streamlog.columns import Columns
 from streamlog.sql.columns import typed_json
 from streamlog.sql.columns.event_time import _milliseconds, milliseconds
 from streamlog.sql.columns.value_formats import JsonValues
-from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, STRING, TIMESTAMP
+from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, STRING, TIMESTAMP, SqlType
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 
@@ -57,6 +57,19 @@ def test_every_value_as_every_type(check):
     assert accepted[BOOLEAN] == [b"true", b"false", b"null"]
     assert accepted[TIMESTAMP] == [b"0", b"7", b"253402300799999", b"null"]
     assert {b"7", b"2.5"} <= set(accepted[DOUBLE])
+
+
+@pytest.mark.parametrize(("precision", "scale"), [(5, 2), (2, 2), (38, 0), (1000, 990)])
+def test_decimals(check, precision, scale):
+    type = SqlType("DECIMAL", precision=precision, scale=scale)
+    numbers = (
+        b"0.1 -0 -0.001 0.005 -0.015 0.994 0.995 999.994 999.995 1e2 1E-99 9e99 01 1. +1 1_0 NaN".split()
+    )
+    for token in [*TOKENS, *numbers, *(b'"%b"' % one for one in numbers)]:
+        check([b'{"a":%b}' % token], a=type)
+    assert check(
+        [b'{"a":0.125,"b":1.5}', None, b'{"a":null,"b":2}', b'{"a":"-0","b":null}'], a=type, b=DOUBLE
+    )
 
 
 def test_missing_and_repeated_fields(check):
