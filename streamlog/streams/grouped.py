@@ -136,6 +136,28 @@ class Grouped(SuggestsNames, Generic[K, V]):
             self._of, name, aggregates, self._key, self._key_format, self._windows, late=self._late
         )
 
+    def top(
+        self, n: int, by: Selector = col, *, smallest: bool = False, store: str | None = None
+    ) -> Table[K, list[V]]:
+        """Keep the `n` largest values of each key, as a sorted list.
+
+        Args:
+            n: The number of values.
+            by: An expression or function that computes what is compared. It must always give the same result
+                for a value. Values for which it is None are ignored.
+            smallest: Whether to keep the smallest values instead.
+            store: The name of the state store. By default it is derived from what is computed.
+
+        Raises:
+            ConfigError: `n` is not a positive integer.
+        """
+        from streamlog.streams.ranking import Top, WindowTop, top_of_groups
+
+        arguments = Top(n, by, smallest)
+        if self._windows is not None and not self._is_table:
+            return self.aggregate(store, WindowTop(arguments))
+        return top_of_groups(self._of, self._key, self._key_format, arguments, store)
+
     def cogroup(
         self,
         add: Callable[[Any, Any], Any],

@@ -1,7 +1,7 @@
 """The `Stream` class. Each of its methods adds a node to the topology and returns the resulting stream.
 
-Functions and expressions receive a record's value. Only `group_by`, `rekey` and `process` can change the key,
-so only they make it necessary to repartition.
+Functions and expressions receive a record's value, and with `with_key=True` also its key. Only `group_by`, `rekey`
+and `process` can change the key, so only they make it necessary to repartition.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import chain, compress, repeat
 from operator import not_
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, overload
 
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.expressions import Column, Selector
+from streamlog.streams.rows.expressions import Column, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, written_keys
 from streamlog.streams.rows.rows import Rows, merged
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 R = TypeVar("R")
+_Many: TypeAlias = Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]
 
 
 class Stream(SuggestsNames, Generic[K, V]):
@@ -66,8 +67,22 @@ class Stream(SuggestsNames, Generic[K, V]):
     def map(
         self, function: Callable[[V], R], value: object = None, *, concurrency: int = 1
     ) -> Stream[K, R]: ...
+    @overload
     def map(
-        self, function: Callable[[V], Any], value: object = None, *, concurrency: int = 1
+        self,
+        function: Callable[[K, V], Any],
+        value: object = None,
+        *,
+        concurrency: int = 1,
+        with_key: Literal[True],
+    ) -> Stream[K, Any]: ...
+    def map(
+        self,
+        function: Callable[..., Any],
+        value: object = None,
+        *,
+        concurrency: int = 1,
+        with_key: bool = False,
     ) -> Stream[K, Any]:
         """Replace the value of each record.
 
@@ -77,34 +92,58 @@ class Stream(SuggestsNames, Generic[K, V]):
             concurrency: The maximum number of simultaneous calls. Above 1, a blocking function runs in a
                 thread pool and must be thread-safe. Calls for the same key never overlap, and the output
                 keeps the order of the input.
+            with_key: Whether the function is called as `function(key, value)`.
 
         Returns:
             A stream of the new values, with the same keys.
         """
         return self._column_step(
-            "map", function, lambda rows, results: rows.with_values(results), value, concurrency
+            "map", function, lambda rows, results: rows.with_values(results), value, concurrency, with_key
         )
 
-    def filter(self, condition: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]:
+    @overload
+    def filter(self, condition: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]: ...
+    @overload
+    def filter(
+        self, condition: Callable[[K, V], object], *, concurrency: int = 1, with_key: Literal[True]
+    ) -> Stream[K, V]: ...
+    def filter(
+        self, condition: Callable[..., object], *, concurrency: int = 1, with_key: bool = False
+    ) -> Stream[K, V]:
         """Keep only the records that satisfy a condition.
 
         Args:
             condition: A function or expression of the value.
             concurrency: The maximum number of simultaneous calls. See `map`.
+            with_key: Whether the function is called as `function(key, value)`.
 
         Returns:
             A stream of the records for which the condition is true.
         """
         return self._column_step(
-            "filter", condition, lambda rows, results: rows.where(results), None, concurrency
+            "filter", condition, lambda rows, results: rows.where(results), None, concurrency, with_key
         )
 
+    @overload
+    def flat_map(
+        self, function: Callable[[V], _Many[R]], value: object = None, *, concurrency: int = 1
+    ) -> Stream[K, R]: ...
+    @overload
     def flat_map(
         self,
-        function: Callable[[V], Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]],
+        function: Callable[[K, V], _Many[R]],
         value: object = None,
         *,
         concurrency: int = 1,
+        with_key: Literal[True],
+    ) -> Stream[K, R]: ...
+    def flat_map(
+        self,
+        function: Callable[..., _Many[R]],
+        value: object = None,
+        *,
+        concurrency: int = 1,
+        with_key: bool = False,
     ) -> Stream[K, R]:
         """Replace each record with zero or more records.
 
@@ -113,25 +152,41 @@ class Stream(SuggestsNames, Generic[K, V]):
                 generator.
             value: The format of the results, as in `Streams.stream`.
             concurrency: The maximum number of simultaneous calls. See `map`.
+            with_key: Whether the function is called as `function(key, value)`.
 
         Returns:
             A stream with one record per element, each with the key of the original record.
         """
-        return self._column_step("flat_map", function, _flattened, value, concurrency)
+        return self._column_step("flat_map", function, _flattened, value, concurrency, with_key)
 
-    def peek(self, function: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]:
+    @overload
+    def peek(self, function: Callable[[V], object], *, concurrency: int = 1) -> Stream[K, V]: ...
+    @overload
+    def peek(
+        self, function: Callable[[K, V], object], *, concurrency: int = 1, with_key: Literal[True]
+    ) -> Stream[K, V]: ...
+    def peek(
+        self, function: Callable[..., object], *, concurrency: int = 1, with_key: bool = False
+    ) -> Stream[K, V]:
         """Call a function for each record, for its side effects.
 
         Args:
             function: A function of the value. Its result is ignored.
             concurrency: The maximum number of simultaneous calls. See `map`.
+            with_key: Whether the function is called as `function(key, value)`.
 
         Returns:
             A stream of the unchanged records.
         """
-        return self._column_step("peek", function, lambda rows, results: rows, None, concurrency)
+        return self._column_step("peek", function, lambda rows, results: rows, None, concurrency, with_key)
 
-    def rekey(self, key: Callable[[V], R], format: object = None) -> Stream[R, V]:
+    @overload
+    def rekey(self, key: Callable[[V], R], format: object = None) -> Stream[R, V]: ...
+    @overload
+    def rekey(
+        self, key: Callable[[K, V], R], format: object = None, *, with_key: Literal[True]
+    ) -> Stream[R, V]: ...
+    def rekey(self, key: Callable[..., R], format: object = None, *, with_key: bool = False) -> Stream[R, V]:
         """Replace the key of each record.
 
         Records are repartitioned by the new key only if a later join, aggregation or store requires it.
@@ -140,11 +195,14 @@ class Stream(SuggestsNames, Generic[K, V]):
             key: A function or expression that computes the key from the value. Strings are written as UTF-8,
                 bytes unchanged, and other keys as JSON.
             format: The format in which later steps and store queries read the keys. Defaults to `"str"`.
+            with_key: Whether the function is called with the old key and the value.
 
         Returns:
             A stream of the same values with the new keys.
         """
-        stream = self._column_step("rekey", key, lambda rows, results: rows.with_keys(written_keys(results)))
+        stream = self._column_step(
+            "rekey", key, lambda rows, results: rows.with_keys(written_keys(results)), with_key=with_key
+        )
         stream.key_format = self.program.key_format(format)
         stream.is_moved = True
         return stream
@@ -156,8 +214,11 @@ class Stream(SuggestsNames, Generic[K, V]):
         change: Callable[[Rows, list[Any]], Rows],
         value: object = None,
         concurrency: int = 1,
+        with_key: bool = False,
     ) -> Stream[Any, Any]:
-        column = Column(given, kind)
+        column = Column(
+            of_key_and_value(given, kind, self.key_format.decode_one) if with_key else given, kind
+        )
         check_concurrency(concurrency, kind)
         overlapping = None
         if concurrency > 1 and not column.is_pure:
@@ -165,10 +226,14 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         def open(task: Task) -> Operate:
             def operate(rows: Rows) -> Rows:
+                if with_key:
+                    rows = rows.with_values(list(zip(rows.keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
                     results, rows = computed(task, column, rows, node)
                 else:
                     results, rows = overlapping.computed(task, rows, node)
+                if with_key:
+                    rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
                 return change(rows, results)
 
             return operate
@@ -328,6 +393,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         key: Selector | None = None,
         value: object = None,
         store: str | None = None,
+        where: object = None,
     ) -> Stream[K, Any]:
         """Join with a table, a global table or another stream, dropping records that have no match.
 
@@ -337,7 +403,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         Args:
             other: The right side of the join.
             function: Called as `function(left, right)` with both values. Defaults to returning the pair.
-            within: For streams, the maximum time between the two records, such as `"15m"`.
+            within: For streams, the maximum time between the two records, such as `"15m"`. With `"forever"`,
+                all records are kept.
             before: Instead of `within`, how much earlier the right record may be.
             after: Instead of `within`, how much later the right record may be.
             grace: For streams, how much longer to wait for out-of-order records.
@@ -346,6 +413,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value, such as `col.country`. Defaults to the record's key.
             value: The format of the results, as in `Streams.stream`.
             store: For streams, the name of the store that buffers the records.
+            where: For a stream or table, a further condition for a match, called as `where(left, right)`.
 
         Returns:
             A stream of the results.
@@ -354,7 +422,17 @@ class Stream(SuggestsNames, Generic[K, V]):
             ConfigError: An argument does not apply to this kind of join.
         """
         return self._joined(
-            "join", other, function if on is None else on, value, key, within, before, after, grace, store
+            "join",
+            other,
+            function if on is None else on,
+            value,
+            key,
+            where,
+            within,
+            before,
+            after,
+            grace,
+            store,
         )
 
     def left_join(
@@ -370,6 +448,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         key: Selector | None = None,
         value: object = None,
         store: str | None = None,
+        where: object = None,
     ) -> Stream[K, Any]:
         """Join like `join`, but also emit unmatched records of this stream, with None as the right value.
 
@@ -382,6 +461,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             function if on is None else on,
             value,
             key,
+            where,
             within,
             before,
             after,
@@ -401,6 +481,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         on: object = None,
         value: object = None,
         store: str | None = None,
+        where: object = None,
     ) -> Stream[K, Any]:
         """Join two streams like `join`, but also emit the unmatched records of both.
 
@@ -412,6 +493,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             function if on is None else on,
             value,
             None,
+            where,
             within,
             before,
             after,
@@ -420,9 +502,23 @@ class Stream(SuggestsNames, Generic[K, V]):
         )
 
     def _joined(
-        self, word: str, other: Any, function: object, value: object, key: Selector | None, *rest: Any
+        self,
+        word: str,
+        other: Any,
+        function: object,
+        value: object,
+        key: Selector | None,
+        where: object,
+        *rest: Any,
     ) -> Stream[K, Any]:
         kind = getattr(other, "kind", None)
+        if kind == "global table" and where is not None:
+            raise ConfigError(
+                f"{word}(..., where=...) is not supported for a global table; filter the results instead",
+                option="where",
+                value=repr(where)[:80],
+                allowed="with a stream or a table",
+            )
         if kind == "global table" and word != "outer_join":
             from streamlog.streams.steps.global_table import join_global
 
@@ -439,7 +535,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         if kind == "stream":
             from streamlog.streams.steps.joining_streams import join_streams
 
-            return join_streams(self, word, other, function, value, *rest)
+            return join_streams(self, word, other, function, value, *rest, where=where)
         if kind != "table" or word == "outer_join" or any(one is not None for one in rest):
             raise ConfigError(
                 f"{word}({other!r:.80}): expected a stream and a time limit such as within='15m', or, "
@@ -448,9 +544,63 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(other)[:80],
                 allowed="a table, or a stream and a time limit",
             )
-        from streamlog.streams.steps.joining_tables import join_table
+        from streamlog.streams.steps.joining_tables import (
+            Pairwise,
+            checked_condition,
+            checked_joiner,
+            join_table,
+        )
 
-        return join_table(self, word, other, function, value)
+        return join_table(
+            self, word, other, Pairwise(checked_joiner(function, word)), value, checked_condition(where)
+        )
+
+    # -- deduplication and top-N -----------------------------------------------------------------------------
+
+    def distinct(
+        self, by: Callable[[V], object] | None = None, *, within: object = None, store: str | None = None
+    ) -> Stream[K, V]:
+        """Drop duplicate records, keeping the first one. Records whose value is None are dropped too.
+
+        Args:
+            by: A function or expression of the value, such as `col.id`. Records with equal results are
+                duplicates, whatever their keys, unless the result is None. By default, both the key and the
+                value must be equal.
+            within: How long the first record is remembered, in event time, such as `"1h"` or `"forever"`. A
+                duplicate that arrives later is passed on, and is remembered in turn. This is required.
+            store: The name of the state store. By default it is derived from the preceding steps.
+
+        Returns:
+            A stream of the remaining records.
+
+        Raises:
+            ConfigError: `within` is missing or invalid.
+        """
+        from streamlog.streams.ranking import distinct_of
+
+        return distinct_of(self, by, within, store)
+
+    def top(
+        self, n: int, by: Callable[[V], object] = col, *, smallest: bool = False, store: str | None = None
+    ) -> Table[str, list[V]]:
+        """Keep the `n` largest values of the whole stream. Call `group_by` first to do so for each key.
+
+        Args:
+            n: The number of values.
+            by: A function or expression that computes what is compared. It must always give the same result
+                for a value. Records for which it is None are ignored, and earlier records win ties.
+            smallest: Whether to keep the smallest values instead.
+            store: The name of the state store. By default it is derived from the other arguments.
+
+        Returns:
+            A table with the single key `"top"`, whose value is the sorted list.
+
+        Raises:
+            ConfigError: `n` is not a positive integer.
+        """
+        from streamlog.streams.ranking import Top, top_of_stream
+
+        return top_of_stream(self, Top(n, by, smallest), store)
 
     # -- outputs ---------------------------------------------------------------------------------------------
 

@@ -6,14 +6,14 @@ aggregates can retract it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.expressions import Column, Selector
+from streamlog.streams.rows.expressions import Column, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.computing import all_computed
 
@@ -55,11 +55,16 @@ class Table(SuggestsNames, Generic[K, V]):
     def __repr__(self) -> str:
         return f"<Table {self.node.meaning}>"
 
-    def filter(self, condition: Callable[[V], object]) -> Table[K, V]:
+    @overload
+    def filter(self, condition: Callable[[V], object]) -> Table[K, V]: ...
+    @overload
+    def filter(self, condition: Callable[[K, V], object], *, with_key: Literal[True]) -> Table[K, V]: ...
+    def filter(self, condition: Callable[..., object], *, with_key: bool = False) -> Table[K, V]:
         """Keep only the rows that satisfy a condition. A row that stops satisfying it is deleted.
 
         Args:
             condition: A function or expression of the value.
+            with_key: Whether the function is called as `function(key, value)`. The key has no window.
 
         Returns:
             The filtered table.
@@ -71,37 +76,53 @@ class Table(SuggestsNames, Generic[K, V]):
                 value if result else None for value, result in zip(values, results, strict=True)
             ],
             self.value_format,
+            with_key,
         )
 
-    def map(self, function: Callable[[V], R], value: object = None) -> Table[K, R]:
+    @overload
+    def map(self, function: Callable[[V], R], value: object = None) -> Table[K, R]: ...
+    @overload
+    def map(
+        self, function: Callable[[K, V], R], value: object = None, *, with_key: Literal[True]
+    ) -> Table[K, R]: ...
+    def map(self, function: Callable[..., R], value: object = None, *, with_key: bool = False) -> Table[K, R]:
         """Replace the value of each row.
 
         Args:
             function: A function or expression of the value. When a row changes, it is applied to both the
                 old and the new value.
             value: The format of the results, as in `Streams.stream`.
+            with_key: Whether the function is called as `function(key, value)`. The key has no window.
 
         Returns:
             A table of the new values.
         """
         format = None if value is None else self.program.format(value, "value")
-        return self._changed("map", function, lambda values, results: results, format)
+        return self._changed("map", function, lambda values, results: results, format, with_key)
 
-    def _changed(self, kind: str, given: object, change: Any, format: Format | None) -> Table[K, Any]:
-        column = Column(given, kind)
+    def _changed(
+        self, kind: str, given: object, change: Any, format: Format | None, with_key: bool
+    ) -> Table[K, Any]:
+        column = Column(of_key_and_value(given, kind, self._plain_key) if with_key else given, kind)
 
         def open(task: Task) -> Operate:
             def side(rows: Rows, values: list[Any]) -> list[Any]:
                 """Apply the function to the old or the new values. None stays None."""
-                there = [index for index, value in enumerate(values) if value is not None]
-                some = Rows(rows.keys, values, None, rows.timestamps, rows.order).at(there)
+                indexes: list[Any] = list(
+                    range(len(values))
+                )  # used as keys, to identify the rows that remain
+                given = list(zip(rows.keys, values, strict=True)) if with_key else values
+                some = Rows(indexes, given, None, rows.timestamps, rows.order)
+                if has_none(values):
+                    some = some.where([value is not None for value in values])
                 (results,), good = all_computed(task, [column], some, node)
+                if len(good) == len(values):
+                    return list(change(values, results))
                 made: list[Any] = [None] * len(values)
-                places = there
-                if len(good) != len(some):
-                    good_orders = set(good.order)
-                    places = [index for index in there if rows.order[index] in good_orders]
-                for index, result in zip(places, change(good.shown, results), strict=True):
+                indexes = good.keys
+                for index, result in zip(
+                    indexes, change(map(values.__getitem__, indexes), results), strict=True
+                ):
                     made[index] = result
                 return made
 
@@ -121,6 +142,31 @@ class Table(SuggestsNames, Generic[K, V]):
             Node(kind, [self.node], open, detail=column, asks=[VALUES, OLDS], passes=[EACH], is_table=True)
         )
         return self.program.table(node, self.key_format, format, self.windows)
+
+    def _plain_key(self, key: bytes) -> Any:
+        return self.key_format.decode_one(key if self.windows is None else key.rpartition(b"@")[0])
+
+    def top(
+        self, n: int, by: Callable[[V], object] = col, *, smallest: bool = False, store: str | None = None
+    ) -> Table[str, list[tuple[K, V]]]:
+        """Keep the `n` rows with the largest values, separately for each window if the table has windows.
+
+        Args:
+            n: The number of rows.
+            by: A function or expression that computes what is compared. It must always give the same result
+                for a value. Rows for which it is None are ignored, and lower keys win ties.
+            smallest: Whether to keep the rows with the smallest values instead.
+            store: The name of a state store for the result, if it should have one.
+
+        Returns:
+            A table with the single key `"top"`, whose value is the sorted list of `(key, value)` pairs.
+
+        Raises:
+            ConfigError: `n` is not a positive integer, or the table has session or sliding windows.
+        """
+        from streamlog.streams.ranking import Top, top_of_table
+
+        return top_of_table(self, Top(n, by, smallest), store)
 
     def to(
         self,

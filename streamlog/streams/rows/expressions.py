@@ -26,6 +26,8 @@ _BINARY: Final = {
     "and": "&", "or": "|", "xor": "^",
     "eq": "==", "ne": "!=", "lt": "<", "le": "<=", "gt": ">", "ge": ">=",
 }  # fmt: skip
+_KEYED_STEPS: Final = ("map", "filter", "flat_map", "peek", "rekey")
+_KEY_HINT: Final = "; with with_key=True it gets (key, value)"
 
 
 class Expression:
@@ -182,7 +184,7 @@ class Column:
                 value=repr(given)[:80],
                 allowed="a function or an expression",
             )
-        check_signature(given, what, ["value"])
+        check_signature(given, what, ["value"], _KEY_HINT if what in _KEYED_STEPS else "")
         self.given: Any = given
         self.name = repr(given) if isinstance(given, Expression) else _name_of(given)
         self._expression = given if isinstance(given, Expression) else None
@@ -244,6 +246,34 @@ class Column:
         if by_item not in self._loops:
             self._loops[by_item] = self._expression._compiled(by_item)
         return self._loops[by_item]
+
+
+def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Any]) -> Function:
+    """Convert a function of a key and a value to a function of a pair, whose key is still serialized.
+
+    Raises:
+        ConfigError: `given` is not a function of two arguments.
+    """
+    if isinstance(given, Expression) or not callable(given):
+        raise ConfigError(
+            f"{what}(..., with_key=True) takes a function of the key and the value, not {given!r:.80}",
+            option=what,
+            value=repr(given)[:80],
+            allowed="a function of two arguments",
+        )
+    check_signature(given, what, ["key", "value"])
+
+    def call(pair: tuple[bytes | None, Any]) -> Any:
+        key, value = pair
+        return given(None if key is None else decode_key(key), value)
+
+    async def call_async(pair: tuple[bytes | None, Any]) -> Any:
+        result = call(pair)
+        return [one async for one in result] if hasattr(result, "__aiter__") else await result
+
+    function = call_async if is_async(given) else call
+    function.__name__ = _name_of(given)
+    return function
 
 
 def _name_of(function: object) -> str:

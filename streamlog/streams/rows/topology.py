@@ -72,6 +72,8 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For a table, the topic that it is restored from. Other stores have a changelog."""
     join_ms: int | None = None
     """For a stream join, how long records are kept."""
+    is_internal: bool = False
+    """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
 
     @property
     def keep_ms(self) -> int | None:

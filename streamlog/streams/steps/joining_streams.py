@@ -1,13 +1,16 @@
-"""Stream-stream joins, which pair records that have equal keys and timestamps close to each other.
+"""Stream-stream joins, which pair records that have equal keys and, usually, timestamps close to each other.
 
     left    --A@3----------B@5---------E@40-->      within 15 s: each pair is emitted once
     right   -------a@4-----------b@6--------->      left join: (E, None) once no match for E can arrive
 
-A record is buffered for `before + after + grace` of stream time. It is finally unmatched when stream time
-has passed the end of its join window plus the grace period.
+`join(within=...)` buffers a record for `before + after + grace` of stream time. The record is finally unmatched
+when stream time has passed the end of its join window plus the grace period. SQL joins set these limits for each
+side separately; see `Side`.
 
 A pair has the later of the two timestamps, and the headers of the record that arrived second. An unmatched
 record keeps its own timestamp and headers.
+
+One loop over a batch finds the candidate pairs. Conditions, results and serialization then work on columns.
 
 Invariant: the output depends only on the order of the records, not on how they are split into batches.
 
@@ -16,112 +19,329 @@ Source: Kafka KStreamKStreamJoin.
 
 from __future__ import annotations
 
-from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator, Sequence
+from itertools import compress
+from operator import not_
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.formats import Format
+from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
-from streamlog.streams.steps.joining_tables import SIDES, Joiner, checked_joiner
+from streamlog.streams.steps.joining_tables import SIDES, Pairwise, checked_condition, checked_joiner
+from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.moving import settled
-from streamlog.streams.tasks.join_buffer import LEFT, JoinBuffer
+from streamlog.streams.tasks.deadlines import FOREVER
+from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, Buffered, JoinBuffer, Unmatched, timestamp_of
 
 if TYPE_CHECKING:
-    from streamlog.record import Headers
+    from streamlog.streams.program import Program
     from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
+
+PAIRS_MAX: Final = 10_000
+"""The number of candidate pairs whose condition is tested at a time."""
+
+
+class Side(NamedTuple):
+    """One input of a join. All durations are in stream time.
+
+    Attributes:
+        node: The step that produces the records, with their join keys, in the partitions of those keys.
+        format: The format in which the records are stored.
+        lifetime: How long a record is retained.
+        span_ms: How much earlier and how much later than a record its matches can be.
+        reach_ms: If unmatched records are emitted, how long after its timestamp a record waits for a match.
+        late_ms: Records that are more than this older than stream time are dropped and reported as late.
+    """
+
+    node: Node
+    format: Format
+    lifetime: Lifetime
+    span_ms: tuple[int, int] = (FOREVER, FOREVER)
+    reach_ms: int | None = None
+    late_ms: int = FOREVER
+
+
+class Batch(NamedTuple):
+    """The records of both sides, in the order in which they are processed."""
+
+    sides: list[int]
+    keys: list[Any]
+    timestamps: list[int]
+    values: list[Any]
+    order: list[int]
+    headers: list[Any]
+    """This is empty if no record has headers."""
+
+
+class Pairs(NamedTuple):
+    """The results of a batch, before the joiner is applied."""
+
+    indexes: list[int]
+    """The record of the batch that produced each result."""
+    others: list[Buffered]
+    lefts: list[Any]
+    rights: list[Any]
 
 
 class StreamJoin:
     """The operator of one stream-stream join in one task."""
 
     def __init__(
-        self,
-        buffer: JoinBuffer,
-        task: Task,
-        node: Node,
-        joiner: Joiner,
-        span_ms: tuple[int, int],
-        emits_unmatched: tuple[bool, bool],
+        self, task: Task, node: Node, sides: Sequence[Side], joiner: Pairwise, condition: Pairwise | None
     ) -> None:
-        self._buffer, self._task, self._node, self._joiner = buffer, task, node, joiner
-        self._spans_ms = (span_ms, span_ms[::-1])
-        self._emits_unmatched = emits_unmatched
-        self._output: list[tuple[bytes | None, Any, int, int, Headers]] = []
+        assert node.store is not None
+        self._buffer: JoinBuffer = task.store(node.store)
+        self._task, self._node, self._sides = task, node, sides
+        self._joiner, self._condition = joiner, condition
 
     def __call__(self, left: Rows | None, right: Rows | None) -> Rows | None:
-        records = []
-        for side, rows in enumerate((left, right)):
-            if rows is not None and len(rows):
-                all_headers = rows.headers or [()] * len(rows)
-                records += [
-                    (position, side, key, timestamp, value, headers)
-                    for position, key, timestamp, value, headers in zip(
-                        rows.order, rows.keys, rows.timestamps, rows.shown, all_headers, strict=True
-                    )
-                    if value is not None
-                ]
-        records.sort(key=itemgetter(0))  # stable, so the left side comes first at equal positions
-        for record in records:
-            self._process(*record)
-        self._buffer.catch_up()
-        self._emit_overdue(self._task.last_order)
-        self._buffer.write()
-        output, self._output = self._output, []
-        if not output:
-            return None
-        keys, values, timestamps, order, all_headers = (list(column) for column in zip(*output, strict=True))
-        return Rows(keys, values, None, timestamps, order, headers=all_headers if any(all_headers) else None)
-
-    def _process(
-        self, position: int, side: int, key: bytes | None, timestamp: int, value: Any, headers: Headers
-    ) -> None:
-        buffer = self._buffer
-        if key is None:  # it is not buffered, so a stream time that it advanced could not be restored
-            if self._emits_unmatched[side]:
-                self._emit(position, side, key, value, None, timestamp, headers)
-            else:
-                self._task.faults.drop(1)
-            return
-        if timestamp > buffer.next_now_ms:
-            buffer.observe(timestamp)
-            self._emit_overdue(position)
-        before_ms, after_ms = self._spans_ms[side]
-        matches = buffer.between(1 - side, key, timestamp - before_ms, timestamp + after_ms)
-        if matches:
+        buffer, batch = self._buffer, _merged(left, right)
+        records = buffer.begin(batch.timestamps, batch.values)
+        is_buffered = [True] * len(records)
+        pairs = Pairs([], [], [], [])
+        for indexes, others in self._candidates(batch, records, is_buffered):
             check_cancelled()  # the number of pairs in a batch can be quadratic
-        for match in matches:
-            self._emit(position, side, key, value, match.value, max(timestamp, match.timestamp), headers)
-            buffer.settle(match)
-        is_unmatched = self._emits_unmatched[side] and not matches
-        if is_unmatched and not buffer.can_match(side, timestamp):
-            self._emit(position, side, key, value, None, timestamp, headers)
-            is_unmatched = False
-        buffer.add(side, key, timestamp, value, is_unmatched, headers)
+            for column, more in zip(pairs, self._matching(batch, indexes, others), strict=True):
+                column += more
+        if all(side.reach_ms is None for side in self._sides):
+            # A record that is not buffered must not advance stream time, which could then not be restored.
+            buffer.observe(max(compress(batch.timestamps, is_buffered), default=-1))
+            buffer.catch_up()
+            results = _inner_results(batch, pairs)
+        else:
+            results = self._outer_results(batch, records, is_buffered, pairs)
+        self._keep(batch, records, is_buffered)
+        if not len(results[0]):
+            return None
+        return self._joiner.applied(self._task, *results, self._node)
 
-    def _emit_overdue(self, position: int) -> None:
-        """Emit the records of a left or outer join that can no longer find a match."""
-        for one in self._buffer.overdue():
-            self._emit(position, one.side, one.key, one.value, None, one.timestamp, one.headers)
+    def _candidates(
+        self, batch: Batch, records: list[Buffered], is_buffered: list[bool]
+    ) -> Iterator[tuple[list[int], list[Buffered]]]:
+        """Insert the records into the buffer. Yield their indexes and the other records that they may match."""
+        buffer = self._buffer
+        now_ms, limit_ms = buffer.next_now_ms, buffer.limit_ms
+        rules = [
+            (own, others, *side.span_ms, _keep_ms(other_side), side.late_ms)
+            for own, others, side, other_side in zip(
+                buffer.sides, buffer.sides[::-1], self._sides, self._sides[::-1], strict=True
+            )
+        ]
+        indexes: list[int] = []
+        candidates: list[Buffered] = []
+        for index, side, key, timestamp, record in zip(
+            range(len(records)), batch.sides, batch.keys, batch.timestamps, records, strict=True
+        ):
+            own, others, before_ms, after_ms, keep_ms, late_ms = rules[side]
+            if key is None or (timestamp < now_ms and now_ms - timestamp > late_ms):
+                is_buffered[index] = False
+                continue
+            if now_ms < timestamp and now_ms < limit_ms:
+                now_ms = timestamp if timestamp < limit_ms else limit_ms
+            if key in others:
+                found = others[key]
+                first_ms, last_ms = found[0].timestamp, found[-1].timestamp
+                if (
+                    timestamp - first_ms > before_ms
+                    or last_ms - timestamp > after_ms
+                    or now_ms - first_ms > keep_ms
+                ):
+                    start = bisect_left(found, max(timestamp - before_ms, now_ms - keep_ms), key=timestamp_of)
+                    found = found[start : bisect_right(found, timestamp + after_ms, start, key=timestamp_of)]
+                indexes += [index] * len(found)
+                candidates += found
+                if len(candidates) >= PAIRS_MAX:
+                    yield indexes, candidates
+                    indexes, candidates = [], []
+            if key not in own:
+                own[key] = [record]
+            elif (same := own[key])[-1].timestamp <= timestamp:
+                same.append(record)
+            else:
+                insort(same, record, key=timestamp_of)
+        if candidates:
+            yield indexes, candidates
 
-    def _emit(
-        self,
-        position: int,
-        side: int,
-        key: bytes | None,
-        value: Any,
-        other: Any,
-        timestamp: int,
-        headers: Headers,
-    ) -> None:
-        try:
-            result = self._joiner(value, other) if side == LEFT else self._joiner(other, value)
-        except Exception as error:
-            self._task.judge(position, error, self._node)
-            return
-        self._output.append((key, result, timestamp, position, headers))
+    def _matching(self, batch: Batch, indexes: list[int], others: list[Buffered]) -> Pairs:
+        """Return the candidate pairs that satisfy the condition."""
+        is_right = list(map(batch.sides.__getitem__, indexes))
+        owns = list(map(batch.values.__getitem__, indexes))
+        if not any(is_right):
+            lefts, rights = owns, self._buffer.values(RIGHT, others)
+        elif all(is_right):
+            lefts, rights = self._buffer.values(LEFT, others), owns
+        else:
+            found = iter(self._buffer.values(LEFT, list(compress(others, is_right))))
+            lefts = [next(found) if side else own for side, own in zip(is_right, owns, strict=True)]
+            found = iter(self._buffer.values(RIGHT, list(compress(others, map(not_, is_right)))))
+            rights = [own if side else next(found) for side, own in zip(is_right, owns, strict=True)]
+        pairs = Pairs(indexes, others, lefts, rights)
+        if self._condition is None:
+            return pairs
+        rows = Rows([], lefts, None, [], lambda: list(map(batch.order.__getitem__, indexes)))
+        is_true, _ = self._condition.results(self._task, rows, rights, self._node)
+        return pairs if all(is_true) else Pairs(*(list(compress(column, is_true)) for column in pairs))
+
+    def _outer_results(
+        self, batch: Batch, records: list[Buffered], is_buffered: list[bool], pairs: Pairs
+    ) -> tuple[Rows, list[Any]]:
+        """Return the same as `_inner_results`, with the unmatched records at the points where they are final."""
+        buffer, at = self._buffer, 0
+        output: list[tuple[Any, ...]] = []
+
+        def emit_overdue(position: int) -> None:
+            for record, (side, key, headers) in buffer.overdue():
+                (value,) = buffer.values(side, [record])
+                both = (None, value) if side else (value, None)
+                output.append((key, *both, record.timestamp, position, headers))
+
+        for index, (side, key, timestamp, value, position) in enumerate(zip(*batch[:-1], strict=True)):
+            if key is not None and not is_buffered[index]:
+                continue
+            if key is not None and timestamp > buffer.next_now_ms:
+                buffer.observe(timestamp)
+                emit_overdue(position)
+            headers, first = batch.headers[index] if batch.headers else (), at
+            while at < len(pairs.indexes) and pairs.indexes[at] == index:
+                newest_ms = max(timestamp, pairs.others[at].timestamp)
+                output.append((key, pairs.lefts[at], pairs.rights[at], newest_ms, position, headers))
+                buffer.settle(pairs.others[at])
+                at += 1
+            if at > first or self._sides[side].reach_ms is None:
+                continue
+            if key is not None and buffer.can_match(side, timestamp):
+                buffer.await_match(records[index], Unmatched(side, key, headers))
+            else:
+                output.append(
+                    (key, *((None, value) if side else (value, None)), timestamp, position, headers)
+                )
+        buffer.catch_up()
+        emit_overdue(self._task.last_order)
+        keys, lefts, rights, timestamps, order, all_headers = (
+            map(list, zip(*output, strict=True)) if output else ([],) * 6
+        )
+        return Rows(
+            keys, lefts, None, timestamps, order, headers=all_headers if any(all_headers) else None
+        ), rights
+
+    def _keep(self, batch: Batch, records: list[Buffered], is_buffered: list[bool]) -> None:
+        """Store the batch's records, and count those that were dropped."""
+        is_complete = all(is_buffered)
+        for number, side in enumerate(self._sides):
+            is_own: list[Any] = batch.sides if number else list(map(not_, batch.sides))
+            if not is_complete:
+                dropped = [
+                    key
+                    for key, one, kept in zip(batch.keys, is_own, is_buffered, strict=True)
+                    if one and not kept
+                ]
+                self._count(side, dropped)
+                is_own = [one and kept for one, kept in zip(is_own, is_buffered, strict=True)]
+            keys, own, values, timestamps = (
+                list(compress(column, is_own))
+                for column in (batch.keys, records, batch.values, batch.timestamps)
+            )
+            if own:
+                self._buffer.keep(number, keys, own, side.lifetime.deadlines(keys, values, timestamps))
+        self._buffer.end()
+
+    def _count(self, side: Side, keys: list[Any]) -> None:
+        faults, keyless = self._task.faults, keys.count(None)
+        if side.reach_ms is None:
+            faults.drop(keyless)
+        if len(keys) > keyless:
+            faults.drop_late(len(keys) - keyless, repr(self._node), self._buffer.next_now_ms, False)
+
+
+def _keep_ms(side: Side) -> int:
+    """Return the retention of a side if it is the same for all its records, or else `FOREVER`."""
+    until, keep_ms = side.lifetime
+    return FOREVER if until is not None or keep_ms is None else keep_ms
+
+
+def _merged(left: Rows | None, right: Rows | None) -> Batch:
+    """Interleave the records of both sides that have a value. The left side comes first at equal positions."""
+    batch = Batch([], [], [], [], [], [])
+    has_headers = any(rows is not None and rows.headers is not None for rows in (left, right))
+    for side, rows in enumerate((left, right)):
+        if rows and has_none(rows.shown):
+            rows = rows.where([value is not None for value in rows.shown])
+        if rows:
+            headers = (rows.headers or [()] * len(rows)) if has_headers else ()
+            columns = [side] * len(rows), rows.keys, rows.timestamps, rows.shown, rows.order, headers
+            for column, more in zip(batch, columns, strict=True):
+                column += more  # type: ignore[arg-type]
+    if not left or not right:
+        return batch
+    indexes = sorted(range(len(batch.order)), key=batch.order.__getitem__)
+    return Batch(*(column and list(map(column.__getitem__, indexes)) for column in batch))
+
+
+def _inner_results(batch: Batch, pairs: Pairs) -> tuple[Rows, list[Any]]:
+    """Return the results with their left values, and their right values."""
+
+    def picked(column: list[Any]) -> list[Any]:
+        return list(map(column.__getitem__, pairs.indexes))
+
+    def timestamps() -> list[int]:
+        times = zip(picked(batch.timestamps), map(timestamp_of, pairs.others), strict=True)
+        return [own if own > other else other for own, other in times]
+
+    headers = picked(batch.headers) if batch.headers else []
+    rows = Rows(
+        lambda: picked(batch.keys),
+        pairs.lefts,
+        None,
+        timestamps,
+        lambda: picked(batch.order),
+        headers=headers if any(headers) else None,
+    )
+    return rows, pairs.rights
+
+
+def add_join(
+    program: Program,
+    word: str,
+    sides: Sequence[Side],
+    joiner: Pairwise,
+    condition: Pairwise | None,
+    store: str,
+    detail: str,
+    key_format: Format,
+    delay_ms: int,
+) -> Node:
+    """Add the node of a stream-stream join. `delay_ms` is how long it can hold an unmatched record back."""
+    keep_ms = max(map(_keep_ms, sides))
+    formats, reach_ms = [side.format for side in sides], [side.reach_ms or 0 for side in sides]
+
+    def open(task: Task) -> Operate:
+        return StreamJoin(task, node, sides, joiner, condition)
+
+    spec = StoreSpec(
+        store,
+        formats[0],
+        key_format,
+        make=lambda: JoinBuffer(formats, keep_ms, reach_ms),
+        join_ms=None if keep_ms == FOREVER else max(0, keep_ms),
+    )
+    node = Node(
+        word,
+        [side.node for side in sides],
+        open,
+        detail=detail,
+        asks=[VALUES, EACH],
+        store=spec,
+        meets=True,
+        ticks=True,
+        delay_ms=delay_ms,
+    )
+    node.has_stream_time = any(side.lifetime.is_limited for side in sides)
+    return program.add(node)
 
 
 def join_streams(
@@ -135,57 +355,68 @@ def join_streams(
     after: object,
     grace: object,
     store: str | None,
+    *,
+    where: object,
 ) -> Stream[Any, Any]:
     """Add a `join`, `left_join` or `outer_join` of two streams to the topology, as `word` specifies."""
-    joiner = checked_joiner(function, word)
+    joiner = Pairwise(checked_joiner(function, word))
+    condition = checked_condition(where)
+    span_ms = _span_ms(word, within, before, after)
+    grace_ms = 0 if grace is None else duration_ms(grace, "grace")
+    left, right = settled(left), settled(right)
+    program = left.program
+    lifetime = Lifetime(keep_ms=None if FOREVER in span_ms else sum(span_ms) + grace_ms)
+    sides = [
+        Side(
+            stream.node,
+            stream.value_format or program.format("msgpack", "value"),
+            lifetime,
+            span,
+            None if needs_other else span[1] + grace_ms,
+        )
+        for stream, span, needs_other in zip(
+            (left, right), (span_ms, span_ms[::-1]), SIDES[word][::-1], strict=True
+        )
+    ]
+    text = "{} before to {} after".format(
+        *("any time" if one == FOREVER else format_duration(one) for one in span_ms)
+    )
+    node = add_join(
+        program,
+        word,
+        sides,
+        joiner,
+        condition,
+        store or _default_name(left, word, right),
+        f"{joiner}, {text}" + ("" if condition is None else f", where {condition}"),
+        left.key_format,
+        0 if all(SIDES[word]) else max(span_ms) + grace_ms + 1,
+    )
+    format = None if value is None else program.format(value, "value")
+    return program.stream(node, left.key_format, format)
+
+
+def _span_ms(word: str, within: object, before: object, after: object) -> tuple[int, int]:
+    """Return how much earlier and how much later a right record can be, or raise ConfigError."""
     if within is None and before is None and after is None:
         raise ConfigError(
             f"{word} of two streams requires a join window: pass within='15m', or before=... and after=...",
             option="within",
             value=None,
+            allowed="a duration such as '15m', or 'forever'",
+        )
+    if within == "forever" and word != "join":
+        raise ConfigError(
+            f"{word}(..., within='forever') could never emit an unmatched record; pass a duration such as '15m'",
+            option="within",
+            value=within,
             allowed="a duration such as '15m'",
         )
-    around = 0 if within is None else duration_ms(within, "within")
-    span_ms = (
+    around = FOREVER if within == "forever" else 0 if within is None else duration_ms(within, "within")
+    return (
         around if before is None else duration_ms(before, "before"),
         around if after is None else duration_ms(after, "after"),
     )
-    grace_ms = 0 if grace is None else duration_ms(grace, "grace")
-    left, right = settled(left), settled(right)
-    program = left.program
-    formats = [side.value_format or program.format("msgpack", "value") for side in (left, right)]
-    reach_ms = (span_ms[1] + grace_ms, span_ms[0] + grace_ms)
-    keep_ms = sum(span_ms) + grace_ms
-    needs_left, needs_right = SIDES[word]
-    text = f"{format_duration(span_ms[0])} before to {format_duration(span_ms[1])} after"
-
-    def open(task: Task) -> Operate:
-        assert node.store is not None
-        buffer = task.store(node.store)
-        return StreamJoin(buffer, task, node, joiner, span_ms, (not needs_right, not needs_left))
-
-    spec = StoreSpec(
-        store or _default_name(left, word, right),
-        formats[0],
-        left.key_format,
-        make=lambda: JoinBuffer(formats, keep_ms, reach_ms),
-        join_ms=keep_ms,
-    )
-    node = program.add(
-        Node(
-            word,
-            [left.node, right.node],
-            open,
-            detail=f"{getattr(joiner, '__name__', joiner)}, {text}",
-            asks=[VALUES, EACH],
-            store=spec,
-            meets=True,
-            ticks=True,
-            delay_ms=0 if needs_left and needs_right else max(reach_ms) + 1,
-        )
-    )
-    format = None if value is None else program.format(value, "value")
-    return program.stream(node, left.key_format, format)
 
 
 def _default_name(left: Stream[Any, Any], word: str, right: Stream[Any, Any]) -> str:

@@ -14,7 +14,8 @@ Source: Kafka KStreamKTableJoinProcessor, KTableKTableInnerJoin.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import starmap
+from contextlib import suppress
+from itertools import compress, starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError
@@ -63,23 +64,71 @@ def checked_joiner(function: object, word: str) -> Joiner:
     return joiner
 
 
+class Pairwise:
+    """A function of a left and a right value that is applied to whole columns of pairs."""
+
+    def __init__(
+        self, function: Joiner, loop: Callable[[list[Any], list[Any]], list[Any]] | None = None
+    ) -> None:
+        """Wrap a function. `loop` does the same for two columns, faster, and is safe to evaluate twice."""
+        self._function, self._loop = function, loop
+
+    def __repr__(self) -> str:
+        return str(getattr(self._function, "__name__", self._function))
+
+    def of(self, lefts: list[Any], rights: list[Any]) -> list[Any]:
+        """Return the result for each pair. Exceptions propagate."""
+        return list(map(self._function, lefts, rights)) if self._loop is None else self._loop(lefts, rights)
+
+    def results(self, task: Task, rows: Rows, others: list[Any], step: object) -> tuple[list[Any], set[int]]:
+        """Return the result for each row and its right value, and the indexes of those that were skipped."""
+        failed: set[int] = set()
+        if self._loop is not None:
+            with suppress(Exception):  # the loop below finds the pair that failed
+                return self._loop(rows.shown, others), failed
+
+        def fill(results: list[Any], pairs: Iterator[Any]) -> None:
+            results.extend(starmap(self._function, pairs))
+
+        return filled(task, fill, zip(rows.shown, others, strict=True), rows, step, failed), failed
+
+    def applied(self, task: Task, rows: Rows, others: list[Any], step: object) -> Rows:
+        """Return the rows with each value replaced by its result, except the skipped ones."""
+        results, failed = self.results(task, rows, others, step)
+        (results,), rows = kept([results], rows, failed)
+        return rows.with_values(results)
+
+
+def checked_condition(where: object) -> Pairwise | None:
+    """Return the condition for a user's argument. Raises ConfigError unless it is a function of two values."""
+    if where is None:
+        return None
+    if isinstance(where, Expression) or not callable(where):
+        raise ConfigError(
+            f"invalid where={where!r:.80}: expected a function of both values, such as "
+            "lambda order, payment: payment['amount'] >= order['total']",
+            option="where",
+            value=repr(where)[:80],
+            allowed="a function of two values",
+        )
+    check_signature(where, "where", ["left", "right"])
+    return Pairwise(blocking(where))
+
+
 def joined(task: Task, joiner: Joiner, rows: Rows, others: list[Any], step: object) -> Rows:
     """Return the rows with each value replaced by `joiner(value, other)`, except the skipped ones."""
-    failed: set[int] = set()
-
-    def fill(results: list[Any], pairs: Iterator[Any]) -> None:
-        results.extend(starmap(joiner, pairs))
-
-    results = filled(task, fill, zip(rows.shown, others, strict=True), rows, step, failed)
-    (results,), rows = kept([results], rows, failed)
-    return rows.with_values(results)
+    return Pairwise(joiner).applied(task, rows, others, step)
 
 
 def join_table(
-    stream: Stream[Any, Any], word: str, table: Table[Any, Any], function: object, value: object
+    stream: Stream[Any, Any],
+    word: str,
+    table: Table[Any, Any],
+    joiner: Pairwise,
+    value: object,
+    condition: Pairwise | None = None,
 ) -> Stream[Any, Any]:
     """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
-    joiner = checked_joiner(function, word)
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
     program = stream.program
@@ -93,10 +142,12 @@ def join_table(
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
             others = as_of.values(rows.keys, rows.order, changes)
+            if condition is not None:
+                others = _satisfying(task, condition, rows, others, node)
             if needs_table and has_none(others):
                 matched = [other is not None for other in others]
                 rows, others = rows.where(matched), [other for other in others if other is not None]
-            return joined(task, joiner, rows, others, node)
+            return joiner.applied(task, rows, others, node)
 
         return operate
 
@@ -105,7 +156,7 @@ def join_table(
             word,
             [stream.node, table.node],
             open,
-            detail=getattr(joiner, "__name__", joiner),
+            detail=joiner if condition is None else f"{joiner}, where {condition}",
             asks=[VALUES, EACH, OLDS],
             passes=[EACH],
             meets=True,
@@ -114,6 +165,13 @@ def join_table(
     )
     format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format)
+
+
+def _satisfying(task: Task, condition: Pairwise, rows: Rows, others: list[Any], step: object) -> list[Any]:
+    """Replace the table's rows that do not satisfy a condition with None."""
+    is_found = [other is not None for other in others]
+    results = iter(condition.results(task, rows.where(is_found), list(compress(others, is_found)), step)[0])
+    return [other if other is not None and next(results) else None for other in others]
 
 
 class TableJoin:

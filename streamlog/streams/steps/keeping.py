@@ -63,11 +63,16 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
 
 def materialized(table: Table[Any, Any]) -> Table[Any, Any]:
     """Return the table, backed by a store if it does not have one yet."""
-    if table.node.store is not None:
+    if table.node.store is not None and not table.node.store.is_internal:
         return table
+    return kept_as(table, _default_name(table.node))
+
+
+def kept_as(table: Table[Any, Any], store: str) -> Table[Any, Any]:
+    """Return the table, backed by a new store with this name."""
     program = table.program
     format = table.value_format or program.format(UNNAMED, "value")
-    spec = StoreSpec(_default_name(table.node), format.exact, table.key_format)
+    spec = StoreSpec(store, format.exact, table.key_format)
     node = program.add(kept(table.node, spec, "kept", format.is_named))
     return program.table(node, table.key_format, format, table.windows)
 

@@ -31,9 +31,9 @@ from streamlog.streams.steps.moving import settled
 from streamlog.streams.steps.state import State, apply_calls
 
 if TYPE_CHECKING:
-    from streamlog.columns import Columns
     from streamlog.streams.program import Program
     from streamlog.streams.stream import Stream
+    from streamlog.streams.tasks.intake import Located
     from streamlog.streams.tasks.task import Task
 
 Output = tuple["bytes | None", Any, int, int, Headers]
@@ -96,7 +96,7 @@ class _Processor:
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
         try:
-            origins = task.origin.records(order)
+            origins: Located | list[Any] = task.origin.records(order)
         except KeyError:  # a timer or a watermark produced the rows, in a batch without records
             origins = []
 
@@ -309,7 +309,7 @@ class Batch(Mapping[str, list[Any]]):
         return self._rows.keys
 
     @property
-    def read_from(self) -> list[tuple[Columns, int]]:
+    def read_from(self) -> Located:
         """The input record of each value, as its columns and its index in them."""
         return self._task.origin.records(self._rows.order)
 

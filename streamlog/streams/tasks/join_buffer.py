@@ -1,134 +1,257 @@
 """The store of a stream-stream join: the records of both sides that may still find a match.
 
-Each record is one changelog record:
+Records stay serialized in memory, which takes less than half the space of their objects. The records that a
+batch adds to one side are written as a few changelog records, and are later removed together:
+
+    key     <number>B
+    value   a `Block` in MessagePack, or a tombstone once all its records have expired
+
+Earlier releases wrote one changelog record for each record. Those are still read, and are trimmed by stream time:
 
     key     <record key>@<timestamp>#<number><L or R>     numbered within the key and timestamp
     value   =<value>                                      matched, or already emitted as unmatched
             ?<value>                                      unmatched so far
             !<MessagePack of headers and value>           the same, for a record with headers
 
-Expired records get no tombstones, because the changelog is trimmed by stream time (see `trimming.py`).
+Invariant: a block that settles a record expires no earlier than the block that holds it. Otherwise compaction
+could make the record unmatched again.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
+from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import chain, count, islice
-from operator import attrgetter
-from typing import Any, Final
+from itertools import compress, count, groupby, repeat
+from operator import attrgetter, not_
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from streamlog.record import Headers
 from streamlog.streams.rows.formats import Bytes, Format
-from streamlog.streams.tasks.expiry import ExpiryIndex
+from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.store import Change
 from streamlog.streams.tasks.stream_time import StreamTime
 
 LEFT, RIGHT = 0, 1
-_LETTERS: Final = (b"L", b"R")
-_timestamp: Final = attrgetter("timestamp")
+BLOCK_RECORDS: Final = 1_000
+BLOCK_BYTES: Final = 128 * 1024
+"""The size at which blocks are cut, if their records have similar sizes. Larger ones are written in fragments."""
+timestamp_of: Final = attrgetter("timestamp")
+value_of: Final = attrgetter("value")
 _position: Final = attrgetter("timestamp", "number")
-_pack: Final = msgspec.msgpack.Encoder().encode
-_unpack: Final = msgspec.msgpack.Decoder(tuple[Headers, bytes]).decode
 
 
-class Buffered(msgspec.Struct, gc=False, eq=False):
+class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
     """A record in a join buffer.
 
     Attributes:
-        number: Distinguishes the records of one side that have the same key and timestamp.
-        is_unmatched: Whether the record will be emitted with None unless it finds a match in time.
-        headers: The record's headers. They are kept only while `is_unmatched` is true.
+        number: Distinguishes the records of one side that have the same key and timestamp, in order of arrival.
+        value: The value during the batch that adds the record, and its bytes afterwards.
     """
 
-    side: int
-    key: bytes
     timestamp: int
     number: int
     value: Any
-    is_unmatched: bool
+
+
+class Unmatched(NamedTuple):
+    """What is needed to emit a record that has not found a match yet."""
+
+    side: int
+    key: bytes
     headers: Headers
 
 
+class Block(msgspec.Struct, eq=False, array_like=True):
+    """Records of one side that were added in the same batch.
+
+    Attributes:
+        number: The key in the changelog. It is negative for records that an earlier release wrote.
+        expires_ms: The last stream time at which any of the records is needed.
+        unmatched: The index and headers of each record that was unmatched when the block was written.
+        settled: The side, key, timestamp and number of earlier records that are no longer unmatched.
+    """
+
+    number: int
+    side: int
+    expires_ms: int
+    keys: list[bytes]
+    records: list[Buffered]
+    unmatched: tuple[tuple[int, Headers], ...] = ()
+    settled: tuple[tuple[int, bytes, int, int], ...] = ()
+
+
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack_block: Final = msgspec.msgpack.Decoder(Block).decode
+_unpack_with_headers: Final = msgspec.msgpack.Decoder(tuple[Headers, bytes]).decode
+
+
 class JoinBuffer(StreamTime):
-    """The records of both sides of a join, by key and in timestamp order."""
+    """The records of both sides of a join.
+
+    Attributes:
+        sides: For each side, the records of each key in timestamp order. They include expired records whose
+            block has not expired yet.
+    """
 
     def __init__(self, formats: Sequence[Format], keep_ms: int, reach_ms: Sequence[int]) -> None:
         """Create an empty buffer.
 
         Args:
             formats: The value format of each side.
-            keep_ms: How long a record is retained, in stream time.
+            keep_ms: The longest time for which an unmatched record, or one from an earlier release, is retained.
             reach_ms: For each side, how long after its timestamp a record can find a match, including the
                 grace period.
         """
         super().__init__()
         self._formats, self._keep_ms, self._reach_ms = [format.exact for format in formats], keep_ms, reach_ms
-        self._sides: tuple[dict[bytes, list[Buffered]], ...] = ({}, {})
+        self.sides: tuple[dict[bytes, list[Buffered]], ...] = ({}, {})
         self._size = 0
-        self._expiry = ExpiryIndex(keep_ms)
-        self._unmatched: list[tuple[int, int, Buffered]] = []  # a heap, by deadline and then by arrival
+        self._blocks: dict[int, Block] = {}
+        self._expiry: list[tuple[int, int]] = []  # a heap of the blocks that can expire
+        self._unmatched: dict[Buffered, Unmatched] = {}
+        self._deadlines: list[tuple[int, int, Buffered]] = []  # a heap, by deadline and then by arrival
         self._arrivals = count()
-        self._changed: dict[Buffered, None] = {}
+        self._next_number = self._first_number = self._lowest_number = 0
+        self._settled: list[tuple[int, bytes, int, int]] = []
         self._changes: list[Change] = []
 
     def __len__(self) -> int:
         return self._size
 
-    def between(self, side: int, key: bytes, first_ms: int, last_ms: int) -> list[Buffered]:
-        """Return a key's unexpired records from `first_ms` to `last_ms`, inclusive."""
-        records = self._sides[side].get(key)
+    def begin(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[Buffered]:
+        """Start a batch, and number its records. The caller inserts them into `sides`, and then calls `keep`."""
+        self._first_number = self._next_number
+        self._next_number += len(values)
+        return list(map(Buffered, timestamps, range(self._first_number, self._next_number), values))
+
+    def values(self, side: int, records: Sequence[Buffered]) -> list[Any]:
+        """Return the values of some records of one side. Call this before `keep`."""
+        first = self._first_number
+        older = list({record: None for record in records if record.number < first})
+        if not older:
+            return list(map(value_of, records))
+        decoded = dict(zip(older, self._formats[side].decode(list(map(value_of, older))), strict=True))
+        return list(map(decoded.get, records, map(value_of, records)))
+
+    def keep(self, side: int, keys: list[bytes], records: list[Buffered], expires_ms: list[int]) -> None:
+        """Retain records that the batch has inserted, each until a stream time. Remove those past that time.
+
+        Raises:
+            SerializationError: A value cannot be stored.
+        """
+        self._size += len(records)
+        now_ms = self.next_now_ms
+        if records and min(expires_ms) < now_ms:
+            is_kept = [time >= now_ms for time in expires_ms]
+            is_expired = list(map(not_, is_kept))
+            self._remove(side, list(compress(keys, is_expired)), list(compress(records, is_expired)))
+            keys, records = list(compress(keys, is_kept)), list(compress(records, is_kept))
+            expires_ms = list(compress(expires_ms, is_kept))
         if not records:
-            return []
-        start = bisect_left(records, max(first_ms, self.next_now_ms - self._keep_ms), key=_timestamp)
-        return records[start : bisect_right(records, last_ms, start, key=_timestamp)]
+            return
+        encoded = self._formats[side].encode(list(map(value_of, records)))
+        deque(map(setattr, records, repeat("value"), encoded), maxlen=0)
+        keys = list(map(dict(zip(keys, keys, strict=True)).__getitem__, keys))  # equal keys share one object
+        size = sum(map(len, filter(None, encoded))) + sum(map(len, keys)) + 1
+        step = max(1, min(BLOCK_RECORDS, len(records) * BLOCK_BYTES // size))
+        if min(expires_ms) < FOREVER == max(expires_ms):  # these must not keep the others from expiring
+            order = sorted(range(len(records)), key=lambda index: expires_ms[index] == FOREVER)
+            keys, records = [keys[index] for index in order], [records[index] for index in order]
+            expires_ms = [expires_ms[index] for index in order]
+            border = expires_ms.index(FOREVER)
+            starts = [*range(0, border, step), *range(border, len(records), step)]
+        else:
+            starts = list(range(0, len(records), step))
+        for some in map(slice, starts, [*starts[1:], None]):
+            self._write(Block(self._new_number(), side, max(expires_ms[some]), keys[some], records[some]))
+
+    def end(self) -> None:
+        """Finish the batch: write which records were settled, and remove the blocks that have expired."""
+        settled, self._settled = self._settled, []
+        for start in range(0, len(settled), BLOCK_RECORDS):
+            some = tuple(settled[start : start + BLOCK_RECORDS])
+            self._write(Block(self._new_number(), LEFT, self.newest_ms + self._keep_ms, [], [], (), some))
+        keys: Bytes = []
+        while self._expiry and self._expiry[0][0] < self.next_now_ms:
+            expires_ms, number = heappop(self._expiry)
+            if number in self._blocks and self._blocks[number].expires_ms == expires_ms:
+                self._drop(number)
+                if number >= 0:
+                    keys.append(b"%dB" % number)
+        if keys:
+            self._changes.append(Change(keys, [None] * len(keys), max(0, self.next_now_ms)))
+
+    # -- unmatched records -----------------------------------------------------------------------------------
 
     def can_match(self, side: int, timestamp: int) -> bool:
         """Return whether a match for a record with this timestamp can still arrive in time."""
         return timestamp + self._reach_ms[side] >= self.next_now_ms
 
-    def add(
-        self, side: int, key: bytes, timestamp: int, value: Any, is_unmatched: bool, headers: Headers
-    ) -> None:
-        """Buffer a record, unless it has already expired."""
-        if timestamp < self.next_now_ms - self._keep_ms:
-            return
-        records = self._sides[side].setdefault(key, [])
-        index = bisect_right(records, timestamp, key=_timestamp)
-        number = records[index - 1].number + 1 if index and records[index - 1].timestamp == timestamp else 0
-        record = Buffered(side, key, timestamp, number, value, is_unmatched, headers if is_unmatched else ())
-        self._insert(records, index, record)
-        self._changed[record] = None
+    def await_match(self, record: Buffered, unmatched: Unmatched) -> None:
+        """Note that a record becomes overdue unless it is settled in time."""
+        self._unmatched[record] = unmatched
+        deadline_ms = record.timestamp + self._reach_ms[unmatched.side]
+        heappush(self._deadlines, (deadline_ms, next(self._arrivals), record))
 
     def settle(self, record: Buffered) -> None:
-        """Record that a record has been matched, or has been emitted as unmatched."""
-        if record.is_unmatched:
-            record.is_unmatched, record.headers = False, ()
-            self._changed[record] = None
+        """Note that a record has been matched, or has been emitted as unmatched."""
+        found = self._unmatched.pop(record, None)
+        if found is not None and record.number < self._first_number:
+            self._settled.append((found.side, found.key, record.timestamp, record.number))
 
-    def overdue(self) -> Iterator[Buffered]:
-        """Yield the unmatched records that can no longer find a match, and settle each one afterwards."""
-        while self._unmatched and self._unmatched[0][0] < self.next_now_ms:
-            record = heappop(self._unmatched)[2]
-            if record.is_unmatched:
-                yield record
+    def overdue(self) -> Iterator[tuple[Buffered, Unmatched]]:
+        """Settle and yield the unmatched records that can no longer find a match."""
+        while self._deadlines and self._deadlines[0][0] < self.next_now_ms:
+            record = heappop(self._deadlines)[2]
+            found = self._unmatched.get(record)
+            if found is not None:
                 self.settle(record)
+                yield record, found
 
-    def write(self) -> None:
-        """Serialize the changes for the changelog. Raises SerializationError if a value cannot be stored."""
-        self._changes += self._encoded(list(self._changed))
-        self._changed = {}
+    # -- blocks ----------------------------------------------------------------------------------------------
 
-    def _insert(self, records: list[Buffered], index: int, record: Buffered) -> None:
-        records.insert(index, record)
-        self._size += 1
-        self._expiry.add(record.key, record.timestamp)
-        if record.is_unmatched:
-            deadline_ms = record.timestamp + self._reach_ms[record.side]
-            heappush(self._unmatched, (deadline_ms, next(self._arrivals), record))
+    def _new_number(self) -> int:
+        self._next_number += 1
+        return self._next_number - 1
+
+    def _add(self, block: Block) -> None:
+        self._blocks[block.number] = block
+        if block.expires_ms < FOREVER:
+            heappush(self._expiry, (block.expires_ms, block.number))
+
+    def _write(self, block: Block) -> None:
+        self._add(block)
+        self._changes.append(self._encoded(block))
+
+    def _encoded(self, block: Block) -> Change:
+        found = map(self._unmatched.get, block.records) if self._unmatched else ()
+        unmatched = tuple((index, one.headers) for index, one in enumerate(found) if one is not None)
+        value = _pack(msgspec.structs.replace(block, unmatched=unmatched))
+        newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))
+        return Change([b"%dB" % block.number], [value], [newest_ms])
+
+    def _drop(self, number: int) -> None:
+        block = self._blocks.pop(number, None)
+        if block is not None and block.records:
+            self._remove(block.side, block.keys, block.records)
+
+    def _remove(self, side: int, keys: list[bytes], records: list[Buffered]) -> None:
+        by_key, removed = self.sides[side], set(records)
+        newest_ms = max(map(timestamp_of, records))
+        for key, number in Counter(keys).items():
+            own = by_key[key]
+            if len(own) == number:
+                del by_key[key]
+            else:
+                end = bisect_right(own, newest_ms, key=timestamp_of)
+                own[:end] = [record for record in own[:end] if record not in removed]
+        for record in records if self._unmatched else ():
+            self._unmatched.pop(record, None)
+        self._size -= len(records)
 
     # -- the store interface ---------------------------------------------------------------------------------
 
@@ -137,73 +260,77 @@ class JoinBuffer(StreamTime):
         return self._changes
 
     def records(self, count: int) -> Iterator[Change]:
-        """Yield all records for a checkpoint, at most `count` at a time."""
-        records = chain.from_iterable(chain.from_iterable(side.values() for side in self._sides))
-        while block := list(islice(records, count)):
-            yield from self._encoded(block)
-
-    def _encoded(self, records: list[Buffered]) -> list[Change]:
-        changes = []
-        for side, letter in enumerate(_LETTERS):
-            own = [record for record in records if record.side == side]
-            if not own:
-                continue
-            keys: Bytes = [b"%b@%d#%d%b" % (one.key, one.timestamp, one.number, letter) for one in own]
-            encoded = self._formats[side].encode([record.value for record in own])
-            values: Bytes = [
-                b"!" + _pack((record.headers, value or b""))
-                if record.headers
-                else (b"?" if record.is_unmatched else b"=") + (value or b"")
-                for record, value in zip(own, encoded, strict=True)
-            ]
-            changes.append(Change(keys, values, [record.timestamp for record in own]))
-        return changes
+        """Yield all blocks for a checkpoint."""
+        return map(self._encoded, self._blocks.values())
 
     def commit(self) -> None:
-        """End the current batch, and remove the records whose retention has expired.
-
-        Restoring removes nothing, because a later changelog record may still settle an expired record.
-        """
+        """Commit the current batch."""
         self._changes = []
         self.commit_time()
-        oldest_ms = self.now_ms - self._keep_ms
-        for key in self._expiry.pop(oldest_ms):
-            for side in self._sides:
-                records = side.get(key)
-                if records is not None:
-                    expired = bisect_left(records, oldest_ms, key=_timestamp)
-                    self._size -= expired
-                    del records[:expired]
-                    if not records:
-                        del side[key]
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
-        for side, letter in enumerate(_LETTERS):
-            own = [
-                (key, value, timestamp)
-                for key, value, timestamp in zip(keys, values, timestamps, strict=True)
-                if key is not None and value is not None and key.endswith(letter)
-            ]
-            if own:
-                self._restore_side(side, own)
+        records = [(key or b"", *rest) for key, *rest in zip(keys, values, timestamps, strict=True)]
+        for is_block, run in groupby(records, lambda record: record[0].endswith(b"B")):
+            if not is_block:
+                self._restore_singles(list(run))
+                continue
+            for key, value, _ in run:
+                self._drop(int(key[:-1]))
+                if value is not None:
+                    self._restore_block(_unpack_block(value))
         self.pass_time(max(timestamps))
 
-    def _restore_side(self, side: int, stored: list[tuple[bytes, bytes, int]]) -> None:
-        parts = [_unpack(value[1:]) if value[:1] == b"!" else ((), value[1:]) for _, value, _ in stored]
-        decoded = self._formats[side].decode([encoded for _, encoded in parts])
-        by_key = self._sides[side]
-        for (name, flagged, timestamp), (headers, _), value in zip(stored, parts, decoded, strict=True):
+    def _restore_block(self, block: Block) -> None:
+        self._add(block)
+        for key, record in zip(block.keys, block.records, strict=True):
+            self._insert(block.side, key, record)
+        for index, headers in block.unmatched:
+            self.await_match(block.records[index], Unmatched(block.side, block.keys[index], headers))
+        for position in block.settled:
+            if (found := self._find(*position)) is not None:
+                self._unmatched.pop(found, None)
+        self._next_number = max(self._next_number, block.number + 1)
+        self._lowest_number = min(self._lowest_number, block.number)
+
+    def _restore_singles(self, stored: list[tuple[Any, ...]]) -> None:
+        """Apply records in the format of earlier releases."""
+        blocks = [Block(0, side, -1, [], []) for side in (LEFT, RIGHT)]
+        for name, flagged, timestamp in stored:
+            if flagged is None:
+                continue
             key, _, rest = name.rpartition(b"@")
-            number = 0 if rest[-3:-1] == b"#0" else int(rest[rest.index(b"#") + 1 : -1])
-            record = Buffered(side, key, timestamp, number, value, flagged[:1] != b"=", headers)
-            records = by_key.setdefault(key, [])
-            index = len(records)
-            if index and records[-1].timestamp >= timestamp:
-                index = bisect_left(records, (timestamp, number), key=_position)
-                if index < len(records) and _position(records[index]) == (timestamp, number):
-                    # A record is written a second time only when it is settled.
-                    if not record.is_unmatched:
-                        records[index].is_unmatched, records[index].headers = False, ()
-                    continue
-            self._insert(records, index, record)
+            side, number = int(rest.endswith(b"R")), int(rest[rest.index(b"#") + 1 : -1])
+            flag, value = flagged[:1], flagged[1:]
+            headers, value = _unpack_with_headers(value) if flag == b"!" else ((), value)
+            record = self._find(side, key, timestamp, number)
+            if record is None:
+                record = Buffered(timestamp, number, value)
+                self._insert(side, key, record)
+                blocks[side].keys.append(key)
+                blocks[side].records.append(record)
+                if flag != b"=":
+                    self.await_match(record, Unmatched(side, key, headers))
+            elif flag == b"=":  # a record was written a second time only when it was settled
+                self._unmatched.pop(record, None)
+        for block in blocks:
+            if block.records:
+                block.number = self._lowest_number = self._lowest_number - 1
+                block.expires_ms = max(map(timestamp_of, block.records)) + self._keep_ms
+                self._add(block)
+
+    def _insert(self, side: int, key: bytes, record: Buffered) -> None:
+        records = self.sides[side].setdefault(key, [])
+        if not records or records[-1].timestamp < record.timestamp:
+            records.append(record)
+        else:
+            insort(records, record, key=_position)
+        self._size += 1
+        if record.number >= self._next_number:
+            self._next_number = record.number + 1
+
+    def _find(self, side: int, key: bytes, timestamp: int, number: int) -> Buffered | None:
+        records = self.sides[side].get(key, [])
+        index = bisect_left(records, (timestamp, number), key=_position)
+        is_found = index < len(records) and _position(records[index]) == (timestamp, number)
+        return records[index] if is_found else None

@@ -1,0 +1,208 @@
+"""Top-N: a table with the first rows of each group in some order, as a list.
+
+Over a stream, only those rows are stored, and of equal rows the earlier one comes first. Over a table, all rows
+are stored, because any of them can move up when another is updated or deleted. Equal rows are then sorted by key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, compress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from streamlog.streams.rows.formats import Format
+from streamlog.streams.rows.ordering import Order
+from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.topology import Node, Operate
+from streamlog.streams.steps.keyed_state import Lifetime, Updates, UpdatingStep, add_step
+from streamlog.streams.steps.members import Input, SortedStep
+from streamlog.streams.steps.regrouping import Regrouped
+
+if TYPE_CHECKING:
+    from streamlog.streams.tasks.task import Task
+
+ROW_NUMBER, RANK, DENSE_RANK = "ROW_NUMBER", "RANK", "DENSE_RANK"
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder(tuple[int, list[bytes]]).decode
+"""Converts the state of a stream's group to its deadline and its serialized rows."""
+
+
+class Ranking(NamedTuple):
+    """The rows to keep: those whose number is at most `limit`. `numbering` is a SQL function, such as RANK."""
+
+    order: Order
+    limit: int
+    numbering: str = ROW_NUMBER
+
+    def numbers(self, keys: Iterable[Any]) -> list[int]:
+        """Return the numbers of the rows to keep, given the sort keys of all rows in order."""
+        numbers: list[int] = []
+        number, previous = 0, None
+        for position, key in enumerate(keys, 1):
+            if self.numbering == ROW_NUMBER or position == 1 or key != previous:
+                number = number + 1 if self.numbering == DENSE_RANK else position
+            if number > self.limit:
+                break
+            numbers.append(number)
+            previous = key
+        return numbers
+
+
+class StreamTop(UpdatingStep):
+    """The operator of a top-N over a stream. It sorts a batch together with the stored rows of its groups."""
+
+    def __init__(self, task: Task, node: Node, format: Format, ranking: Ranking, lifetime: Lifetime) -> None:
+        super().__init__(task, node)
+        self._format, self._ranking, self._lifetime = format, ranking, lifetime
+
+    def index(self, entries: Iterator[tuple[bytes, bytes]]) -> None:
+        if self._lifetime.is_limited:
+            self.deadlines.extend((group, _unpack(state)[0]) for group, state in entries)
+
+    def apply(self, *inputs: Any) -> Updates:
+        (rows,) = inputs
+        deadlines = self._lifetime.deadlines(rows.keys, rows.shown, rows.timestamps)
+        if self._lifetime.until is not None:
+            rows, deadlines = self.in_time(rows, deadlines)
+            if not len(rows):
+                return Updates([], [], [])
+        ends = dict(zip(rows.keys, deadlines, strict=True))
+        if self._lifetime.keep_ms is not None:
+            ends.update(sorted(zip(rows.keys, deadlines, strict=True), key=lambda pair: pair[1]))
+        states = self.store.entries.values_of(ends)
+        groups: list[bytes] = []
+        data: list[Any] = []
+        spans: dict[bytes, slice] = {}
+        for group, state in compress(zip(ends, states, strict=True), states):
+            deadline_ms, own = _unpack(state)
+            spans[group] = slice(len(data), len(data) + len(own))
+            groups += [group] * len(own)
+            data += own
+            if deadline_ms > ends[group]:
+                ends[group] = deadline_ms
+        stored = len(data)
+        values = self._format.decode(data) + rows.shown
+        chosen = self._chosen(groups + rows.keys, values)
+        changed = [group for group in ends if group not in spans or max(chosen[group]) >= stored]
+        # Retention counts from a group's last row, even if that row is not among the first.
+        written = changed if self._lifetime.keep_ms is None else list(ends)
+        lists = list(map(chosen.__getitem__, written))
+        added = [index for index in chain.from_iterable(lists) if index >= stored]
+        encoded = dict(enumerate(data))
+        encoded.update(zip(added, self._format.encode(list(map(values.__getitem__, added))), strict=True))
+        states = [
+            _pack((ends[group], [encoded[index] for index in own]))
+            for group, own in zip(written, lists, strict=True)
+        ]
+        self.put(written, states, rows.newest_ms)
+        if self._lifetime.is_limited:
+            self.deadlines.extend(ends.items())
+        olds = [values[spans[group]] if group in spans else None for group in changed]
+        return Updates(changed, olds, [[values[index] for index in chosen[group]] for group in changed])
+
+    def _chosen(self, groups: list[bytes], values: list[Any]) -> dict[bytes, list[int]]:
+        """Return the indexes of the rows to keep for each group, in order."""
+        ranking = self._ranking
+        limit = ranking.limit if ranking.numbering == ROW_NUMBER else len(values)
+        chosen: dict[bytes, list[int]] = {}
+        indexes = ranking.order.indexes(values)
+        for index, group in zip(indexes, map(groups.__getitem__, indexes), strict=True):
+            own = chosen.get(group)
+            if own is None:
+                chosen[group] = [index]
+            elif len(own) < limit:
+                own.append(index)
+        if ranking.numbering != ROW_NUMBER:
+            keys = ranking.order.keys(values)
+            for own in chosen.values():
+                del own[len(ranking.numbers(map(keys.__getitem__, own))) :]
+        return chosen
+
+
+class FinalTop(StreamTop):
+    """The operator of a top-N that emits each group once, when its deadline has passed."""
+
+    def __call__(self, *inputs: Rows | None) -> Rows | None:
+        self.index_restored()
+        if inputs[0]:
+            self.apply(inputs[0])
+        groups: list[Any] = self.deadlines.pop(self.store.catch_up())
+        if not groups:
+            return None
+        states = list(map(_unpack, self.store.entries.values_of(groups)))
+        self.expire(groups)
+        timestamps = [max(0, deadline_ms + 1 - self.node.delay_ms) for deadline_ms, _ in states]
+        values = [self._format.decode(list(data)) for _, data in states]
+        return Rows(groups, values, None, timestamps, [self.task.last_order] * len(groups))
+
+
+class TableTop(SortedStep):
+    """The operator of a top-N over a table."""
+
+    def __init__(self, task: Task, node: Node, input: Input, ranking: Ranking) -> None:
+        super().__init__(task, node, input, ranking.order)
+        self._ranking = ranking
+
+    def apply(self, *inputs: Any) -> Updates:
+        updates = Updates([], [], [])
+        for change in self.reorderings(inputs[0]):
+            before = self._first_ids(change.sorted)
+            change.apply()
+            after = self._first_ids(change.sorted)
+            if before != after or not change.changed.keys().isdisjoint(after):
+                old, new = self.rows_of(change, before, after)
+                if old != new:
+                    updates.add(change.group, old or None, new or None)
+        return updates
+
+    def _first_ids(self, keys: list[tuple[Any, ...]]) -> list[bytes]:
+        count = self._ranking.limit
+        if self._ranking.numbering != ROW_NUMBER:
+            count = len(self._ranking.numbers(key[:-1] for key in keys))
+        return [key[-1] for key in keys[:count]]
+
+
+def top(
+    rows: Regrouped,
+    ranking: Ranking,
+    store: str,
+    detail: str,
+    lifetime: Lifetime = Lifetime(),  # noqa: B008
+    key_format: Format | None = None,
+    grace_ms: int | None = None,
+) -> Node:
+    """Add a top-N to the topology.
+
+    Args:
+        rows: The input.
+        ranking: The rows to keep.
+        store: The name of the store.
+        detail: The description of the ranking, which is part of the store's signature.
+        lifetime: How long the state of a group is kept.
+        key_format: For a stream, the format of the groups. It makes the store readable with `results_of`.
+        grace_ms: For a stream, emit each group only once, with a timestamp this much before its deadline.
+    """
+
+    def open(task: Task, node: Node) -> Operate:
+        if rows.is_table:
+            return TableTop(task, node, Input(rows, lifetime), ranking)
+        return (StreamTop if grace_ms is None else FinalTop)(task, node, rows.format, ranking, lifetime)
+
+    return add_step(
+        "top",
+        [rows],
+        open,
+        store=store,
+        detail=detail,
+        lifetimes=[lifetime],
+        is_table=grace_ms is None,
+        key_format=key_format,
+        delay_ms=0 if grace_ms is None else grace_ms + 1,
+    )
+
+
+def results_of(format: Format, states: list[Any]) -> list[Any]:
+    """Convert the states of a top-N over a stream to lists of rows."""
+    return [None if state is None else format.decode(list(_unpack(state)[1])) for state in states]
