@@ -430,14 +430,6 @@ def test_show_describe_explain_and_print(cluster):
         ("INSERT INTO click VALUES (1)", "there is no stream or table 'click'"),
         ("DROP TABLE clicks", "clicks is a stream"),
         (
-            "CREATE STREAM s AS SELECT * FROM clicks a JOIN clicks b ON a.id = b.id",
-            "requires a time range",
-        ),
-        (
-            "CREATE STREAM s AS SELECT * FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.id = '1'",
-            "ON must compare a column of each side",
-        ),
-        (
             "CREATE STREAM s AS SELECT id FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.id = b.id",
             "write a.id or b.id",
         ),

@@ -40,6 +40,7 @@ STRING_FUNCTIONS: Final = frozenset(
         "MASK_LEFT", "MASK_RIGHT", "MASK_KEEP_LEFT", "MASK_KEEP_RIGHT", "REGEXP_REPLACE", "REGEXP_MATCHES",
         "REGEXP_SPLIT_TO_ARRAY", "TO_BYTES", "PARSE_DATE", "PARSE_TIME", "PARSE_TIMESTAMP", "STRPTIME",
         "STRINGTOTIMESTAMP", "STRINGTODATE", "ENCODE", "URL_ENCODE_PARAM", "MD5", "SHA1", "SHA256", "SHA512",
+        "SPLIT_INDEX",
     }
 )  # fmt: skip
 """The functions whose first argument is a string."""

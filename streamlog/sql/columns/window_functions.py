@@ -148,7 +148,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
     return found
 
 
-def _frames(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
+def frames_of(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
     """Return the start and exclusive end of each row's frame."""
     count = len(part)
     if node.rows is not None:
@@ -202,7 +202,7 @@ def _type_of_column(column: Sequence[Any]) -> SqlType:
 
 
 def _of_frames(node: syntax.Over, part: Part) -> list[Any]:
-    frames = _frames(node, part)
+    frames = frames_of(node, part)
     if node.name in _ENDS:
         first, end = part.arguments[0], _ENDS[node.name]
         return [first[range(low, high)[end]] if low < high else None for low, high in frames]

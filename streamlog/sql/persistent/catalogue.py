@@ -77,6 +77,11 @@ class Entry(msgspec.Struct):
             return msgspec.structs.replace(found, keys=msgspec.structs.replace(found.keys, format="PLAIN"))
         return found
 
+    @property
+    def grace_ms(self) -> int | None:
+        """The delay of the WATERMARK in the entry's CREATE statement, if it has one."""
+        return None if self.create is None else _parsed(self.create).grace_ms
+
 
 def as_text(found: Found) -> str | dict[str, str]:
     """Convert an inferred schema to the form that a catalogue entry stores."""
@@ -199,9 +204,14 @@ def declared_in(text: str, semantics: int = SEMANTICS) -> Declared:
     Raises:
         SqlError: The statement is invalid.
     """
+    return declared(text, _parsed(text), semantics)
+
+
+@lru_cache(1024)
+def _parsed(text: str) -> syntax.Create:
     (create,) = parse(text)
     assert isinstance(create, syntax.Create)
-    return declared(text, create, semantics)
+    return create
 
 
 def create_text(

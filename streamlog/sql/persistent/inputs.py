@@ -21,6 +21,7 @@ from streamlog.sql.columns.decoding import can_be_field, plain
 from streamlog.sql.columns.event_time import EventTime
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.parsing.rewriting import parts_of
 from streamlog.sql.persistent.flows import Flow
 from streamlog.sql.persistent.keys import Keys, stored
 from streamlog.sql.persistent.row_expressions import Computed, Shape
@@ -64,6 +65,8 @@ class Side(msgspec.Struct):
     has_values: bool = True
     """Whether a null value is a tombstone. False for value_format='NONE', where every value is null."""
     event_time: EventTime | None = None
+    grace_ms: int | None = None
+    """The delay of its declared WATERMARK."""
 
     @property
     def is_keyed(self) -> bool:
@@ -77,7 +80,10 @@ def side_of(node: syntax.Source, known: Declared | None, source: TopicSource, qu
     if known is None or known.columns is None:
         return Side(name, source, is_table, source.key_name, event_time=source.event_time)
     event_time = source.event_time
-    needs_time = query.window is not None or any(join.before_ms is not None for join in query.joins)
+    needs_time = any(
+        isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
+        for part in parts_of(query)
+    )
     if event_time is None and needs_time and not is_table and source.semantics != FIRST_SEMANTICS:
         # The windows of a pull query use whichever column is called rowtime.
         event_time = next((EventTime(one) for one in known.order if one.lower() == "rowtime"), None)
@@ -215,7 +221,7 @@ class Reader:
             not source.is_declared or all(source.columns[name].name in _JSON_NATIVE for name in fields)
         )
         self._format = source.rows_as(shape.type, fields) if fields and is_simple else None
-        self._kinds = {shape.type, type(None)}
+        self._kinds = {shape.type, type(None)} if side.has_values else {shape.type}
 
     def __call__(self, batch: Batch) -> list[Any]:
         rows = self._directly(batch)

@@ -1,21 +1,63 @@
-"""Write the serialized results of a query, with the key format and the event time of their target."""
+"""Serialize and write the results of a query, with the key format and the event time of their target."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from copy import copy
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from streamlog.columns import Columns
 from streamlog.record import NO_OFFSET, Record
+from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.parsing.writing import written
 from streamlog.sql.persistent.inputs import key_converter
 from streamlog.sql.persistent.keys import EITHER
+from streamlog.sql.persistent.row_expressions import Computed, RowExpressions
+from streamlog.streams.rows.rows import has_none
 
 if TYPE_CHECKING:
     from streamlog.sql.columns.event_time import EventTime
     from streamlog.sql.persistent.declarations import Declared
     from streamlog.streams.steps.processing import Batch
     from streamlog.streams.stream import Stream
+
+
+def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
+    """Make a literal exact if it is inserted into a DECIMAL column."""
+    if type.name == "DECIMAL" and isinstance(expression, syntax.Literal) and expression.digits:
+        return replace(expression, value=Decimal(expression.digits), digits="")
+    return expression
+
+
+def serialized(
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declared, parameters: Sequence[Any]
+) -> Computed:
+    """Return an expression that computes the value columns of the target and serializes them. None stays None."""
+    computes, encode = [rows.compute(one) for one in columns], target.encoder()
+
+    def select(some: list[Any]) -> list[Any]:
+        found = encode([compute(some) for compute in computes], len(some))
+        if has_none(some):
+            return [None if row is None else one for row, one in zip(some, found, strict=True)]
+        return found
+
+    return Computed(", ".join(written(one, parameters) for one in columns), select)
+
+
+def encoded_key(
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declared, parameters: Sequence[Any]
+) -> Computed:
+    """Return an expression that computes keys in the target's key format."""
+    computes, text = (
+        [rows.compute(one) for one in columns],
+        ", ".join(written(one, parameters) for one in columns),
+    )
+    return Computed(text, lambda some: target.keys.write([compute(some) for compute in computes]))
 
 
 def write_results(results: Stream[Any, Any], target: Declared, has_final_keys: bool, sets_time: bool) -> None:

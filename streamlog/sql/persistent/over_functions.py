@@ -13,7 +13,7 @@ from typing import Any, Final
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
 from streamlog.sql.columns.decoding import conformed
-from streamlog.sql.columns.window_functions import FUNCTIONS, Part, _frames
+from streamlog.sql.columns.window_functions import FUNCTIONS, Part, frames_of
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.folds import WithNulls
 from streamlog.sql.persistent.flows import Step
@@ -153,7 +153,7 @@ class FrameFunction(Function):
     def results(
         self, part: Part, first: int, last: int, summary: Any, is_stream: bool
     ) -> tuple[list[Any], int]:
-        values, frames = part.arguments[0], _frames(self._call, part)[first:last]
+        values, frames = part.arguments[0], frames_of(self._call, part)[first:last]
         start, end = frames[-1]
         if self._is_cumulative:
             states, covered = [], 0

@@ -1,4 +1,4 @@
-"""Compile a persistent query to a `streams` application that is named after the query.
+"""Compile a flat persistent query to a `streams` application that is named after the query.
 
     SELECT ... WHERE ...        rows.filter(where).map(select).to(topic)
     ... GROUP BY ... HAVING     rows.filter(where).group_by(g).window(...).aggregate(...)
@@ -6,32 +6,32 @@
 
 `streams` provides windows, aggregates, joins, offsets and transactions; this module computes the SQL columns.
 For a table, every change is written, and a row that WHERE or HAVING excludes is deleted from the result.
+See `nested_query` for subqueries, window functions and the other kinds of joins.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
-from streamlog.sql import provenance, syntax
-from streamlog.sql.columns.plan import Named, Plan, Selected, Table
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import Plan, Table
 from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import parts_of, shape
+from streamlog.sql.parsing.rewriting import shape
 from streamlog.sql.parsing.writing import written
-from streamlog.sql.persistent.catalogue import quoted
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import exploded, regrouped
 from streamlog.sql.persistent.groups import Groups, check_tables
 from streamlog.sql.persistent.inputs import Flow, Single
 from streamlog.sql.persistent.keys import IN_KEYS
-from streamlog.sql.persistent.outputs import write_results
+from streamlog.sql.persistent.outputs import encoded_key, for_type, serialized, write_results
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions
+from streamlog.sql.persistent.row_steps import is_true
+from streamlog.sql.persistent.stars import Expansions, expansions_of
 from streamlog.streams.app import Streams
-from streamlog.streams.rows.rows import has_none
 from streamlog.streams.table import Table as StreamsTable
 
 if TYPE_CHECKING:
@@ -109,10 +109,14 @@ class PersistentQuery:
         """The grouping of the most recently built application."""
 
     @property
-    def shown(self) -> list[Named]:
-        """The columns that `*` expands to."""
-        names, table = self.plan.rows.named, self._source.table
-        return [names[column] if table.named else (None, column) for column in table.shown]
+    def names(self) -> list[str]:
+        """The names of the result columns."""
+        return self.plan.names
+
+    @property
+    def expansions(self) -> Expansions:
+        """The columns that each `*` in the query's text stands for."""
+        return expansions_of(self.plan, self._source.table)
 
     @property
     def partitions(self) -> int:
@@ -242,7 +246,7 @@ class PersistentQuery:
         has_changes = isinstance(of, StreamsTable)
         """If false, the rows form a stream in which None is a tombstone."""
         if where is not None and (has_changes or not self.is_table or plan.is_grouped):
-            of = of.filter(_is_true(where))
+            of = of.filter(is_true(where))
         elif where is not None:
             of = of.map(_or_none(where), value=flow.shape.type)
         if plan.is_grouped:
@@ -256,28 +260,25 @@ class PersistentQuery:
         has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
         encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
         if encodes_keys:
-            stream = stream.rekey(self._key(rows, [columns[name] for name in target.keys.names], target))
+            keys = [columns[name].expression for name in target.keys.names]
+            stream = stream.rekey(encoded_key(rows, keys, target, self._parameters))
         elif target.keys.format == "NONE" and not target.keys.columns and not self.is_table:
             stream = stream.rekey(Computed("NULL", lambda some: [None] * len(some)))
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
-        values = [_for_type(columns[name].expression, target.types[name]) for name in target.value_names]
+        values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
         selected = self._selected(rows, values, target)
         step = stream.flat_map if self._exploded.cubes else stream.map
         # The retention of an existing target would count from an old event time.
         write_results(step(selected, value="bytes"), target, encodes_keys, sets_time=not inserts)
         return app
 
-    def _key(self, rows: RowExpressions, columns: Sequence[Selected], target: Declared) -> Computed:
-        """Return an expression that computes keys in the target's key format."""
-        computes = [rows.compute(column.expression) for column in columns]
-        text = ", ".join(written(column.expression, self._parameters) for column in columns)
-        return Computed(text, lambda some: target.keys.write([compute(some) for compute in computes]))
-
     def _selected(
         self, rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declared
     ) -> Computed:
         """Return an expression that computes the result columns and serializes them for the target."""
+        if not self._exploded.cubes:
+            return serialized(rows, columns, target, self._parameters)
         computes = [rows.compute(one) for one in columns]
         encode = target.encoder()
 
@@ -286,33 +287,8 @@ class PersistentQuery:
             found, sizes = self._exploded.rows(columns, [compute(some) for compute in computes], len(some))
             return regrouped(encode(found, sum(sizes)), sizes)
 
-        def select(some: list[Any]) -> list[Any]:
-            found = encode([compute(some) for compute in computes], len(some))
-            if has_none(some):
-                return [None if row is None else one for row, one in zip(some, found, strict=True)]
-            return found
-
         text = ", ".join(written(one, self._parameters) for one in columns)
-        return Computed(text, explode if self._exploded.cubes else select)
-
-
-def _for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
-    """Make a literal exact if it is inserted into a DECIMAL column."""
-    if type.name == "DECIMAL" and isinstance(expression, syntax.Literal) and expression.digits:
-        return replace(expression, value=Decimal(expression.digits), digits="")
-    return expression
-
-
-def _is_true(condition: Computed) -> Computed:
-    """Accept only SQL TRUE. An undeclared column may hold other values that are truthy in Python."""
-    compute = condition._compute
-
-    def is_true(rows: list[Any]) -> list[Any]:
-        mask = [one is True for one in compute(rows)]
-        provenance.keep(mask)
-        return mask
-
-    return Computed(repr(condition), is_true)
+        return Computed(text, explode)
 
 
 def _or_none(condition: Computed) -> Computed:
@@ -322,26 +298,3 @@ def _or_none(condition: Computed) -> Computed:
         repr(condition),
         lambda rows: [row if one is True else None for row, one in zip(rows, compute(rows), strict=True)],
     )
-
-
-def spelled_out(text: str, query: syntax.Query, persistent: PersistentQuery) -> str:
-    """Expand each `*` in a query's text to the current columns, so that the result schema stays fixed."""
-    for one in reversed(query.select):
-        if isinstance(one.expression, syntax.Star):
-            wanted = one.expression.source
-            names = [
-                quoted(name) if source is None else f"{quoted(source)}.{quoted(name)}"
-                for source, name in persistent.shown
-                if None in (wanted, source) or str(wanted).upper() == str(source).upper()
-            ]
-            end = text.index("*", one.at) + 1  # Skip a qualifier such as `c.`.
-            text = text[: one.at] + ", ".join(names) + text[end:]
-        elif isinstance(one.expression, syntax.Field) and one.expression.name == "*":
-            field = one.expression
-            if not any(
-                isinstance(part, syntax.Parameter) for part in parts_of(field)
-            ):  # Keep their numbering.
-                fields = persistent.plan.rows.check(field.operand).type.fields
-                names = [f"{text[one.at : field.at]}->{quoted(name)}" for name, _ in fields]
-                text = text[: one.at] + ", ".join(names) + text[text.index("*", field.at) + 1 :]
-    return text

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
@@ -22,12 +24,15 @@ from streamlog.sql.persistent.catalogue import Catalogue, Entry, as_text, from_t
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.inputs import Side, Single, side_of
 from streamlog.sql.persistent.joins import Joined
+from streamlog.sql.persistent.nested_query import NestedQuery
 from streamlog.sql.persistent.persistent_query import PersistentQuery
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+
+Continuous = PersistentQuery | NestedQuery
 
 
 class Planner:
@@ -101,8 +106,13 @@ class Planner:
     # -- persistent and push queries -------------------------------------------------------------------------
 
     def persistent_query(
-        self, text: str, query: syntax.Query, parameters: Sequence[Any], before: Entry | None = None
-    ) -> PersistentQuery:
+        self,
+        text: str,
+        query: syntax.Query,
+        parameters: Sequence[Any],
+        before: Entry | None = None,
+        kind: str | None = None,
+    ) -> Continuous:
         """Plan and validate a query that runs continuously.
 
         Args:
@@ -111,15 +121,34 @@ class Planner:
             parameters: The values of the `?` placeholders.
             before: The catalogue entry that the query belongs to or replaces. Its inferred schemas are
                 reused.
+            kind: "STREAM" or "TABLE", if the query is to fill one.
 
         Raises:
             SqlError: The query is invalid.
         """
-        check_flat(text, query)
         if before is not None:
             query = with_semantics(query, before.semantics)
-        sides = [side_of(one, *self._found(text, one, before), query) for one in sources_of(query)]
-        sources, plan = [side.source for side in sides], partial(_checked, text, query, sides, parameters)
+        nodes = sources_of(query)
+        is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
+        sides: list[Side] = []
+        by_name: dict[str, Side] = {}
+        for node in nodes:
+            if not is_nested or node.name.upper() not in by_name:
+                sides.append(self._side(text, node, query, before))
+                by_name.setdefault(node.name.upper(), replace(sides[-1], name=node.name))
+        sources = [side.source for side in sides]
+
+        def plan() -> Continuous:
+            flat = None if is_nested else self._flat(text, query, sides, parameters)
+            if flat is not None:
+                return flat
+            if before is not None and before.semantics != SEMANTICS:
+                message = f"{before.name} was created by an earlier version; DROP it to give it a query of this form"
+                raise error_at(text, query.at, query.width, message)
+            return NestedQuery(
+                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters
+            )
+
         try:
             persistent = with_rare_fields(text, query, sources, plan) if before is None else plan()
         except SqlError:
@@ -132,13 +161,37 @@ class Planner:
         }
         return persistent
 
-    def query(self, entry: Entry) -> PersistentQuery:
+    def _side(self, text: str, node: syntax.Source, query: syntax.Query, before: Entry | None) -> Side:
+        side, entry = side_of(node, *self._found(text, node, before), query), self._catalogue.find(node.name)
+        return side if entry is None else replace(side, grace_ms=entry.grace_ms)
+
+    def _flat(
+        self, text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
+    ) -> PersistentQuery | None:
+        """Plan a query without subqueries, or return None if it has a join that only `NestedQuery` can run."""
+        tables = [side.source for side in sides]
+        if tables[0].semantics != FIRST_SEMANTICS:
+            query = with_precedence(query, [side.name for side in sides], tables)
+        query = _with_grace(with_cell_text(query, tables, parameters), sides)
+        if not query.joins:
+            return PersistentQuery(text, query, Single(sides[0]), parameters, tables[0].semantics)
+        try:
+            joined = Joined(text, query.joins, sides, parameters)
+            joined.flow(Streams(self._cluster, "check"), [], keeps=False)
+        except SqlError:
+            if tables[0].semantics != SEMANTICS:
+                raise
+            return None
+        return PersistentQuery(text, query, joined, parameters, tables[0].semantics)
+
+    def query(self, entry: Entry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.
 
         Raises:
             SqlError: The query is invalid.
         """
-        return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry)
+        kind = self._target(entry).kind
+        return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry, kind)
 
     def application(self, entry: Entry) -> Streams:
         """Build the application for the query of a catalogue entry."""
@@ -207,15 +260,17 @@ class Planner:
         return list(found.values())
 
 
-def _checked(
-    text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
-) -> PersistentQuery:
-    tables = [side.source for side in sides]
-    if tables[0].semantics != FIRST_SEMANTICS:
-        query = with_precedence(query, [side.name for side in sides], tables)
-    query = with_cell_text(query, tables, parameters)
-    source = Joined(text, query.joins, sides, parameters) if query.joins else Single(sides[0])
-    return PersistentQuery(text, query, source, parameters, tables[0].semantics)
+def _with_grace(query: syntax.Query, sides: Sequence[Side]) -> syntax.Query:
+    """Give the window and joins of a flat query the grace period of the statement, or of its sources' watermarks."""
+    delays = [side.grace_ms for side in sides if not side.is_table]
+    grace_ms = query.grace_ms
+    if grace_ms is None and delays and None not in delays:
+        grace_ms = max(one or 0 for one in delays)
+
+    def with_default(node: Any) -> Any:
+        return node if node is None or node.grace_ms is not None else replace(node, grace_ms=grace_ms)
+
+    return replace(query, window=with_default(query.window), joins=tuple(map(with_default, query.joins)))
 
 
 def query_of(entry: Entry) -> syntax.Query:
@@ -230,25 +285,37 @@ def _parsed(text: str) -> syntax.Query:
     return query
 
 
-def check_flat(text: str, query: syntax.Query) -> None:
-    """Raise SqlError if the query uses a pull-only feature: subqueries, OVER or SELECT without FROM."""
-    for part in parts_of(query):
-        if isinstance(part, syntax.Over):
-            message = "OVER is not supported in a persistent or push query; use GROUP BY, or a pull query"
-            raise error_at(text, part.at, part.width, message)
-        if isinstance(part, syntax.Subquery) or (
-            isinstance(part, syntax.Source) and (part.query is not None or not part.name)
-        ):
-            message = (
-                "a persistent or push query must read streams and tables; create one from the subquery with "
-                "CREATE ... AS SELECT, and use it here"
-            )
-            raise error_at(text, part.at, part.width, message)
+def is_flat(query: syntax.Query) -> bool:
+    """Return whether a query is a single SELECT from streams and tables, without window functions or RETENTION."""
+    if query.retention_ms is not None or (query.window is not None and query.window.time is not None):
+        return False
+    return not any(
+        isinstance(part, (syntax.Over, syntax.Subquery))
+        or (isinstance(part, syntax.Source) and (part.query or part.windows or part.as_of or not part.name))
+        for part in parts_of(query)
+    )
 
 
 def sources_of(query: syntax.Query) -> list[syntax.Source]:
-    """Return the sources in a query's FROM and JOIN clauses."""
-    return [query.source, *(join.source for join in query.joins)]
+    """Return the streams, tables and topics that a query and its subqueries name, in order."""
+    return [
+        part
+        for part in parts_of(query)
+        if isinstance(part, syntax.Source) and part.name and part.query is None
+    ]
+
+
+def can_hold_results(query: syntax.Query) -> bool:
+    """Return whether a query may emit some results only when its event time has advanced."""
+    joins = [part for part in parts_of(query) if isinstance(part, syntax.Join) and part.kind != "INNER"]
+    has_range = any(join.before_ms is not None or not _is_equality(join.on) for join in joins)
+    has_over = any(isinstance(part, syntax.Over) for part in parts_of(query))
+    return query.emit == "FINAL" or has_range or has_over or (bool(joins) and not is_flat(query))
+
+
+def _is_equality(condition: syntax.Expression) -> bool:
+    """Return whether a condition compares only one pair of values, and so is no range of time."""
+    return isinstance(condition, syntax.Binary) and condition.operator == "="
 
 
 def spelled(wanted: str, names: Sequence[str]) -> str | None:

@@ -10,22 +10,22 @@ read-only access to a directory owned by another process.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.rows import ResultWarning, Row, Rows
 from streamlog.columns import FIELDS
-from streamlog.errors import ClosedError
+from streamlog.errors import ClosedError, SqlError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.plan import follow
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, follow
 from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.conversions import Position, Problems, collecting
 from streamlog.sql.functions.aggregates import AGGREGATES
@@ -34,7 +34,8 @@ from streamlog.sql.persistent.bad_records import QueryFaults
 from streamlog.sql.persistent.catalogue import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.declarations import Declared
 from streamlog.sql.persistent.explode import NAMES as EXPLODE
-from streamlog.sql.persistent.planner import Planner, check_flat, sources_of
+from streamlog.sql.persistent.nested_query import NestedQuery
+from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.status import HEALTHY, Status
 from streamlog.streams.running.running import opened
 from streamlog.streams.running.topics import OUTPUT
@@ -44,8 +45,10 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.columns.topic_source import TopicSource
     from streamlog.sql.context import Context
-    from streamlog.sql.persistent.persistent_query import PersistentQuery
     from streamlog.streams.running.engine import Engine
+
+T = TypeVar("T")
+Update = tuple[bytes | None, Row | None]
 
 WAIT_SECONDS: Final = 60.0
 NAME: Final = "result"
@@ -58,31 +61,56 @@ OTHER_OFFSETS: Final = ResultWarning(
 
 
 class Changes(Rows):
-    """The unbounded result of a push query. Iterating over it waits for new rows."""
+    """The unbounded result of a push query. Iterating over it waits for new rows.
+
+    Attributes:
+        key_columns: The columns that identify a row. It is empty if rows are only appended, or if the query does
+            not select all of them.
+    """
 
     is_finite = False
 
     def __init__(
-        self, columns: Sequence[str], rows: Callable[[Following], Iterator[Row]], cluster: Cluster
+        self,
+        columns: Sequence[str],
+        rows: Callable[[Following], Iterator[Row]],
+        cluster: Cluster,
+        updates: Callable[[Following], Iterator[Update]] | None = None,
+        key_columns: Sequence[str] = (),
     ) -> None:
         super().__init__(columns, [])
-        self._rows, self._following = rows, Following(cluster)
+        self._rows, self._updates, self._following = rows, updates, Following(cluster)
+        self.key_columns = tuple(key_columns)
 
     def __iter__(self) -> Iterator[Row]:
+        return self._isolated(self._rows)
+
+    def updates(self) -> Iterator[Update]:
+        """Iterate over the changes of the result, including the deletions that plain iteration omits.
+
+        Returns:
+            Pairs of a key and a row. A row replaces the previous one with the same key, and None deletes it. The
+            keys are opaque, and None if rows are only appended.
+        """
+        if self._updates is None:
+            return self._isolated(lambda following: ((None, row) for row in self._rows(following)))
+        return self._isolated(self._updates)
+
+    def _isolated(self, items: Callable[[Following], Iterator[T]]) -> Iterator[T]:
         # A generator shares its caller's context, in which other statements run between two rows.
-        context, rows = copy_context(), self._collecting()
+        context, rows = copy_context(), self._collecting(items)
         try:
             while (row := context.run(next, rows, None)) is not None:
                 yield row
         finally:
             context.run(rows.close)
 
-    def _collecting(self) -> Generator[Row, None, None]:
+    def _collecting(self, items: Callable[[Following], Iterator[T]]) -> Generator[T, None, None]:
         following = self._following
         following.status, following.nulls = HEALTHY, {}
         try:
             with collecting(following.nulls):
-                yield from self._rows(following)
+                yield from items(following)
         except ClosedError:
             if not following.is_closed:
                 raise
@@ -134,15 +162,14 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
     Raises:
         SqlError: The query is invalid.
     """
-    check_flat(text, query)
-    names = [source.name for source in sources_of(query)]
-    if query.joins or query.group_by or query.window or query.emit == "FINAL" or _needs_application(query):
-        persistent = context.planner.persistent_query(text, query, parameters)
-        persistent.application(context.cluster, NAME, _target(persistent))  # Validate the query early.
-        columns: list[str] = persistent.plan.names
-        follows: Callable[[Following], Generator[Row, None, None]] = partial(_computed, context, persistent)
+    names, is_read_only = [source.name for source in sources_of(query)], context.workers.is_read_only
+    persistent: Continuous | None = None
+    follows: Callable[[Following], Generator[Row, None, None]]
+    if _needs_application(query):
+        persistent = _validated(context, text, query, parameters)
+        columns, follows = persistent.names, partial(_computed_rows, context, persistent)
     else:
-        source = context.planner.source(text, query.source)
+        source, is_table = context.planner.table(text, query.source)
         columns, plain = with_rare_fields(
             text,
             query,
@@ -154,14 +181,44 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
             source.read_with(following.consumer)
             return plain()
 
-    def rows(following: Following) -> Iterator[Row]:
-        context.workers.ensure_running(context.queries_behind(names))
-        return _counted(follows(following), query.offset, query.limit)
+        with suppress(SqlError):  # A result that cannot be stored, such as an INTERVAL, is only appended.
+            persistent = _validated(context, text, query, parameters) if is_table else None
 
-    return Changes(columns, rows, context.cluster)
+    def started(items: Callable[[Following], Generator[T, None, None]], following: Following) -> Iterator[T]:
+        if not is_read_only:
+            context.workers.ensure_running(context.queries_behind(names))
+        return _counted(items(following), query.offset, query.limit)
+
+    if persistent is None or not persistent.is_table:
+        return Changes(columns, partial(started, follows), context.cluster)
+    updates = partial(started, partial(_computed, context, persistent))
+    return Changes(
+        columns, partial(started, follows), context.cluster, updates, _key_columns(context, persistent)
+    )
 
 
-def _counted(rows: Generator[Row, None, None], offset: int, limit: int | None) -> Iterator[Row]:
+def _validated(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Continuous:
+    persistent = context.planner.persistent_query(text, query, parameters)
+    persistent.application(context.cluster, NAME, _target(persistent))
+    return persistent
+
+
+def _key_columns(context: Context, persistent: Continuous) -> list[str]:
+    """Return the result columns that identify a row of a table."""
+    if isinstance(persistent, NestedQuery):
+        return persistent.key_columns
+    keys = persistent.keys(context.cluster)
+    if persistent.query.window is None:
+        return keys
+    bounds = [
+        name
+        for name, column in zip(persistent.names, persistent.plan.selected, strict=True)
+        if isinstance(column.expression, syntax.Name) and column.expression.name in WINDOW_COLUMNS
+    ]
+    return [*keys, *bounds] if bounds and (keys or not persistent.query.group_by) else []
+
+
+def _counted(rows: Generator[T, None, None], offset: int, limit: int | None) -> Iterator[T]:
     """Apply OFFSET and LIMIT to the rows, and close the generator afterwards."""
     with closing(rows):
         if limit != 0:
@@ -169,21 +226,30 @@ def _counted(rows: Generator[Row, None, None], offset: int, limit: int | None) -
 
 
 def _needs_application(query: syntax.Query) -> bool:
-    """Return whether DISTINCT, an aggregate or EXPLODE breaks the one-to-one mapping of records to rows."""
+    """Return whether a query does more than filter and project the records of one topic."""
+    if query.joins or query.group_by or query.window or query.emit == "FINAL" or not is_flat(query):
+        return True
     calls = [
         part.name for column in query.select for part in parts_of(column) if isinstance(part, syntax.Call)
     ]
     return query.is_distinct or any(name in AGGREGATES or name in EXPLODE for name in calls)
 
 
-def _target(persistent: PersistentQuery) -> Declared:
+def _target(persistent: Continuous) -> Declared:
     create = create_text("TABLE" if persistent.is_table else "STREAM", NAME, persistent.columns, [], NAME)
     return declared_in(create)
 
 
-def _computed(
-    context: Context, persistent: PersistentQuery, following: Following
+def _computed_rows(
+    context: Context, persistent: Continuous, following: Following
 ) -> Generator[Row, None, None]:
+    with closing(_computed(context, persistent, following)) as updates:
+        yield from (row for _, row in updates if row is not None)
+
+
+def _computed(
+    context: Context, persistent: Continuous, following: Following
+) -> Generator[Update, None, None]:
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
     names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]
@@ -216,18 +282,17 @@ def _computed(
                 if uses_offsets and copying.has_other_offsets():
                     following.notes = (OTHER_OFFSETS,)
                 copying.delete_copies()
-                for key, row in _results(reading, results, persistent.plan.names):
+                for key, row in _results(reading, results, persistent.names):
                     if row is None:
                         yielded.discard(key)
-                    elif key not in yielded:
-                        if persistent.query.is_distinct:
-                            yielded.add(key)
-                        yield row
+                    elif key in yielded:
+                        continue
+                    elif persistent.query.is_distinct and not isinstance(persistent, NestedQuery):
+                        yielded.add(key)
+                    yield key, row
 
 
-def _results(
-    reading: Consumer, results: TopicSource, names: list[str]
-) -> Iterator[tuple[bytes | None, Row | None]]:
+def _results(reading: Consumer, results: TopicSource, names: list[str]) -> Iterator[Update]:
     """Yield the available results with their keys. The row is None for a deleted group or row."""
     while parts := reading.poll_columns(0.0):
         for part in parts:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.nested_query import NestedQuery
 from streamlog.streams.running.running import topics_read
 from streamlog.streams.tasks.store_signatures import meanings_of
 
@@ -47,7 +48,11 @@ def check_upgrade(
         reject(
             f"the query of {statement.name} must keep reading {', '.join(sorted(topics_read(old.program)))}"
         )
-    if meanings_of(old.program) != meanings_of(new.program):
+    states = [
+        query.state if isinstance(query := context.planner.query(entry), NestedQuery) else None
+        for entry in (before, after)
+    ]
+    if meanings_of(old.program) != meanings_of(new.program) or states[0] != states[1]:
         reject(
             "the existing state is incompatible with different groups, windows, aggregates or joins, and with "
             "a different WHERE before them"

@@ -26,12 +26,12 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, Block, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.rewriting import conditions_of
+from streamlog.sql.persistent.persistent_query import PersistentQuery
 from streamlog.streams.rows.formats import written_key
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue import Entry
-    from streamlog.sql.persistent.persistent_query import PersistentQuery
     from streamlog.streams.app import Streams
     from streamlog.streams.running.views import StoreView
 
@@ -210,6 +210,8 @@ class Stores:
     def _build(self, entry: Entry) -> Materialised | None:
         context = self._context
         persistent = context.planner.query(entry)
+        if not isinstance(persistent, PersistentQuery):
+            return None
         if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
             return None
         declared = entry.declared

@@ -15,14 +15,17 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
+from streamlog.sql.parsing.rewriting import parts_of
 from streamlog.sql.persistent.bad_records import split_policy
 from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
 from streamlog.sql.persistent.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.declarations import Declared, declared
+from streamlog.sql.persistent.nested_query import NestedQuery
 from streamlog.sql.persistent.options import OF_KEYS, options_of
-from streamlog.sql.persistent.persistent_query import PersistentQuery, spelled_out
-from streamlog.sql.persistent.planner import query_of, sources_of, spelled
+from streamlog.sql.persistent.persistent_query import PersistentQuery
+from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, spelled
 from streamlog.sql.persistent.replacement import check_upgrade
+from streamlog.sql.persistent.stars import expanded
 from streamlog.sql.semantics import SEMANTICS
 
 if TYPE_CHECKING:
@@ -70,11 +73,9 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
     assert isinstance(query, syntax.Query)
-    persistent = context.planner.persistent_query(made.text, query, values, before)
-    kind = "TABLE" if persistent.is_table else "STREAM"
-    if kind != made.kind:
-        message = f"this query produces a {kind.lower()}: write CREATE {kind}"
-        raise error_at(text, made.at, made.width, message)
+    persistent = context.planner.persistent_query(made.text, query, values, before, made.kind)
+    kind = made.kind
+    _check_kind(text, made, persistent)
     policy, others = split_policy(text, made, made.options)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
@@ -83,16 +84,12 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
         options.pop(option, None)
     if before is None:  # A replacement must read the same topics as the old query.
         refuse_loop(context, text, made, topic, persistent)
-    if query.window is not None:
-        options["window_type"] = query.window.kind
-        if query.window.kind != "SESSION":
-            options["window_size"] = f"{query.window.size_ms} MILLISECONDS"
     columns = persistent.columns
     if before is not None:
         columns = _as_before(columns, before.declared.columns or {})
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")
-    keys = persistent.keys(context.cluster, is_strict=options.get("key_in_value") is False)
+    keys = _declare_keys(context, text, made, persistent, options)
     selected = [column for column in columns if column in keys]
     if selected != keys:
         options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
@@ -100,7 +97,7 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     known = declared_in(written, persistent.semantics)
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
-    query_text = spelled_out(made.text, query, persistent)
+    query_text = expanded(made.text, persistent.expansions)
     entry = Entry(written, query_text, values, persistent.found, name=name, semantics=persistent.semantics)
     context.set_policy(text, made, entry, policy)
     if before is not None:
@@ -110,7 +107,45 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
         context.pause(before)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
-    return done(f"{'created' if before is None else 'replaced'} {kind.lower()} {made.name}; its query runs")
+    message = f"{'created' if before is None else 'replaced'} {kind.lower()} {made.name}; its query runs"
+    if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
+        message += ". Its join keeps rows indefinitely; limit that with a time range or RETENTION"
+    return done(message)
+
+
+def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> None:
+    """Raise SqlError unless a query can fill the stream or table. A nested query can make a table of any rows."""
+    kind = "TABLE" if persistent.is_table else "STREAM"
+    is_nested = isinstance(persistent, NestedQuery)
+    if kind == made.kind or (is_nested and made.kind == "TABLE" and not made.query.partition_by):
+        return
+    message = f"this query produces a {kind.lower()}: write CREATE {kind}"
+    has_windows = any(isinstance(part, syntax.Window) for part in parts_of(made.query))
+    if persistent.is_table and has_windows and made.query.emit != "FINAL":
+        message += ", or add EMIT FINAL to emit each window once"
+    raise error_at(text, made.at, made.width, message)
+
+
+def _declare_keys(
+    context: Context, text: str, made: syntax.CreateAs, persistent: Continuous, options: dict[str, Any]
+) -> list[str]:
+    """Return the key columns of a query's result, and add the options that describe its keys."""
+    is_strict = options.get("key_in_value") is False
+    if isinstance(persistent, PersistentQuery):
+        if (window := persistent.query.window) is not None:
+            options["window_type"] = window.kind
+            if window.kind != "SESSION":
+                options["window_size"] = f"{window.size_ms} MILLISECONDS"
+        return persistent.keys(context.cluster, is_strict)
+    keys, options["key"] = persistent.key_layout(made.kind == "TABLE")
+    if "null_keys" in options or (is_strict and options["key"]):
+        name = "null_keys" if "null_keys" in options else "key_in_value=false"
+        raise error_at(
+            text, made.at, made.width, f"{name} is not supported for this query, which keeps NULL keys"
+        )
+    if options["key"] is None:
+        del options["key"]
+    return keys
 
 
 def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> dict[str, SqlType]:
@@ -211,9 +246,7 @@ def _already_exists(text: str, node: syntax.Node, name: str) -> SqlError:
     return error_at(text, node.at, node.width, message)
 
 
-def refuse_loop(
-    context: Context, text: str, node: syntax.Node, topic: str, persistent: PersistentQuery
-) -> None:
+def refuse_loop(context: Context, text: str, node: syntax.Node, topic: str, persistent: Continuous) -> None:
     """Raise SqlError if a query would read its own output, directly or through other queries."""
     if topic in context.planner.made_of(persistent.topics):
         message = f"this query would read its own output: the topic {topic} is among its sources"
@@ -223,7 +256,7 @@ def refuse_loop(
 def _over_topic(text: str, made: syntax.Create, topic: str) -> str:
     """Add `kafka_topic` to a statement, to refer to an existing topic whose name differs only in case."""
     option = f"kafka_topic='{topic}'"
-    if made.options:
+    if len(made.options) > (made.grace_ms is not None):  # A WATERMARK is among the options.
         return f"{text[:-1]}, {option})"
     return f"{re.sub(r'WITH *[(] *[)]$', '', text, flags=re.IGNORECASE)} WITH ({option})"
 

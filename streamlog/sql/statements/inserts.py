@@ -15,8 +15,9 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import Part, parse
 from streamlog.sql.persistent.bad_records import split_policy
 from streamlog.sql.persistent.catalogue import Entry
-from streamlog.sql.persistent.persistent_query import spelled_out
+from streamlog.sql.persistent.persistent_query import PersistentQuery
 from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.stars import expanded
 from streamlog.sql.statements.definitions import done, find_written, refuse_loop
 from streamlog.sql.statements.queries import insert_query_name
 
@@ -89,9 +90,10 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)
     assert isinstance(query, syntax.Query)
-    persistent = context.planner.persistent_query(made.text, query, values)
+    persistent = context.planner.persistent_query(made.text, query, values, kind=target.kind)
     wanted = len(target.order)
-    if len(persistent.columns) != wanted or persistent.plan.is_grouped:
+    is_grouped = isinstance(persistent, PersistentQuery) and persistent.plan.is_grouped
+    if len(persistent.columns) != wanted or is_grouped:
         message = (
             f"{made.name} takes {wanted} columns from a query without GROUP BY, not {len(persistent.columns)}"
         )
@@ -112,7 +114,7 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
     persistent.application(context.cluster, "check", target, inserts=True)
     policy, options = split_policy(text, made, made.options)
     name = insert_query_name(context, text, made, options)
-    query_text = spelled_out(made.text, query, persistent)
+    query_text = expanded(made.text, persistent.expansions)
     entry = Entry(
         None,
         query_text,

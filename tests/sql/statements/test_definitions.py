@@ -346,9 +346,8 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         ("CREATE STREAM s AS SELECT EXPLODE(page) FROM clicks", "EXPLODE takes an array, not STRING"),
         (
             "CREATE STREAM s AS SELECT ROW_NUMBER() OVER (ORDER BY ms) FROM clicks",
-            "use GROUP BY, or a pull query",
+            "this query produces a table",
         ),
-        ("CREATE STREAM s AS SELECT id FROM (SELECT id FROM clicks)", "create one from the subquery"),
         (
             "CREATE TABLE t AS SELECT id FROM clicks WINDOW TUMBLING (SIZE 1 HOUR, RETENTION 1 MINUTE) GROUP BY id",
             "RETENTION must be at least SIZE",
@@ -369,10 +368,6 @@ def test_scripts_assert_that_rows_are_deleted(cluster):
         (
             "CREATE STREAM s AS SELECT 1 FROM clicks JOIN clicks WITHIN 1 DAY ON clicks.id = clicks.id",
             "give one an alias",
-        ),
-        (
-            "CREATE STREAM s AS SELECT u.id FROM clicks c JOIN users u ON c.id = u.id AND c.ms > 3",
-            "other conditions in WHERE",
         ),
         ("CREATE STREAM s (id STRING KEY, h INT HEADER('x'))", "a HEADER column must be BYTES or STRING"),
         (
