@@ -24,10 +24,7 @@ def declare(cluster: Any) -> None:
     """Declare the input topics to SQL, and register the user-defined function."""
     cluster.sql.function(count_char, returns="BIGINT")
     for kind, columns in COLUMNS.items():
-        try:
-            cluster.sql(f"CREATE STREAM IF NOT EXISTS {kind} ({columns}, {WATERMARK})")
-        except SqlError:
-            cluster.sql(f"CREATE STREAM IF NOT EXISTS {kind} ({columns}) WITH (timestamp='date_time')")
+        cluster.sql(f"CREATE STREAM IF NOT EXISTS {kind} ({columns}, {WATERMARK})")
     cluster.sql("CREATE TABLE IF NOT EXISTS side_input (id BIGINT PRIMARY KEY, label STRING)")
 
 
