@@ -21,7 +21,7 @@ from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.rows import ResultWarning
 from streamlog.errors import AuthorizationError, StreamlogTimeoutError
 from streamlog.sql.execution import warn
-from streamlog.sql.persistent.planner import query_of
+from streamlog.sql.persistent.planner import can_hold_results, query_of
 from streamlog.sql.persistent.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers import is_runnable
 
@@ -129,7 +129,7 @@ class _Wait:
         self.owner: Worker | None = None
         self._has_restarted = False
         self._waited_ms = self._progress_ms = 0
-        self._needs_release = _can_hold_results(entry) and not self._workers.is_read_only
+        self._needs_release = can_hold_results(query_of(entry)) and not self._workers.is_read_only
         self._request: tuple[int, int] | None = None
         """The number of the request for the results that are held back, and when it was written."""
 
@@ -254,11 +254,3 @@ class _Wait:
 
     def _warn(self, problem: str) -> None:
         warn([ResultWarning(f"the result may be out of date: query {self._entry.name} {problem}", 0)])
-
-
-def _can_hold_results(entry: Entry) -> bool:
-    """Return whether a query emits some results only when its event time has advanced."""
-    query = query_of(entry)
-    return query.emit == "FINAL" or any(
-        join.kind != "INNER" and join.before_ms is not None for join in query.joins
-    )
