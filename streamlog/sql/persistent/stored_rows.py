@@ -198,7 +198,7 @@ def row_loop(shape: Shape, sources: Mapping[str, str], *variables: str) -> Calla
     `sources` has the Python expression for each column of the shape.
     """
     names, fields = ", ".join(variables), ", ".join(sources[name] for name in shape.columns)
-    lists = ", ".join(f"{name}s" for name in variables)
+    lists = ", ".join(f"{name}_rows" for name in variables)
     loop: Callable[..., list[Any]] = eval(
         f"lambda {lists}: [Row({fields}) for {names}, in zip({lists})]", {"Row": shape.type}
     )
