@@ -1,4 +1,4 @@
-/* The loops of an aggregation: streams/rows/groupwise.py.
+/* The loops of an aggregation: streams/rows/groupwise.py and streams/steps/aggregates/members.py.
 
    Hashing, comparing and adding can run Python code, so the loops check the sizes of their inputs for each row
    and own the references that they use. */
@@ -103,7 +103,71 @@ static PyObject *fold_groups(PyObject *module, PyObject *const *args, Py_ssize_t
     return results;
 }
 
+/* Return a prefix followed by the identity of a value. That of an integer is its decimal digits. */
+static PyObject *member_key(PyObject *prefix, PyObject *value, PyObject *identify) {
+    char digits[24], *const end = digits + sizeof digits, *start = end;
+    int overflow = 0;
+    long long number = PyLong_CheckExact(value) ? PyLong_AsLongLongAndOverflow(value, &overflow) : -1;
+    if (number < 0) {
+        PyObject *tail = PyObject_CallOneArg(identify, value), *key = tail == NULL ? NULL : PyNumber_Add(prefix, tail);
+        Py_XDECREF(tail);
+        return key;
+    }
+    do *--start = (char)('0' + number % 10);
+    while (number /= 10);
+    PyObject *key = PyBytes_FromStringAndSize(NULL, PyBytes_GET_SIZE(prefix) + (end - start));
+    if (key == NULL) return NULL;
+    memcpy(PyBytes_AS_STRING(key), PyBytes_AS_STRING(prefix), (size_t)PyBytes_GET_SIZE(prefix));
+    memcpy(PyBytes_AS_STRING(key) + PyBytes_GET_SIZE(prefix), start, (size_t)(end - start));
+    return key;
+}
+
+/* Set a bit of a member in `changed`. Returns 1 if it was not set, 0 if it was, or -1 on error. */
+static int mark_member(PyObject *changed, PyObject *stored, PyObject *key, long long bit) {
+    PyObject *found = PyDict_GetItemWithError(changed, key);
+    if (found == NULL && !PyErr_Occurred()) found = PyDict_GetItemWithError(stored, key);
+    const long long bits = found == NULL ? 0 : PyLong_AsLongLong(found);
+    if (PyErr_Occurred()) return -1;
+    if (bits & bit) return 0;
+    PyObject *marked = PyLong_FromLongLong(bits | bit);
+    const int result = marked == NULL || PyDict_SetItem(changed, key, marked) < 0 ? -1 : 1;
+    Py_XDECREF(marked);
+    return result;
+}
+
+PyDoc_STRVAR(mark_members_doc,
+             "mark_members(changed, stored, prefixes, lists, bit, identify) -> list[int] | None\n\n"
+             "Set a bit for each value in each group's list, and return how many were new in each group.");
+
+static PyObject *mark_members(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
+    (void)module;
+    if (nargs != 6) return PyErr_Format(PyExc_TypeError, "mark_members() takes 6 arguments");
+    PyObject *changed = args[0], *stored = args[1], *prefixes = args[2], *lists = args[3];
+    RETURN_NONE_UNLESS(PyDict_CheckExact(changed) && PyDict_CheckExact(stored) && PyList_CheckExact(prefixes) && PyList_CheckExact(lists));
+    const long long bit = PyLong_AsLongLong(args[4]);
+    PyObject *counts = PyErr_Occurred() ? NULL : PyList_New(0);
+    for (Py_ssize_t group = 0; counts != NULL && group < PyList_GET_SIZE(lists) && group < PyList_GET_SIZE(prefixes); group++) {
+        PyObject *prefix = Py_NewRef(PyList_GET_ITEM(prefixes, group)), *values = Py_NewRef(PyList_GET_ITEM(lists, group));
+        Py_ssize_t count = 0;
+        int result = PyBytes_CheckExact(prefix) && (values == Py_None || PyList_Check(values)) ? 0 : -1;
+        if (result < 0) PyErr_SetString(PyExc_TypeError, "mark_members() takes bytes, and lists or None");
+        for (Py_ssize_t index = 0; result >= 0 && values != Py_None && index < PyList_GET_SIZE(values); index++) {
+            PyObject *value = Py_NewRef(PyList_GET_ITEM(values, index)), *key = member_key(prefix, value, args[5]);
+            count += result = key == NULL ? -1 : mark_member(changed, stored, key, bit);
+            Py_XDECREF(key);
+            Py_DECREF(value);
+        }
+        PyObject *number = result < 0 ? NULL : PyLong_FromSsize_t(count);
+        if (number == NULL || PyList_Append(counts, number) < 0) Py_CLEAR(counts);
+        Py_XDECREF(number);
+        Py_DECREF(values);
+        Py_DECREF(prefix);
+    }
+    return counts;
+}
+
 PyMethodDef group_functions[] = {
+    {"mark_members", (PyCFunction)(void (*)(void))mark_members, METH_FASTCALL, mark_members_doc},
     {"fold_groups", (PyCFunction)(void (*)(void))fold_groups, METH_FASTCALL, fold_groups_doc},
     {"number_keys", (PyCFunction)(void (*)(void))number_keys, METH_FASTCALL, number_keys_doc},
     {NULL, NULL, 0, NULL},

@@ -9,6 +9,7 @@ import math
 from base64 import b64decode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import reduce
@@ -16,14 +17,16 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, Final
 
-from streamlog.sql.functions.identity import kinds_of, storable, unique, written_out
+import msgspec
+
+from streamlog.sql.functions.identity import kinds_of, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import EXACT, SqlType, text_of
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.groupwise import COUNT, SUM, fold_groups
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
-from streamlog.streams.steps.aggregates.identity import identities, identity
-from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted
+from streamlog.streams.steps.aggregates.identity import identity
+from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 
 _AVERAGE_DIGITS: Final = 28
@@ -218,35 +221,24 @@ class CountDistinct(Distinct):
     commutes = True
 
     def with_members(self, is_table: bool) -> Aggregate:
-        return DistinctCount(self, is_table, self.identities)
+        return (RetractableDistinctCount if is_table else DistinctCount)(self, self.identity)
 
-    def identities(self, values: list[Any]) -> list[bytes]:
+    def identity(self, value: Any) -> bytes:
         """Return bytes that are equal for equal values. As in a key, 5 equals '5', and a date equals its text."""
-        kinds = set(map(type, values))
-        if kinds == {str}:
-            return list(map(str.encode, values))
-        if kinds == {int}:
-            return identities(values)
-        return [
-            identity(value) if type(value) is Decimal else one.encode() if type(one) is str else identity(one)
-            for value, one in zip(values, storable(values), strict=True)
-        ]
+        if not isinstance(value, (str, int, float, Decimal)):
+            value = msgspec.to_builtins(value)
+        return value.encode() if isinstance(value, str) else identity(value)
 
     def result(self, state: list[Any]) -> int:
         return len(state)
 
 
 class CountDistinctDecimals(CountDistinct):
-    def identities(self, values: list[Any]) -> list[bytes]:
+    def identity(self, value: Any) -> bytes:
         """Convert the strings that earlier releases stored."""
-        return super().identities([_as_decimal(one) if type(one) is str else one for one in values])
-
-
-def _as_decimal(text: str) -> Decimal | str:
-    try:
-        return Decimal(text)
-    except ArithmeticError:
-        return text
+        with suppress(ArithmeticError):
+            value = Decimal(value) if isinstance(value, str) else value
+        return super().identity(value)
 
 
 class OfDistinct(Distinct):

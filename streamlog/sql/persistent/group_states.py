@@ -1,7 +1,7 @@
 """The keys and states of a GROUP BY: which `streams` aggregates compute them, and how they become columns.
 
     GROUP BY page          key "/cart"             state of one aggregate: stored directly
-    GROUP BY page, city    key ["/cart","Oulu"]    state of several: {"a0": 2, "a1": 7}
+    GROUP BY page, city    key ["/cart","Oulu"]    state of several: [2, 7]
 
 Grouping values are read back from the key, so the state holds only aggregates, and an updated table row
 contributes nothing that cannot be retracted. If a grouping value cannot be read back, the state stores the
@@ -94,7 +94,9 @@ class GroupStates:
         self._names = list(parts)
         one = parts.popitem()[1] if len(parts) == 1 else None
         has_sessions = window is not None and window.kind == "SESSION"
-        self.aggregates = Aggregates(one, parts, is_table=is_table, allows_members=not has_sessions)
+        self.aggregates = Aggregates(
+            one, parts, is_table=is_table, allows_members=not has_sessions, emits_states=True
+        )
 
     def _argument(self, expression: syntax.Expression) -> Computed:
         """Compile an argument. Aggregates that get the same object share its evaluation."""
@@ -157,13 +159,14 @@ class GroupStates:
         return self._keys.read(keys, [name for name in used if name not in self._stored])
 
     def state_columns(self, states: list[Any], used: Collection[str]) -> Block:
-        """Return the other columns among `used`, given the output of the aggregation."""
-        found = {name: self._column(states, part) for name, part in self._stored.items() if name in used}
+        """Return the other columns among `used`, given the states."""
+        results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
+        found: Block = {name: results[part] for name, part in self._stored.items() if name in used}
         for number, fold in enumerate(self._folds):
             if f"aggregate {number}" not in used:
                 continue
             type = DECIMAL if is_decimal_average(fold) else fold.type
-            column = read_back(self._column(states, f"a{number}"), type)
+            column = read_back(results[f"a{number}"], type)
             if fold.about.of_nothing is not None and has_none(column):
                 column = [fold.about.of_nothing if one is None else one for one in column]
             found[f"aggregate {number}"] = column
@@ -171,15 +174,7 @@ class GroupStates:
 
     def row_counts(self, states: list[Any]) -> Sequence[Any]:
         """Return the number of rows in each group."""
-        return self._column(states, self._names[self.counter])
-
-    def _column(self, states: list[Any], name: str) -> Sequence[Any]:
-        """Extract one named component from each state."""
-        if self.aggregates.is_single:
-            return states
-        if has_none(states):
-            return [None if state is None else state[name] for state in states]
-        return [state[name] for state in states]
+        return self.aggregates.as_columns(states)[self.counter]
 
 
 def is_decimal_average(fold: Folded) -> bool:

@@ -10,7 +10,6 @@ it has no windows, has seen. Kafka Streams tracks one per key instead.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -96,8 +95,10 @@ class Aggregate:
     def _updated(self, part: Part, before: list[Any]) -> list[Any]:
         """Return the next state of each key of a Part."""
         aggregates, counter = self._spec.aggregates, self._spec.counter
-        members = partial(Members, self._store, part.start_ms, part.keys, part.newest_ms)
+        members = Members(self._store, part.start_ms, part.keys) if aggregates.has_members else None
         after = aggregates.updated(before, part.added, part.removed, members)
+        if members is not None:
+            members.write(part.newest_ms)
         if counter is None or part.removed is None:
             return after
         counts = after if aggregates.is_single else [state[counter] for state in after]

@@ -77,7 +77,7 @@ class Entries:
         self.pending: dict[bytes, Any] = {}
         self.newest_ms = -1
         """The highest timestamp of any change."""
-        self.indexes: dict[bytes, Any] = {}
+        self.indexes: dict[int, Any] = {}
         """Data that steps derive from the entries. It is discarded when records are restored."""
 
     def __len__(self) -> int:

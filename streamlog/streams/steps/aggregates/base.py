@@ -120,6 +120,13 @@ class Aggregate:
         """Return the output value for a state."""
         return state
 
+    def results(self, states: list[Any]) -> list[Any]:
+        """Apply `result` to a column. None stays None."""
+        if type(self).result is Aggregate.result:
+            return states
+        result = self.result
+        return [None if state is None else result(state) for state in states]
+
 
 def halves(partial: Any) -> tuple[Any, Any]:
     """Split a list or dict for `Aggregate.split`."""

@@ -19,8 +19,8 @@ from streamlog.streams.rows.rows import has_none
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.tagging import copied
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
-from streamlog.streams.steps.aggregates.identity import identities
-from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted
+from streamlog.streams.steps.aggregates.identity import identity
+from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 
 
 def _same_types(one: Any, other: Any) -> tuple[Any, Any]:
@@ -178,13 +178,13 @@ class _CountDistinct(Aggregate):
     commutes = True
 
     def gather(self, values: list[Any]) -> list[Any]:
-        return list(dict(zip(identities(values), values, strict=True)).values())
+        return list(dict(zip(map(identity, values), values, strict=True)).values())
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         return self.gather([*(state or ()), *partial])
 
     def with_members(self, is_table: bool) -> Aggregate:
-        return DistinctCount(self, is_table)
+        return RetractableDistinctCount(self) if is_table else DistinctCount(self)
 
     def result(self, state: list[Any]) -> int:
         return len(state)

@@ -17,23 +17,15 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.foreign_types import encode_hook
-from streamlog.streams.rows.formats import json_column
 
-Identify = Callable[[list[Any]], list[bytes]]
+Identify = Callable[[Any], bytes]
+"""A function like `identity`. It must return the decimal digits of an integer."""
 _DIGITS_MAX: Final = 400
 """More digits than any float has before its decimal point."""
 
 
-def identities(values: list[Any]) -> list[bytes]:
-    """Return the bytes of each value. Raise TypeError if a value has no JSON form."""
-    kinds = set(map(type, values))
-    if kinds == {int} or kinds == {str}:
-        return json_column(values)  # type: ignore[return-value]
-    return list(map(identity, values))
-
-
 def identity(value: Any) -> bytes:
-    """Return the bytes of one value."""
+    """Return the bytes of a value. Raise TypeError if it has no JSON form."""
     if value is None or type(value) is str:
         return msgspec.json.encode(value)
     if isinstance(value, int):

@@ -1,81 +1,121 @@
 """Aggregates that need each distinct value of a group, and store those values as separate entries.
 
     state     /cart                   2        only the result
-    members   /cart, "ann"            1        how many rows have the value
-              /cart, "bob"            3
+    members   /cart, "ann"            1
+              /cart, "bob"            1
 
 A batch therefore writes only the values that it has changed, however large the group is. The members are in the
-same changelog as the states, and expire with their window. A member's key consists of `MEMBER_MARK`, the
-position of its aggregate, the length and bytes of the group's key, and the value's identity.
+same changelog as the states, and expire with their window.
+
+A member's key consists of `MEMBER_MARK`, a section, the length and bytes of the group's key, and the value's
+identity. Over a table, each aggregate has its own section, and a member counts the rows that have its value.
+Over a stream, distinct counts share a section, because they often differ only in their filters. A member then
+has one bit for each of them that has seen its value.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Sequence
-from itertools import chain, compress, repeat
-from operator import add, not_
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog._native import speedups
 from streamlog.streams.rows.groupwise import LISTS, fold_groups
 from streamlog.streams.steps.aggregates.base import Aggregate
-from streamlog.streams.steps.aggregates.identity import Identify, identities
+from streamlog.streams.steps.aggregates.identity import Identify, identity
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
 from streamlog.streams.tasks.store import MEMBER_MARK
 
 if TYPE_CHECKING:
-    from streamlog.streams.rows.formats import Bytes
     from streamlog.streams.tasks.store import Store
 
 IDENTITY_BYTES_MAX: Final = 64
 """A longer identity is replaced by its SHA-256 digest."""
+_SECTION_BITS: Final = 60
+"""The number of distinct counts that share a section, so that their bits fit into a C integer."""
+_SHORT_LIST: Final = 8
+
+_mark_members = getattr(speedups, "mark_members", None)
 
 
 class Members:
-    """The members of one aggregate, for the groups of one window that are being updated.
+    """The members of the groups that are being updated in one window.
 
     Attributes:
-        entries: The members of all aggregates and groups of the window.
-        head: The start of the keys of this aggregate.
-        prefixes: The start of the keys of each group.
+        entries: The stored members of all groups of the window.
+        changed: The members to store when all aggregates have been updated. None deletes one.
     """
 
-    def __init__(
-        self, store: Store, start_ms: int | None, keys: Sequence[bytes], time_ms: int, number: int
-    ) -> None:
-        self._store, self._start_ms, self._time_ms = store.members, start_ms, time_ms
+    def __init__(self, store: Store, start_ms: int | None, keys: Sequence[bytes]) -> None:
+        self._store, self._start_ms, self._keys = store.members, start_ms, keys
         self.entries = self._store.at(start_ms)
-        self.head = head = b"%b%d:" % (MEMBER_MARK, number)
-        self.prefixes = [b"%b%d:%b" % (head, len(key), key) for key in keys]
+        self.changed: dict[bytes, Any] = {}
+        self._prefixes: dict[int, list[bytes]] = {}
 
-    def flattened(
-        self, partials: list[Any] | None, identify: Identify
-    ) -> tuple[list[bytes], list[int], list[Any]]:
-        """Return the key, group number and value of each element in the groups' lists."""
-        lists = list(filter(None, partials or ()))
-        if not lists or partials is None:
-            return [], [], []
-        numbers = compress(range(len(partials)), partials)
-        groups = list(chain.from_iterable(map(repeat, numbers, map(len, lists))))
-        values = list(chain.from_iterable(lists))
-        tails = identify(values)
-        if max(map(len, tails)) > IDENTITY_BYTES_MAX:
-            from hashlib import sha256
+    def prefixes(self, section: int) -> list[bytes]:
+        """Return the start of the keys of each group's members."""
+        if section not in self._prefixes:
+            head = _head(section)
+            self._prefixes[section] = [b"%b%d:%b" % (head, len(key), key) for key in self._keys]
+        return self._prefixes[section]
 
-            tails = [
-                b"\xff" + sha256(one).digest() if len(one) > IDENTITY_BYTES_MAX else one for one in tails
-            ]
-        return list(map(add, map(self.prefixes.__getitem__, groups), tails)), groups, values
+    def scan(self, section: int) -> Iterator[tuple[bytes, bytes, Any]]:
+        """Yield the prefix, key and value of each stored member of a section, in all groups."""
+        head = _head(section)
+        for key, member in self.entries.scan():
+            if key.startswith(head):
+                colon = key.index(b":", len(head))
+                yield key[: colon + 1 + int(key[len(head) : colon])], key, member
 
-    def prefix_of(self, key: bytes) -> bytes:
-        """Return the part of a member's key that identifies its group."""
-        colon = key.index(b":", len(self.head))
-        return key[: colon + 1 + int(key[len(self.head) : colon])]
+    def net_changes(
+        self, section: int, added: list[Any], removed: list[Any] | None, identify: Identify
+    ) -> Iterator[tuple[bytes, int, Any, int]]:
+        """Yield the key, group and value of each member whose number of rows changes, and that change."""
+        changes: dict[bytes, list[Any]] = {}
+        prefixes = self.prefixes(section)
+        for sign, lists in ((1, added), (-1, removed or ())):
+            for group, values in enumerate(lists):
+                for value in values or ():
+                    key = prefixes[group] + _shortened(identify, value)
+                    changes.setdefault(key, [group, value, 0])[2] += sign
+        return ((key, group, value, change) for key, (group, value, change) in changes.items() if change)
 
-    def put(self, keys: list[bytes], values: list[Any], encoded: Bytes | None = None) -> None:
-        """Change members. A value of None deletes one."""
-        if keys:
-            self._store.put(self._start_ms, keys, values, self._time_ms, encoded)
+    def mark(self, position: int, lists: list[Any], identify: Identify) -> list[int]:
+        """Set an aggregate's bit for each group's values, and return how many were new in each group."""
+        section, shift = divmod(position, _SECTION_BITS)
+        prefixes, bit, changed, entries = self.prefixes(section), 1 << shift, self.changed, self.entries
+        tail = partial(_shortened, identify)
+        if _mark_members is not None and not entries.pending:
+            found: list[int] | None = _mark_members(changed, entries.committed, prefixes, lists, bit, tail)
+            if found is not None:
+                return found
+        counts = [0] * len(lists)
+        for group, values in enumerate(lists):
+            for value in values or ():
+                key = prefixes[group] + tail(value)
+                bits = changed.get(key) or entries.get(key) or 0
+                if not bits & bit:
+                    changed[key] = bits | bit
+                    counts[group] += 1
+        return counts
+
+    def write(self, timestamp: int) -> None:
+        """Put the changed members into the store."""
+        if changed := self.changed:
+            self._store.put(self._start_ms, list(changed), list(changed.values()), timestamp, by_key=changed)
+
+
+def _head(section: int) -> bytes:
+    return b"%b%d:" % (MEMBER_MARK, section)
+
+
+def _shortened(identify: Identify, value: Any) -> bytes:
+    found = identify(value)
+    if len(found) <= IDENTITY_BYTES_MAX:
+        return found
+    from hashlib import sha256
+
+    return b"\xff" + sha256(found).digest()
 
 
 class OfMembers(Aggregate):
@@ -96,67 +136,63 @@ class OfMembers(Aggregate):
         return fold_groups(LISTS, groups, count, column)
 
     def updated(
-        self, members: Members, states: list[Any], added: list[Any], removed: list[Any] | None
+        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
     ) -> list[Any]:
-        """Apply each group's added and retracted values to its members, and return the next states."""
+        """Apply each group's added and retracted values to its members, and return the next states.
+
+        `position` is that of the aggregate in its step.
+        """
         raise NotImplementedError
 
 
 class DistinctCount(OfMembers):
-    """The number of distinct values. Earlier releases stored the list of them as the state."""
+    """The number of distinct values in a stream. Earlier releases stored the list of them as the state."""
 
-    def __init__(self, of: Aggregate, is_table: bool, identify: Identify = identities) -> None:
+    def __init__(self, of: Aggregate, identify: Identify = identity) -> None:
         super().__init__(of)
-        self._is_table, self._identify = is_table, identify
+        self._identify = identify
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
         lists = super().gather_all(groups, count, column)
-        if self._is_table:
-            return lists
         try:
-            return [one if one is None or len(one) == 1 else list(dict.fromkeys(one)) for one in lists]
+            return [list(dict.fromkeys(one)) if one and len(one) > _SHORT_LIST else one for one in lists]
         except TypeError:  # `updated` also recognizes repeated values that are not hashable
             return lists
 
     def updated(
-        self, members: Members, states: list[Any], added: list[Any], removed: list[Any] | None
+        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
     ) -> list[Any]:
         if list in set(map(type, states)):
             pairs = zip(states, added, strict=True)
             added = [[*state, *(new or ())] if type(state) is list else new for state, new in pairs]
             states = [0 if type(state) is list else state for state in states]
-        keys, groups, _ = members.flattened(added, self._identify)
-        group_of = dict(zip(keys, groups, strict=True))
-        if self._is_table:
-            changes = self._count_rows(members, keys, group_of, removed)
-        else:
-            new = list(compress(group_of, map(not_, members.entries.values_of(group_of))))
-            members.put(new, [1] * len(new), [b"1"] * len(new))
-            changes = Counter(map(group_of.__getitem__, new))
-        states = states.copy()
-        for group, change in changes.items():
-            states[group] = (states[group] or 0) + change
-        return states
-
-    def _count_rows(
-        self, members: Members, added: list[bytes], group_of: dict[bytes, int], removed: list[Any] | None
-    ) -> Counter[int]:
-        """Update the row count of each value, and return the change in each group's number of values."""
-        keys, groups, _ = members.flattened(removed, self._identify)
-        group_of.update(zip(keys, groups, strict=True))
-        rows = Counter(added)
-        rows.subtract(keys)
-        keys = list(compress(rows, rows.values()))
-        before = members.entries.values_of(keys)
-        after = [max(0, (old or 0) + rows[key]) or None for key, old in zip(keys, before, strict=True)]
-        members.put(keys, after)
-        changes: Counter[int] = Counter()
-        for key, old, new in zip(keys, before, after, strict=True):
-            changes[group_of[key]] += (old is None) - (new is None)
-        return changes
+        counts = members.mark(position, added, self._identify)
+        return [state + new if state else new or None for state, new in zip(states, counts, strict=True)]
 
     def result(self, state: Any) -> Any:
         return len(state) if type(state) is list else state
+
+    def results(self, states: list[Any]) -> list[Any]:
+        return super().results(states) if list in set(map(type, states)) else states
+
+
+class RetractableDistinctCount(OfMembers):
+    """The number of distinct values in a table."""
+
+    def __init__(self, of: Aggregate, identify: Identify = identity) -> None:
+        super().__init__(of)
+        self._identify = identify
+
+    def updated(
+        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
+    ) -> list[Any]:
+        states = states.copy()
+        for key, group, _, change in members.net_changes(position, added, removed, self._identify):
+            before = members.entries.get(key) or 0
+            after = max(0, before + change)
+            members.changed[key] = after or None
+            states[group] = (states[group] or 0) + bool(after) - bool(before)
+        return states
 
 
 class OfSorted(OfMembers):
@@ -183,34 +219,26 @@ class OfSorted(OfMembers):
         self._read, self._order = read, order
 
     def updated(
-        self, members: Members, states: list[Any], added: list[Any], removed: list[Any] | None
+        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
     ) -> list[Any]:
-        index = self._index(members)
-        changes: dict[bytes, list[Any]] = {}
-        for sign, partials in ((1, added), (-1, removed)):
-            for key, group, value in zip(*members.flattened(partials, identities), strict=True):
-                changes.setdefault(key, [group, value, 0])[2] += sign
-        keys = [key for key, change in changes.items() if change[2]]
+        index, prefixes = self._index(members, position), members.prefixes(position)
         changed: dict[int, SortedValues] = {}
-        after = []
-        for key, old in zip(keys, members.entries.values_of(keys), strict=True):
-            group, value, change = changes[key]
-            value, rows = old or (value, 0)
+        for key, group, given, change in members.net_changes(position, added, removed, identity):
+            value, rows = members.entries.get(key) or (given, 0)
             values = changed.get(group)
             if values is None:
-                values = changed[group] = index.setdefault(members.prefixes[group], SortedValues())
+                values = changed[group] = index.setdefault(prefixes[group], SortedValues())
             rank = self._rank(key, value)
             for _ in range(change):
                 values.add(rank, value)
             for _ in range(min(rows, -change)):
                 values.remove(rank)
-            after.append([value, rows + change] if rows + change > 0 else None)
-        members.put(keys, after)
+            members.changed[key] = [value, rows + change] if rows + change > 0 else None
         states = states.copy()
         for group, values in changed.items():
             states[group] = self._read(values) if values else None
             if not values:
-                del index[members.prefixes[group]]
+                del index[prefixes[group]]
         return states
 
     def _rank(self, key: bytes, value: Any) -> Rank:
@@ -218,17 +246,13 @@ class OfSorted(OfMembers):
         by = value if self._order is None else self._order(value)
         return (True, 0, key) if by != by else (False, by, key)
 
-    def _index(self, members: Members) -> dict[bytes, SortedValues]:
+    def _index(self, members: Members, section: int) -> dict[bytes, SortedValues]:
         """Return the sorted values of all groups in a window, by their prefixes."""
         indexes = members.entries.indexes
-        if members.head not in indexes:
+        if section not in indexes:
             pairs: dict[bytes, list[tuple[Rank, Any]]] = {}
-            for key, member in members.entries.scan():
-                if key.startswith(members.head):
-                    value, rows = member
-                    pairs.setdefault(members.prefix_of(key), []).extend(
-                        [(self._rank(key, value), value)] * rows
-                    )
-            indexes[members.head] = {prefix: SortedValues(some) for prefix, some in pairs.items()}
-        index: dict[bytes, SortedValues] = indexes[members.head]
+            for prefix, key, (value, rows) in members.scan(section):
+                pairs.setdefault(prefix, []).extend([(self._rank(key, value), value)] * rows)
+            indexes[section] = {prefix: SortedValues(some) for prefix, some in pairs.items()}
+        index: dict[bytes, SortedValues] = indexes[section]
         return index

@@ -6,6 +6,7 @@ Operations on many groups take partials as columns, with one column for each agg
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
@@ -70,11 +71,13 @@ class Aggregates:
         *,
         is_table: bool = False,
         allows_members: bool = False,
+        emits_states: bool = False,
     ) -> None:
         """Check the aggregates, or raise ConfigError.
 
         `format` is that of the input values. `is_table` tells whether rows can be retracted, and
-        `allows_members` whether the store can hold the members of groups.
+        `allows_members` whether the store can hold the members of groups. With `emits_states`, the output
+        values are the states themselves, from which the caller computes `result_columns`.
 
         Whole values of a declared type keep that type, except in `collect` and in a named `first` or `last`,
         whose results hold dicts.
@@ -83,7 +86,7 @@ class Aggregates:
         if allows_members:
             one = None if one is None else one.with_members(is_table)
             named = {name: part.with_members(is_table) for name, part in named.items()}
-        self._one = one
+        self._one, self._emits_states = one, emits_states
         self._names = tuple(named)
         self.parts: Final = (one,) if one is not None else tuple(named.values())
         for part in self.parts:
@@ -175,7 +178,8 @@ class Aggregates:
         if has_none(rows):
             nothing = (None,) * len(self.parts)
             rows = [nothing if row is None else row for row in rows]
-        return [[row[number] for row in rows] for number in range(len(self.parts))]
+        flat, width = list(chain.from_iterable(rows)), len(self.parts)
+        return [flat[number::width] for number in range(width)]
 
     # -- states -----------------------------------------------------------------------------------------------
 
@@ -201,7 +205,7 @@ class Aggregates:
         states: list[Any],
         added: Columns,
         removed: Columns | None = None,
-        members: Callable[[int], Members] | None = None,
+        members: Members | None = None,
     ) -> list[Any]:
         """Return the next state of each group.
 
@@ -209,14 +213,14 @@ class Aggregates:
             states: The current states.
             added: The partials to add.
             removed: The partials to retract afterwards.
-            members: Returns the groups' members for the aggregate at a position. Required if `has_members`.
+            members: The members of the groups, if `has_members` is true.
         """
         columns = []
         for number, (part, column) in enumerate(zip(self.parts, self.as_columns(states), strict=True)):
             olds = None if removed is None else removed[number]
             if isinstance(part, OfMembers):
                 assert members is not None
-                column = part.updated(members(number), column, added[number], olds)
+                column = part.updated(members, number, column, added[number], olds)
             else:
                 column = part.join_all(column, added[number])
                 if olds is not None:
@@ -265,14 +269,13 @@ class Aggregates:
 
     def results(self, states: list[Any]) -> list[Any]:
         """Return the output value for each state. None stays None."""
-        if self.is_plain:
+        if self._emits_states:
             return states
         if self._one is not None:
-            result = self._one.result
-            return [None if state is None else result(state) for state in states]
+            return self._one.results(states)
         rows: list[Any] = states
         if any(type(part).result is not Aggregate.result for part in self.parts):
-            rows = list(zip(*self._result_columns(states), strict=True))
+            rows = list(zip(*self.result_columns(states), strict=True))
         if has_none(states):
             return [
                 None if state is None else dict(zip(self._names, row, strict=True))
@@ -280,13 +283,9 @@ class Aggregates:
             ]
         return self._to_dicts(rows)
 
-    def _result_columns(self, states: list[Any]) -> Columns:
-        return [
-            column
-            if type(part).result is Aggregate.result
-            else [None if one is None else part.result(one) for one in column]
-            for part, column in zip(self.parts, self.as_columns(states), strict=True)
-        ]
+    def result_columns(self, states: list[Any]) -> Columns:
+        """Return the results of each aggregate. They are None for a state that is None."""
+        return [part.results(one) for part, one in zip(self.parts, self.as_columns(states), strict=True)]
 
 
 def _dict_maker(names: Sequence[str]) -> Callable[[list[Any]], list[Any]]:

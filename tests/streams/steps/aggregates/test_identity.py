@@ -6,7 +6,7 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from math import inf, nan
 
-from streamlog.streams.steps.aggregates.identity import identities
+from streamlog.streams.steps.aggregates.identity import identity
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=timezone.utc)
 CLASSES = [
@@ -38,17 +38,12 @@ CLASSES = [
 
 
 def test_identities_separate_exactly_the_unequal_values():
-    found = [set(identities(values)) for values in CLASSES]
+    found = [set(map(identity, values)) for values in CLASSES]
     assert all(len(one) == 1 for one in found)
     assert len(set().union(*found)) == len(CLASSES)
 
 
-def test_identity_does_not_depend_on_the_other_values():
-    values = [value for values in CLASSES for value in values]
-    assert identities(values) == [identities([value])[0] for value in values]
-
-
 def test_stored_identities_never_change():
-    assert identities([7, "é", 0.25, Decimal("7.10"), [1, "a"], b"a"]) == [
+    assert list(map(identity, [7, "é", 0.25, Decimal("7.10"), [1, "a"], b"a"])) == [
         *(b"7", '"é"'.encode(), b"0.25", b"71E0", b'[1,"a"]', b'~"YQ=="')
     ]

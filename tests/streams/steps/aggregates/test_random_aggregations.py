@@ -244,6 +244,21 @@ def test_aborted_transactions_leave_no_trace(cluster, monkeypatch, partitions, s
         assert comparable(driver.read("out")) == of_table(script)
 
 
+@pytest.mark.parametrize("store", ["memory", "disk"])  # the C extension handles only the first
+def test_many_distinct_counts_of_the_same_values_are_independent(store):
+    def below(limit):
+        return count_distinct(lambda value: value if value < limit else None)
+
+    def build(app):
+        counts = {f"c{limit}": below(limit) for limit in range(70)}
+        app.stream("in", value="json").group_by_key().aggregate("counts", **counts).to("out")
+        return ("out",)
+
+    values = [-(2**70), -1, *random.Random(1).choices(range(70), k=40)]
+    found = drive(build, [("in", value, "k", 0) for value in values], "restarts", store=store)["out"]
+    assert found[-1][1] == {f"c{limit}": len({one for one in values if one < limit}) for limit in range(70)}
+
+
 def test_a_commit_writes_only_the_new_distinct_values(cluster):
     cluster.create_topic("in")
     app = Streams(cluster, "app", commit_records=50)
