@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
+from streamlog.sql.persistent.persistent_query import PersistentQuery
 from streamlog.sql.persistent.planner import query_of
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.tasks.store_signatures import meanings_of, recorded
@@ -34,10 +35,10 @@ def migrate(cluster: Cluster, catalogue: Catalogue, planner: Planner, entry: Ent
     """Convert a query's state to the current format if it is in the legacy format."""
     if FIRST_KIND not in recorded(cluster, entry.name).get(STORE, ""):
         return
-    persistent = planner.query(entry)
+    persistent = _flat_query(planner, entry)
     if _selects_window(entry, persistent.plan.names):
         catalogue.put(entry.name, entry)
-        persistent = planner.query(entry)
+        persistent = _flat_query(planner, entry)
     window = persistent.query.window
     app = persistent.application(cluster, entry.name, entry.declared)
     assert persistent.groups is not None
@@ -60,6 +61,12 @@ def migrate(cluster: Cluster, catalogue: Catalogue, planner: Planner, entry: Ent
                 state = msgspec.json.encode(convert(msgspec.json.decode(value)))
                 producer.send(changelog, state, key=key, partition=partition)
         producer.send(stores_topic(entry.name), meanings_of(app.program)[STORE].encode(), key=STORE.encode())
+
+
+def _flat_query(planner: Planner, entry: Entry) -> PersistentQuery:
+    persistent = planner.query(entry)
+    assert isinstance(persistent, PersistentQuery)  # the legacy format is older than nested queries
+    return persistent
 
 
 def _selects_window(entry: Entry, names: Sequence[str]) -> bool:
