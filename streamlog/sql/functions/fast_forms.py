@@ -16,7 +16,9 @@ from typing import Any, Final, NamedTuple
 from streamlog.sql.functions.regular_expressions import extractor
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.functions.time_functions import timestamp_formatter
+from streamlog.sql.functions.timestamps import of_ms
 from streamlog.sql.functions.types import SqlType
+from streamlog.streams.rows.event_time import LAST_MS
 
 _INDEX_MAX: Final = 100
 
@@ -66,6 +68,10 @@ def _formatted(arguments: Sequence[Any]) -> FastForm | None:
     return None
 
 
+def _timestamp(arguments: Sequence[Any]) -> FastForm:
+    return FastForm(int, "({1} if 0 <= {0} <= {2} else {3})({0})", [of_ms, LAST_MS, arguments[0].call])
+
+
 def _extracted(arguments: Sequence[Any]) -> FastForm | None:
     match arguments:
         case [str(pattern), Variable(), *group] if all(type(one) is int for one in group):
@@ -113,6 +119,7 @@ _BUILDERS: Final[Mapping[str, Callable[[Sequence[Any]], FastForm | None]]] = {
     "REMAINDER": _remainder,
     "FORMAT_TIMESTAMP": _formatted,
     "TIMESTAMPTOSTRING": _formatted,
+    "FROM_UNIXTIME": _timestamp,
     "REGEXP_EXTRACT": _extracted,
     "SPLIT_INDEX": partial(_part, first=0, missing=None),
     "SPLIT_PART": partial(_part, first=1, missing=""),

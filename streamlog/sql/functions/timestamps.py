@@ -214,7 +214,7 @@ def _truncate(unit: str) -> Callable[[Any], date]:
 
     def truncate(value: Any) -> date:
         if is_short and type(value) is int:
-            return _of_ms(value - value % span_ms)
+            return of_ms(value - value % span_ms)
         moment = to_moment(value)
         return of_time(moment) if isinstance(moment, datetime) else of_time(to_timestamp(moment)).date()
 
@@ -222,7 +222,8 @@ def _truncate(unit: str) -> Callable[[Any], date]:
 
 
 @lru_cache(4096)
-def _of_ms(value: int) -> datetime:
+def of_ms(value: int) -> datetime:
+    """Convert epoch milliseconds that many rows share, such as the start of a window."""
     return to_timestamp(value)
 
 

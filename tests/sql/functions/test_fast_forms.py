@@ -36,7 +36,7 @@ PATTERNS = ["yyyy-MM-dd", "HH:mm", "h a", "a", "ss", "ss.SSS", "EEE ''ms'' w", "
 CALLS = [
     *((f"{name}(x)", TIMESTAMP) for name in ("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")),
     *((f"{name}(x)", STRING) for name in ("LOWER", "UCASE", "TRIM", "LENGTH")),
-    *((call, BIGINT) for call in ("x % 7", "MOD(x, 1)", "x / 4", "x / 1")),
+    *((call, BIGINT) for call in ("x % 7", "MOD(x, 1)", "x / 4", "x / 1", "FROM_UNIXTIME(x)")),
     *(
         (f"DATE_FORMAT(x, '{pattern}'{zone})", type)
         for pattern, zone, type in product(PATTERNS, ("", ", 'Europe/Helsinki'"), (TIMESTAMP, BIGINT))
