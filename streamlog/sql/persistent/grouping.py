@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.sql import syntax
 from streamlog.sql.columns.event_time import milliseconds
 from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.persistent.exact_folds import read_back
 from streamlog.sql.persistent.flows import NULL_KEY, Flow, GroupSpec, Step, shape_of
 from streamlog.sql.persistent.group_states import GroupStates, is_decimal_average, retraction_error
@@ -65,7 +66,7 @@ def group(step: Step, flow: Flow, spec: GroupSpec) -> Flow:
         flow.of,
         step.name,
         states.aggregates,
-        Column(_key(rows, spec.keys, are_hashable=not stored), "group_by"),
+        Column(_key(rows, spec.keys, types, are_plain=not stored), "group_by"),
         program.key_format(None),
         windows,
         start=start,
@@ -97,17 +98,32 @@ def group(step: Step, flow: Flow, spec: GroupSpec) -> Flow:
     )
 
 
-def _key(rows: RowExpressions, keys: Sequence[syntax.Expression], are_hashable: bool) -> Computed:
-    """Return an expression for the key of each row's group, which is never None."""
+def _key(
+    rows: RowExpressions, keys: Sequence[syntax.Expression], types: Sequence[SqlType], are_plain: bool
+) -> Computed:
+    """Return an expression for the key of each row's group, which is never None.
+
+    `are_plain` tells whether all parts are scalars of their declared types.
+    """
     if not keys:
         return Computed("'all'", lambda some: ["all"] * len(some))
-    key = rows.key(keys)
+    # In a list, dates and times are encoded like their strings, so converting them can wait until then.
+    parts = [
+        rows.compute(one)
+        if are_plain and len(keys) > 1 and type.name in TEMPORAL
+        else rows.key([one])._compute
+        for one, type in zip(keys, types, strict=True)
+    ]
 
     def compute(some: list[Any]) -> list[Any]:
-        column = key._compute(some) if are_hashable else written_keys(key._compute(some))
+        column = (
+            parts[0](some) if len(parts) == 1 else list(zip(*(part(some) for part in parts), strict=True))
+        )
+        if not are_plain:
+            column = written_keys(column)
         return [NULL_KEY if one is None else one for one in column] if has_none(column) else column
 
-    return Computed(repr(key), compute)
+    return Computed(repr(rows.key(keys)), compute)
 
 
 def _spread(flow: Flow, spec: GroupSpec) -> tuple[frozenset[str], ...] | None:
