@@ -29,6 +29,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
+from streamlog.sql.columns import typed_json
 from streamlog.sql.columns.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.columns.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference, exact_type
 from streamlog.sql.columns.record_batches import (
@@ -459,6 +460,8 @@ class TopicSource:
             return None
         if not self.is_declared and any(map(values.uses_cell_types, names)):
             return None
+        if self.is_declared and typed_json.is_supported(names, values.columns):
+            return None  # Decoding by column is twice as fast.
         return format_of(row, "value", self._nonce)
 
     def columns_of(self, batch: Batch, names: Sequence[str]) -> Block:

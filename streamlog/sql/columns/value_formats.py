@@ -25,6 +25,7 @@ from streamlog.sql.columns.decoding import (
     plain,
     strings,
 )
+from streamlog.sql.columns.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import in_utc, to_timestamp
 from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, SqlType
@@ -142,6 +143,10 @@ class JsonValues(Values):
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
         values = part.values or []
+        if self._is_declared and not any(part.headers or ()):
+            typed = typed_columns(values, names, self.columns)
+            if typed is not None:
+                return typed
         exact = [name for name in names if self._is_declared and self.columns[name].contains("DECIMAL")]
         block: dict[str, Sequence[Any]] = {}
         for is_exact, some in ((False, [name for name in names if name not in exact]), (True, exact)):

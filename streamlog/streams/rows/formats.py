@@ -45,6 +45,8 @@ _JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
 _encode_json = msgspec.json.Encoder(enc_hook=encode_hook).encode
 _encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
 _encode_key = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode
+_encode_key_lines = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode_lines
+_JSON_KEYS: Final = frozenset({int, float, bool, tuple, list, dict})
 _encode_builtin_lines = msgspec.json.Encoder().encode_lines
 
 
@@ -373,7 +375,12 @@ def written_keys(keys: list[Any]) -> list[bytes | None]:
     try:
         return list(map(str.encode, keys))
     except TypeError:
-        return [None if key is None else written_key(key) for key in keys]
+        kinds = set(map(type, keys))
+    if kinds <= _JSON_KEYS:
+        return _lines(_encode_key_lines(keys))
+    if kinds == {bytes}:
+        return list(keys)
+    return [None if key is None else written_key(key) for key in keys]
 
 
 def format_of(given: object, option: str, nonce: str) -> Format:
