@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cluster.internals import before_closing
+
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.schema_registry import SchemaRegistry
@@ -45,10 +47,11 @@ def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
     return registry
 
 
-def with_registry(cluster: Cluster, registry: SchemaRegistry | None) -> Cluster:
+def with_registry(cluster: Cluster, registry: Any) -> Cluster:
     """Make a newly opened cluster use a remote registry, if there is one, and return the cluster."""
     if registry is not None:
         cluster._schemas = registry
+        before_closing(cluster, registry.close)
     return cluster
 
 

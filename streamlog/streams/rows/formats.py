@@ -30,6 +30,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.client import serde
 from streamlog.client.foreign_types import encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
@@ -47,6 +48,7 @@ _encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
 _encode_key = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode
 _encode_key_lines = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode_lines
 _JSON_KEYS: Final = frozenset({int, float, bool, tuple, list, dict})
+_split_lines = getattr(speedups, "split_lines", None)
 _encode_builtin_lines = msgspec.json.Encoder().encode_lines
 
 
@@ -331,8 +333,7 @@ def json_column(column: list[Any]) -> Bytes:
 
 
 def _lines(data: bytes) -> Bytes:
-    lines: Bytes = data.split(b"\n")  # type: ignore[assignment]
-    lines.pop()
+    lines: Bytes = data.split(b"\n")[:-1] if _split_lines is None else _split_lines(data)  # type: ignore[assignment]
     return lines
 
 

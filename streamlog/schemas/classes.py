@@ -1,0 +1,240 @@
+"""Derive Avro and JSON schemas from classes, and create instances from plain values.
+
+Python                         Avro
+bool, int, float, str, bytes   boolean, long, double, string, bytes
+Decimal                        decimal(38, 9), or as pydantic's `max_digits` and `decimal_places` specify
+datetime, date, time, UUID     timestamp-micros, date, time-micros, uuid
+list, set, tuple[X, ...]       array
+dict[str, X]                   map
+Enum, Literal                  enum if the values are valid symbols, or else string or long
+X | None                       a union, whose first branch matches the field's default
+"""
+
+from __future__ import annotations
+
+from collections import abc
+from collections.abc import Callable
+from datetime import date, datetime, time
+from decimal import Decimal
+from enum import Enum
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
+from uuid import UUID
+
+import msgspec
+
+from streamlog.client.foreign_types import decode_hook, is_pydantic, pydantic_adapter
+from streamlog.errors import ConfigError
+from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
+from streamlog.schemas.formats.avro_values import Checkers
+from streamlog.schemas.instances import NO_DEFAULT, fields_of_class, has_fields
+from streamlog.schemas.shapes import Misfit
+
+DRAFT: Final = "https://json-schema.org/draft/2020-12/schema"
+_TIMESTAMP: Final = {"type": "long", "logicalType": "timestamp-micros"}
+_SCALARS: Final[dict[Any, Any]] = {
+    NoneType: "null",
+    bool: "boolean",
+    int: "long",
+    float: "double",
+    str: "string",
+    bytes: "bytes",
+    datetime: _TIMESTAMP,
+    date: {"type": "int", "logicalType": "date"},
+    time: {"type": "long", "logicalType": "time-micros"},
+    UUID: {"type": "string", "logicalType": "uuid"},
+}
+_OF_PYDANTIC: Final[dict[str, Any]] = {
+    **dict.fromkeys(("AwareDatetime", "PastDatetime", "FutureDatetime"), _TIMESTAMP),
+    "NaiveDatetime": {"type": "long", "logicalType": "local-timestamp-micros"},
+    "EmailStr": "string",
+}
+_ARRAYS: Final = (list, set, frozenset, abc.Sequence, abc.Set, abc.MutableSequence)
+_MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
+
+
+def unsupported(cls: object, format: str, reason: object) -> ConfigError:
+    """Create the error for a class from which no schema can be derived."""
+    name = getattr(cls, "__name__", None) or f"{cls!r:.80}"
+    return ConfigError(f"serde.{format}({name}) is not supported: {reason}", option="schema", value=name)
+
+
+# -- Avro ------------------------------------------------------------------------------------------------
+
+
+def avro_schema_of(cls: Any) -> Any:
+    """Return the Avro schema of a class as JSON data. Raise ConfigError if a field has no Avro type."""
+    try:
+        schema = _AvroTypes().of(cls)
+        named: Named = {}
+        resolved(schema, named)
+        _fill_defaults(schema, named, Checkers(named))
+    except (Misfit, NameError) as error:
+        raise unsupported(cls, "avro", error) from None
+    return schema
+
+
+class _AvroTypes:
+    """Converts annotations. A field's default remains a Python value until `_fill_defaults`."""
+
+    def __init__(self) -> None:
+        self._names: dict[type, str] = {}
+
+    def of(self, annotation: Any, metadata: tuple[Any, ...] = ()) -> Any:
+        origin, arguments = get_origin(annotation), get_args(annotation)
+        if origin is Annotated:
+            return self.of(arguments[0], (*metadata, *arguments[1:]))
+        if origin in (Union, UnionType):
+            return self._union([self.of(one, metadata) for one in arguments])
+        if origin is Literal:
+            return self._union([self.of(type(value)) for value in arguments])
+        if (origin in _ARRAYS and arguments) or (origin is tuple and arguments[1:] == (...,)):
+            return {"type": "array", "items": self.of(arguments[0])}
+        if origin in _MAPS and arguments and self.of(arguments[0]) == "string":
+            return {"type": "map", "values": self.of(arguments[1])}
+        for attribute in ("__supertype__", "__value__"):  # NewType and type aliases
+            if not isinstance(annotation, type) and hasattr(annotation, attribute):
+                return self.of(getattr(annotation, attribute), metadata)
+        is_class = origin is None and isinstance(annotation, type)
+        found = self._class(annotation, metadata) if is_class else None
+        if found is None:
+            raise Misfit(f"the type {annotation.__name__ if is_class else annotation} has no Avro equivalent")
+        return found
+
+    def _class(self, cls: Any, metadata: tuple[Any, ...]) -> Any:
+        if cls is Decimal:
+            given = [one for outer in metadata for one in (outer, *getattr(outer, "metadata", ()))]
+            digits, places = (
+                next((value for one in given if (value := getattr(one, name, None)) is not None), None)
+                for name in ("max_digits", "decimal_places")
+            )
+            scale = 9 if places is None else places
+            precision = 38 if digits is None else digits + scale if places is None else digits
+            return {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
+        if cls in _SCALARS or cls.__module__.startswith("pydantic."):
+            return _SCALARS.get(cls) or _OF_PYDANTIC.get(cls.__name__)
+        if cls in self._names:
+            return self._names[cls]
+        if issubclass(cls, Enum):
+            values = [member.value for member in cls]
+            if all(isinstance(value, str) and NAME.fullmatch(value) for value in values):
+                return {"type": "enum", "name": self._name(cls), "symbols": values}
+            return self._union([self.of(type(value)) for value in values])
+        if not has_fields(cls):
+            return None
+        record: dict[str, Any] = {"type": "record", "name": self._name(cls), "fields": []}
+        for field in fields_of_class(cls):
+            try:
+                if not NAME.fullmatch(field.name):
+                    raise Misfit("Avro allows only letters, digits and underscores in a name")
+                default = {} if field.default is NO_DEFAULT else {"default": field.default}
+                record["fields"].append(
+                    {"name": field.name, "type": self.of(field.annotation, field.metadata), **default}
+                )
+            except Misfit as error:
+                raise error.within(field.name) from None
+        return record
+
+    def _name(self, cls: type) -> str:
+        name = "_".join(NAME.findall(cls.__name__)) or "Record"
+        while name in self._names.values():  # classes from different modules
+            name += "_"
+        self._names[cls] = name
+        return name
+
+    def _union(self, types: list[Any]) -> Any:
+        branches: dict[str, Any] = {}
+        for branch in (one for type in types for one in (type if isinstance(type, list) else [type])):
+            name = branch["name"] if isinstance(branch, dict) and "name" in branch else branch_name(branch)
+            first = branches.setdefault(name, branch)
+            if first != branch and not (isinstance(first, dict) and "name" in first):
+                raise Misfit(f"an Avro union cannot have two types that are both written as {name}")
+        listed = sorted(branches.values(), key=lambda branch: branch != "null")
+        return listed[0] if len(listed) == 1 else listed
+
+
+def _fill_defaults(schema: Any, named: Named, checkers: Checkers) -> None:
+    """Replace each default in a nested schema with its JSON form."""
+    for one in schema if isinstance(schema, list) else ():
+        _fill_defaults(one, named, checkers)
+    if not isinstance(schema, dict):
+        return
+    _fill_defaults(schema.get("items", schema.get("values")), named, checkers)
+    flat_fields = definition_of(schema["name"], named)["fields"] if schema["type"] == "record" else ()
+    for field, flat in zip(schema.get("fields", ()), flat_fields, strict=True):
+        _fill_defaults(field["type"], named, checkers)
+        if "default" in field:
+            try:
+                checked = checkers.of(flat["type"])(field["default"])
+            except Misfit as error:
+                raise Misfit(f"its default does not match its type: {error}", field["name"]) from None
+            field["default"] = _as_json(checked)
+            if isinstance(field["type"], list):
+                index = list(map(branch_name, flat["type"])).index(checked[0])
+                field["type"].insert(0, field["type"].pop(index))
+
+
+def _as_json(checked: Any) -> Any:
+    if isinstance(checked, tuple):
+        return _as_json(checked[1])
+    if isinstance(checked, dict):
+        return {name: _as_json(one) for name, one in checked.items()}
+    if isinstance(checked, list):
+        return list(map(_as_json, checked))
+    if isinstance(checked, float) and checked - checked != 0:
+        return str(Decimal(checked))
+    return checked.decode("latin-1") if isinstance(checked, bytes) else checked
+
+
+def builder(cls: Any) -> Callable[[Any], Any]:
+    """Return a function that validates a plain value and creates an instance. Unknown fields are ignored."""
+    build: Callable[[Any], Any]
+    if is_pydantic(cls):
+        validate = pydantic_adapter(cls).validator.validate_python
+        build = lambda value: validate(value, strict=False)  # noqa: E731
+    else:
+        try:
+            msgspec.json.Decoder(cls, dec_hook=decode_hook)
+        except TypeError as error:
+            raise unsupported(cls, "avro", error) from None
+        build = lambda value: msgspec.convert(value, cls, dec_hook=decode_hook)  # noqa: E731
+    if not has_fields(cls):
+        return build
+    names = [field.name for field in fields_of_class(cls)]
+    config = getattr(cls, "__struct_config__", None)
+    if issubclass(cls, tuple) or (config is not None and config.array_like):
+        defaults = [field.default for field in fields_of_class(cls)]
+        return lambda value: build(list(map(value.get, names, defaults)))
+    if forbids_unknown_fields(cls):
+        return lambda value: build({name: value[name] for name in names if name in value})
+    return build
+
+
+def forbids_unknown_fields(cls: Any) -> bool:
+    """Return whether a class rejects data that has other fields than its own."""
+    options = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
+    return options.get("extra") == "forbid" or getattr(
+        getattr(cls, "__struct_config__", None), "forbid_unknown_fields", False
+    )
+
+
+# -- JSON Schema -----------------------------------------------------------------------------------------
+
+
+def json_schema_of(cls: Any) -> Any:
+    """Return the JSON Schema of a class. Its objects are closed, so that a later version may add properties."""
+    try:
+        schema = pydantic_adapter(cls).json_schema() if is_pydantic(cls) else msgspec.json.schema(cls)
+    except Exception as error:
+        raise unsupported(cls, "json_schema", error) from None
+    definitions = schema.pop("$defs", {})
+    (only,) = schema["allOf"] if list(schema) == ["allOf"] else [schema]
+    if list(only) == ["$ref"]:  # Confluent's clients expect the title and properties at the top
+        name = only["$ref"].rpartition("/")[2]
+        schema = definitions[name]
+        if f'"{only["$ref"]}"'.encode() not in msgspec.json.encode(definitions):
+            del definitions[name]
+    for one in (schema, *definitions.values()):
+        if "properties" in one:
+            one.setdefault("additionalProperties", False)
+    return {"$schema": DRAFT, **schema, **({"$defs": definitions} if definitions else {})}

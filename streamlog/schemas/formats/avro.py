@@ -1,0 +1,249 @@
+"""Avro schemas and values. fastavro reads and writes the bytes.
+
+A column is decoded in one call, as an Avro array. A truncated value could then borrow bytes from the next one,
+so each value is preceded by a random marker, and every marker must be read back where it is expected.
+
+Source: the Apache Avro specification, version 1.12.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from importlib import import_module
+from io import BytesIO
+from typing import Any, Final
+
+from fastavro import parse_schema, schemaless_reader, schemaless_writer
+
+from streamlog.runtime import SystemRandom
+from streamlog.runtime.http_server import require
+from streamlog.schemas.formats.avro_names import (
+    NAME,
+    Named,
+    Nesting,
+    branch_name,
+    definition_of,
+    invalid,
+    resolved,
+)
+from streamlog.schemas.formats.avro_values import Checkers, is_decimal
+from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
+from streamlog.schemas.frames import varint
+from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, Shape, either
+
+_MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
+_SHALLOW_BYTES: Final = 200
+"""The size up to which recursive data cannot be nested deeply enough to overflow the C stack."""
+_KINDS: Final = {"float": "double", "enum": "string", "fixed": "bytes", "null": "any"}
+_LOGICAL_KINDS: Final = {
+    ("int", "date"): "date",
+    ("int", "time-millis"): "time",
+    ("long", "time-micros"): "time",
+    ("long", "timestamp-millis"): "timestamp",
+    ("long", "timestamp-micros"): "timestamp",
+    ("long", "local-timestamp-millis"): "local",
+    ("long", "local-timestamp-micros"): "local",
+    ("string", "uuid"): "uuid",
+    ("fixed", "duration"): "any",
+}
+
+
+class AvroSchema(Parsed, Codec):
+    """An Avro schema.
+
+    Attributes:
+        root: The schema in the flat form of `avro_names`.
+        named: The named types, including those of the references.
+    """
+
+    type = "AVRO"
+
+    def __init__(self, text: str, dependencies: Dependencies) -> None:
+        self.named: Named = {}
+        for name, other in dependencies:
+            own: Named = {}
+            resolved(loaded(other, f"referenced schema {name}"), own)
+            self.named |= own
+        document, own = loaded(text, "Avro schema"), {}
+        self.root, self.text = resolved(document, own), dumped(document)
+        self.named |= own
+        self._check_node(self.root)
+        for definition in self.named.values():
+            self._check_definition(definition)
+        nesting = Nesting(self.root, self.named)
+        self._is_recursive, self._nested = nesting.is_recursive, nesting.schema
+        self._for_reading = _parsed(self._nested)
+        self._checkers = Checkers(self.named)
+        self._for_columns: dict[int, Any] = {}
+
+    # -- validation --------------------------------------------------------------------------------------
+
+    def _check_node(self, node: Any) -> None:
+        if isinstance(node, list):
+            names = list(map(branch_name, node))
+            if "union" in names or len(set(names)) < len(names):
+                raise invalid(f"the union of {', '.join(names):.200} repeats a type or contains a union")
+            for branch in node:
+                self._check_node(branch)
+        elif isinstance(node, dict) and node["type"] in ("array", "map"):
+            self._check_node(node["items" if node["type"] == "array" else "values"])
+        else:
+            definition_of(node, self.named)
+
+    def _check_definition(self, definition: dict[str, Any]) -> None:
+        name, kind = definition["name"], definition["type"]
+        if kind == "fixed":
+            if type(definition.get("size")) is not int or definition["size"] < 0:
+                raise invalid(f'fixed {name} needs a "size" in bytes')
+            return
+        names = definition.get("symbols") if kind == "enum" else [one["name"] for one in definition["fields"]]
+        if not isinstance(names, list):
+            raise invalid(f'enum {name} needs a list of "symbols"')
+        seen = set()
+        for one in names:
+            if not isinstance(one, str) or one in seen or not NAME.fullmatch(one):
+                raise invalid(f"the name {one!r:.80} in {name} is invalid or appears twice")
+            seen.add(one)
+        for field in definition["fields"] if kind == "record" else ():
+            self._check_node(field["type"])
+
+    def validate(self) -> None:
+        for definition in self.named.values():
+            for field in definition["fields"] if definition["type"] == "record" else ():
+                try:
+                    if "default" in field:
+                        self._checkers.of(field["type"])(
+                            self._checkers.default(field["type"], field["default"])
+                        )
+                except Misfit as error:
+                    where = f"field {field['name']!r} of {definition['name']}"
+                    raise invalid(f"the default of {where} does not match its type: {error}") from None
+
+    # -- evolution ---------------------------------------------------------------------------------------
+
+    @cached_property
+    def for_apache(self) -> Any:
+        """The schema as an object of Apache's `avro` package."""
+        library = require("avro.schema", "checking the compatibility of Avro schemas", "schemas")
+        return library.make_avsc_object(Nesting(self.root, self.named, logical=False, defaults=True).schema)
+
+    def problems(self, writer: AvroSchema) -> list[str]:
+        reader = self.for_apache
+        from streamlog.schemas.formats.avro_evolution import problems
+
+        return problems(reader, writer.for_apache)
+
+    def warnings(self, old: AvroSchema) -> list[str]:
+        from streamlog.schemas.formats.avro_logical_changes import logical_changes
+
+        return list(logical_changes(self.root, self.named, old.root, old.named))
+
+    # -- values ------------------------------------------------------------------------------------------
+
+    def codec(self, indexes: tuple[int, ...] = ()) -> Codec:
+        return self
+
+    @cached_property
+    def _writing(self) -> tuple[Convert, Any]:
+        return self._checkers.of(self.root), _parsed(Nesting(self.root, self.named, logical=False).schema)
+
+    def encode(self, value: Any) -> bytes:
+        (check, schema), buffer = self._writing, BytesIO()
+        schemaless_writer(buffer, schema, check(value))
+        return buffer.getvalue()
+
+    def decode(self, data: bytes, start: int, reader: Any = None) -> Any:
+        """Decode a value. `reader` is the `for_resolution` of a schema to convert it to."""
+        buffer = BytesIO(data)
+        buffer.seek(start)
+        read: Callable[..., Any] = schemaless_reader
+        if self._is_recursive and len(data) > _SHALLOW_BYTES:
+            read = import_module("fastavro._read_py").schemaless_reader  # it raises RecursionError
+        try:
+            value = read(buffer, self._for_reading, reader)
+        except (EOFError, IndexError, StopIteration, MemoryError):
+            raise ValueError("the data is truncated, or was not written with this schema") from None
+        if buffer.tell() != len(data):
+            raise ValueError(f"{len(data) - buffer.tell()} bytes are left over after the value")
+        return value
+
+    @cached_property
+    def for_resolution(self) -> Any:
+        """The schema as fastavro needs it to read data of other versions."""
+        return _parsed(Nesting(self.root, self.named, defaults=True).schema)
+
+    def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
+        if self._is_recursive or len(column) < 4:
+            return super().decode_all(column, start, is_typed)
+        if start not in self._for_columns:
+            marker = {"type": "fixed", "name": "Marker", "size": len(_MARKER) + start}
+            fields = [{"name": "marker", "type": marker}, {"name": "value", "type": self._nested}]
+            item = {"type": "record", "name": "streamlog.column.Item", "fields": fields}
+            self._for_columns[start] = _parsed({"type": "array", "items": item})
+        data = b"".join((varint(len(column)), _MARKER, _MARKER.join(column), b"\0"))
+        buffer, expected = BytesIO(data), _MARKER + column[0][:start]
+        items: Any = schemaless_reader(buffer, self._for_columns[start], None)
+        values = [item["value"] for item in items if item["marker"] == expected]
+        if not len(values) == len(items) == len(column) or buffer.tell() != len(data):
+            raise ValueError("a value is truncated or has bytes left over")
+        return values
+
+    # -- shape -------------------------------------------------------------------------------------------
+
+    @cached_property
+    def shape(self) -> Shape:
+        return self._shape(self.root, (), [FIELDS_MAX])
+
+    def _shape(self, node: Any, enclosing: tuple[str, ...], budget: list[int]) -> Shape:
+        if isinstance(node, list):
+            return either(self._shape(branch, enclosing, budget) for branch in node if branch != "null")
+        definition = definition_of(node, self.named)
+        kind = definition["type"]
+        if kind in ("array", "map"):
+            return Shape(
+                kind, self._shape(definition["items" if kind == "array" else "values"], enclosing, budget)
+            )
+        if is_decimal(definition):
+            return Shape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
+        if kind != "record":
+            return Shape(
+                _LOGICAL_KINDS.get((kind, str(definition.get("logicalType")))) or _KINDS.get(kind, kind)
+            )
+        if node in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
+            return ANY
+        budget[0] -= len(definition["fields"])
+        fields = [
+            Field(
+                field["name"],
+                self._shape(field["type"], (*enclosing, node), budget),
+                self._default(field),
+                isinstance(field["type"], list) and "null" in field["type"],
+                tuple(field.get("aliases", ())),
+            )
+            for field in definition["fields"]
+        ]
+        return Shape("record", fields=tuple(fields))
+
+    def _default(self, field: dict[str, Any]) -> Any:
+        """Return a field's default as it would be decoded, or None if it has no valid one."""
+        if field.get("default") is None:
+            return None
+        node, buffer = field["type"], BytesIO()
+        try:
+            value = self._checkers.of(node)(self._checkers.default(node, field["default"]))
+            schemaless_writer(buffer, Nesting(node, self.named, logical=False).schema, value)
+            buffer.seek(0)
+            decoded = schemaless_reader(buffer, Nesting(node, self.named).schema, None)
+        except (ValueError, OverflowError):  # another registry has accepted it
+            return None
+        return str(decoded) if type(decoded).__name__ == "UUID" else decoded
+
+
+def _parsed(schema: Any) -> Any:
+    try:
+        return parse_schema(schema)
+    except RecursionError:
+        raise
+    except Exception as error:
+        raise invalid(str(error)) from None

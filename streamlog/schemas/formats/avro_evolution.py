@@ -1,0 +1,89 @@
+"""Check whether one Avro schema can read the data of another.
+
+Apache's `avro` package decides. Its messages identify fields by position and stop at a union, so this module
+follows the incompatible parts down to their cause, and names the field and the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from avro.compatibility import (
+    ReaderWriterCompatibilityChecker,
+    SchemaCompatibilityType,
+    lookup_writer_field,
+    schema_name_equals,
+)
+
+from streamlog.schemas.formats.parsed import at
+
+
+def problems(reader: Any, writer: Any) -> list[str]:
+    """Return the reasons why `reader` cannot read data written with `writer`, which are `avro` objects."""
+    explainer = _Explainer()
+    result = explainer.verdict(reader, writer)
+    if result.compatibility is SchemaCompatibilityType.compatible:
+        return []
+    return (
+        list(explainer.causes(reader, writer, "")) or sorted(result.messages) or ["the schemas do not match"]
+    )
+
+
+class _Explainer:
+    def __init__(self) -> None:
+        checker: Any = ReaderWriterCompatibilityChecker
+        self.verdict = checker().get_compatibility
+        self._seen: set[tuple[int, int]] = set()
+
+    def causes(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
+        pair = id(reader), id(writer)
+        if (
+            pair in self._seen
+            or self.verdict(reader, writer).compatibility is SchemaCompatibilityType.compatible
+        ):
+            return
+        self._seen.add(pair)
+        if writer.type == "union":
+            for branch in writer.schemas:
+                yield from self.causes(reader, branch, path)
+        elif reader.type == "union":
+            same = [branch for branch in reader.schemas if _name(branch) == _name(writer)]
+            if same:
+                yield from self.causes(same[0], writer, path)
+            else:
+                yield f"{at(path)} is written as {_name(writer)}, which the union lacks (MISSING_UNION_BRANCH)"
+        elif reader.type != writer.type:
+            yield f"{at(path)} is written as {_name(writer)} and cannot be read as {_name(reader)} (TYPE_MISMATCH)"
+        elif reader.type == "array":
+            yield from self.causes(reader.items, writer.items, f"{path}[]")
+        elif reader.type == "map":
+            yield from self.causes(reader.values, writer.values, f"{path}[]")
+        else:
+            yield from self._of_named(reader, writer, path)
+
+    def _of_named(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
+        if not schema_name_equals(reader, writer):
+            yield (
+                f"{at(path)} is written as {writer.fullname}, which is neither the name nor an alias of "
+                f"{reader.fullname} (NAME_MISMATCH)"
+            )
+        if reader.type == "fixed" and reader.size != writer.size:
+            yield f"{at(path)} is written with {writer.size} bytes, not {reader.size} (FIXED_SIZE_MISMATCH)"
+        if reader.type == "enum" and not reader.props.get("default"):
+            missing = [symbol for symbol in writer.symbols if symbol not in reader.symbols]
+            if missing:
+                yield (
+                    f"{at(path)} can be {', '.join(missing):.200}, which the enum lacks, and the enum has no "
+                    "default (MISSING_ENUM_SYMBOLS)"
+                )
+        for field in reader.fields if reader.type == "record" else ():
+            written, inner = lookup_writer_field(writer, field), f"{path}.{field.name}"
+            if written is not None:
+                yield from self.causes(field.type, written.type, inner)
+            elif not field.has_default:
+                yield f"{at(inner)} is not in the data and has no default (READER_FIELD_MISSING_DEFAULT_VALUE)"
+
+
+def _name(schema: Any) -> str:
+    return f"{schema.type} {schema.name}" if schema.type in ("record", "enum", "fixed") else str(schema.type)

@@ -1,0 +1,150 @@
+"""Convert an Avro schema between its nested JSON form and a flat one, in which named types are only named.
+
+    {"type": "record", "name": "A", "namespace": "n", ...}    <-->    "n.A", with {"n.A": {"type": "record", ...}}
+
+In the flat form, a node is the name of a primitive or named type, a list (a union), or a dict (an array, a map,
+or a primitive with properties). All names are full names.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from streamlog.errors.schemas import InvalidSchemaError
+
+PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
+NAME: Final = re.compile("[A-Za-z_][A-Za-z0-9_]*")
+_NAMED: Final = ("record", "error", "enum", "fixed")
+_CHILD: Final = {"array": "items", "map": "values"}
+_STRUCTURAL: Final = ("type", "name", "namespace", "aliases", "symbols", "default", "size", "items", "values")
+
+Named = dict[str, Any]
+
+
+def invalid(problem: str) -> InvalidSchemaError:
+    """Create the error for a malformed schema."""
+    return InvalidSchemaError(f"invalid Avro schema: {problem}")
+
+
+def resolved(schema: Any, named: Named, namespace: str = "") -> Any:
+    """Return the flat form of a schema, and add the types that it defines to `named`."""
+    if isinstance(schema, str):
+        full = _full_name(schema, namespace)
+        return schema if schema in PRIMITIVES or (full not in named and schema in named) else full
+    if isinstance(schema, list):
+        return [resolved(branch, named, namespace) for branch in schema]
+    if not isinstance(schema, dict) or not isinstance(schema.get("type"), str):
+        raise invalid(f'expected a name, a list or an object with a "type" name, got {schema!r:.80}')
+    kind = schema["type"]
+    if kind in _CHILD:
+        if _CHILD[kind] not in schema:
+            raise invalid(f'{kind} needs "{_CHILD[kind]}"')
+        return {**schema, _CHILD[kind]: resolved(schema[_CHILD[kind]], named, namespace)}
+    if kind in _NAMED:
+        return _defined(schema, named, namespace)
+    return schema if kind in PRIMITIVES and len(schema) > 1 else resolved(kind, named, namespace)
+
+
+def _defined(schema: dict[str, Any], named: Named, namespace: str) -> str:
+    own = schema.get("namespace")
+    name = _full_name(_name(schema, schema["type"]), own if isinstance(own, str) else namespace)
+    if name in PRIMITIVES or not all(map(NAME.fullmatch, name.split("."))):
+        raise invalid(f"{name!r:.80} is not a valid name")
+    if name in named:
+        raise invalid(f"{name} is defined twice")
+    namespace = name.rpartition(".")[0]
+    definition = named[name] = {**schema, "name": name}
+    definition.pop("namespace", None)
+    if "aliases" in schema:
+        definition["aliases"] = [_full_name(alias, namespace) for alias in _strings(schema, "aliases")]
+    if schema["type"] in ("record", "error"):
+        if not isinstance(schema.get("fields"), list):
+            raise invalid(f'record {name} needs a list of "fields"')
+        definition["type"] = "record"
+        definition["fields"] = [_field(field, named, namespace) for field in schema["fields"]]
+    return name
+
+
+def _field(field: Any, named: Named, namespace: str) -> dict[str, Any]:
+    name = _name(field, "field")
+    if "type" not in field:
+        raise invalid(f'field {name!r:.80} needs a "type"')
+    _strings(field, "aliases")
+    return {**field, "type": resolved(field["type"], named, namespace)}
+
+
+def _name(schema: Any, what: str) -> str:
+    name = schema.get("name") if isinstance(schema, dict) else None
+    if not isinstance(name, str):
+        raise invalid(f'each {what} needs a "name", which {schema!r:.80} lacks')
+    return name
+
+
+def _strings(schema: dict[str, Any], key: str) -> list[str]:
+    found = schema.get(key, [])
+    if not isinstance(found, list) or not all(isinstance(one, str) for one in found):
+        raise invalid(f'"{key}" of {schema["name"]} must be a list of strings')
+    return found
+
+
+def _full_name(name: str, namespace: str) -> str:
+    return f"{namespace}.{name}" if namespace and "." not in name else name.removeprefix(".")
+
+
+def definition_of(node: Any, named: Named) -> dict[str, Any]:
+    """Return a node that is not a union as a dict with a "type"."""
+    if node in PRIMITIVES:
+        return {"type": node}
+    if isinstance(node, str) and node not in named:
+        raise invalid(f"the type {node!r:.80} is neither defined nor among the references")
+    definition: dict[str, Any] = named[node] if isinstance(node, str) else node
+    return definition
+
+
+def branch_name(node: Any) -> str:
+    """Return the name that identifies a branch of a union."""
+    name: str = node if isinstance(node, str) else "union" if isinstance(node, list) else node["type"]
+    return name
+
+
+class Nesting:
+    """Builds the nested form of a node, in which each named type is defined where it is first used.
+
+    Attributes:
+        schema: The nested form.
+        is_recursive: Whether a record contains itself.
+    """
+
+    def __init__(self, node: Any, named: Named, *, logical: bool = True, defaults: bool = False) -> None:
+        """Keep the logical types if `logical` is true, and the defaults of fields if `defaults` is."""
+        self._named, self._logical, self._defaults = named, logical, defaults
+        self._is_open: dict[str, bool] = {}
+        self.is_recursive = False
+        self.schema = self._nested(node)
+
+    def _nested(self, node: Any) -> Any:
+        if isinstance(node, list):
+            return [self._nested(branch) for branch in node]
+        if isinstance(node, str) and (node in PRIMITIVES or node in self._is_open):
+            self.is_recursive |= self._is_open.get(node, False)
+            return node
+        definition = definition_of(node, self._named)
+        kept = (*_STRUCTURAL, "logicalType", "precision", "scale") if self._logical else _STRUCTURAL
+        nested = {key: value for key, value in definition.items() if key in kept}
+        kind = definition["type"]
+        if kind in PRIMITIVES:
+            return nested if "logicalType" in nested else kind
+        if kind in _CHILD:
+            return {"type": kind, _CHILD[kind]: self._nested(definition[_CHILD[kind]])}
+        if "." not in node:
+            nested["namespace"] = ""
+        self._is_open[node] = True
+        if kind == "record":
+            keys = ("name", "aliases", "default") if self._defaults else ("name", "aliases")
+            nested["fields"] = [
+                {key: field[key] for key in keys if key in field} | {"type": self._nested(field["type"])}
+                for field in definition["fields"]
+            ]
+        self._is_open[node] = False
+        return nested

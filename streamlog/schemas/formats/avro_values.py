@@ -1,0 +1,380 @@
+"""Validate values against an Avro schema, and convert them to the primitives that fastavro writes.
+
+fastavro's writer truncates 1.7 to an `int`, ignores unknown fields, and interprets a naive datetime in the
+machine's time zone. The checkers here reject the first two and treat a naive datetime as UTC. They also choose
+the branch of each union, which they pass on as a `(name, value)` tuple.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Context, Decimal
+from enum import Enum
+from numbers import Integral, Real
+from typing import Any, Final
+from uuid import UUID
+
+from streamlog.errors.wording import closest
+from streamlog.schemas.formats.avro_names import Named, branch_name, definition_of
+from streamlog.schemas.instances import fields_of_instance
+from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, unexpected
+
+_FLOAT_MAX: Final = 3.4028235e38
+_MICROSECOND: Final = timedelta(microseconds=1)
+_NULL: Final = ("null", None)
+
+
+def _null(value: Any) -> None:
+    if value is not None:
+        raise unexpected("None", value)
+
+
+def _boolean(value: Any) -> bool:
+    if value is True or value is False or type(value).__name__ in ("bool", "bool_"):  # NumPy's
+        return bool(value)
+    raise unexpected("a boolean", value)
+
+
+def _integer(name: str, bits: int) -> Convert:
+    limit = 1 << (bits - 1)
+
+    def check(value: Any) -> int:
+        if type(value) is not int:
+            value = value.value if isinstance(value, Enum) else value
+            if isinstance(value, bool) or not isinstance(value, Integral):
+                raise unexpected(name, value)
+            value = int(value)
+        if not -limit <= value < limit:
+            raise Misfit(f"{value!r:.60} does not fit in {name} ({bits} bits)")
+        number: int = value
+        return number
+
+    return check
+
+
+def _double(value: Any) -> float:
+    if type(value) is float:
+        return value
+    if isinstance(value, bool) or not isinstance(value, Real):
+        raise unexpected("a number", value)
+    try:
+        return float(value)
+    except OverflowError:
+        raise Misfit("the integer is too large for a double") from None
+
+
+def _float(value: Any) -> float:
+    number = _double(value)
+    if _FLOAT_MAX < abs(number) < float("inf"):
+        raise Misfit(f"{number} does not fit in a float (32 bits)")
+    return number
+
+
+def _string(value: Any) -> str:
+    if type(value) is str:
+        return value
+    text = value.value if isinstance(value, Enum) else value
+    if isinstance(text, str):
+        return str.__str__(text)
+    raise unexpected("a string", value)
+
+
+def _bytes(value: Any) -> bytes:
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    raise unexpected("bytes", value)
+
+
+_PRIMITIVES: Final[dict[str, Convert]] = {
+    "null": _null,
+    "boolean": _boolean,
+    "int": _integer("an int", 32),
+    "long": _integer("a long", 64),
+    "float": _float,
+    "double": _double,
+    "string": _string,
+    "bytes": _bytes,
+}
+
+
+# -- logical types ---------------------------------------------------------------------------------------
+
+
+def _timestamp(per_second: int, is_local: bool) -> Callable[[datetime], int]:
+    def convert(value: datetime) -> int:
+        if is_local or value.tzinfo is None:
+            value = value.replace(tzinfo=timezone.utc)
+        return (value - EPOCH) // _MICROSECOND * per_second // 1_000_000
+
+    return convert
+
+
+def _time(per_second: int) -> Callable[[time], int]:
+    def convert(value: time) -> int:
+        if value.utcoffset():
+            raise Misfit(f"{value} has a time zone, which Avro's times cannot store")
+        seconds = value.hour * 3600 + value.minute * 60 + value.second
+        return seconds * per_second + value.microsecond * per_second // 1_000_000
+
+    return convert
+
+
+def _days(value: date) -> int:
+    if isinstance(value, datetime):
+        raise unexpected("a date", value)
+    return (value - EPOCH.date()).days
+
+
+def _uuid(value: UUID | str) -> str:
+    try:
+        return str(UUID(value) if isinstance(value, str) else value)
+    except ValueError:
+        raise unexpected("a UUID", value) from None
+
+
+def unscaled(value: Decimal | int | float, precision: int, scale: int) -> int:
+    """Return a decimal's digits as an integer. Raise Misfit unless the type holds the value exactly."""
+    number = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
+    if (
+        not isinstance(value, bool)
+        and number.is_finite()
+        and (not number or number.adjusted() < precision - scale)
+    ):
+        shifted = number.scaleb(scale, Context(prec=len(number.as_tuple().digits)))
+        if shifted == shifted.to_integral_value() and (shifted or not number):
+            return int(shifted)
+    raise Misfit(f"{value!s:.60} does not fit in a decimal with precision {precision} and scale {scale}")
+
+
+def _decimal(definition: dict[str, Any]) -> Convert:
+    precision, scale, size = definition["precision"], definition.get("scale", 0), definition.get("size")
+
+    def convert(value: Decimal | int | float) -> bytes:
+        number = unscaled(value, precision, scale)
+        return number.to_bytes(size or (max(number, ~number).bit_length() + 8) // 8, "big", signed=True)
+
+    return convert
+
+
+_UNITS: Final = {"millis": 10**3, "micros": 10**6, "nanos": 10**9}
+_LOGICAL: Final[dict[tuple[str, str], tuple[str, Any, Convert]]] = {
+    ("int", "date"): ("a date", date, _days),
+    ("int", "time-millis"): ("a time", time, _time(10**3)),
+    ("long", "time-micros"): ("a time", time, _time(10**6)),
+    ("string", "uuid"): ("a UUID", (UUID, str), _uuid),
+    **{
+        ("long", f"{local}timestamp-{unit}"): ("a datetime", datetime, _timestamp(per_second, bool(local)))
+        for unit, per_second in _UNITS.items()
+        for local in ("", "local-")
+    },
+}
+
+
+def is_decimal(definition: dict[str, Any]) -> bool:
+    """Return whether a type is a valid decimal. The specification says to ignore invalid logical types."""
+    precision, scale = definition.get("precision"), definition.get("scale", 0)
+    if definition.get("logicalType") != "decimal" or definition["type"] not in ("bytes", "fixed"):
+        return False
+    return (
+        type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= 1_000
+    )
+
+
+def _with_logical_type(definition: dict[str, Any], check: Convert) -> Convert:
+    """Extend a checker to the Python values of a logical type. The underlying values remain valid."""
+    found = _LOGICAL.get((definition["type"], str(definition.get("logicalType"))))
+    if is_decimal(definition):
+        found = "a Decimal", (Decimal, int, float), _decimal(definition)
+    if found is None:
+        return check
+    expected, kinds, convert = found
+
+    def check_logical(value: Any) -> Any:
+        if isinstance(value, kinds):
+            return convert(value)
+        try:
+            return check(value)
+        except Misfit:
+            raise unexpected(expected, value) from None
+
+    return check_logical
+
+
+# -- complex types ---------------------------------------------------------------------------------------
+
+
+class Checkers:
+    """Creates the checkers for the nodes of one schema in its flat form."""
+
+    def __init__(self, named: Named) -> None:
+        self._named = named
+        self._records: dict[str, Convert] = {}
+
+    def of(self, node: Any) -> Convert:
+        """Return a function that converts a value for fastavro, or raises Misfit."""
+        if isinstance(node, list):
+            return self._union(node)
+        definition = definition_of(node, self._named)
+        kind = definition["type"]
+        if kind == "record":
+            return self._records.get(node) or self._record(definition)
+        if kind == "array":
+            return _array(self.of(definition["items"]))
+        if kind == "map":
+            return _map(self.of(definition["values"]))
+        if kind == "enum":
+            return _enum(definition["symbols"])
+        return _with_logical_type(
+            definition, _fixed(definition["size"]) if kind == "fixed" else _PRIMITIVES[kind]
+        )
+
+    def _record(self, definition: dict[str, Any]) -> Convert:
+        fields: list[tuple[str, Convert]] = []
+        names = frozenset(field["name"] for field in definition["fields"])
+
+        def check(value: Any) -> dict[str, Any]:
+            if type(value) is not dict:
+                value = fields_of_instance(value)
+            if value.keys() != names:
+                value = self._completed(definition, value)
+            checked = {}
+            try:
+                for name, check_field in fields:
+                    checked[name] = check_field(value[name])
+            except Misfit as error:
+                raise error.within(name) from None
+            return checked
+
+        self._records[definition["name"]] = check  # before its fields, which may refer to it
+        fields += [(field["name"], self.of(field["type"])) for field in definition["fields"]]
+        return check
+
+    def _completed(self, definition: dict[str, Any], value: dict[str, Any]) -> dict[str, Any]:
+        """Add the defaults of the missing fields. Raise Misfit for unknown and required ones."""
+        fields = {field["name"]: field for field in definition["fields"]}
+        for name in value:
+            if name not in fields:
+                near = closest(str(name), list(fields))
+                hint = f"; did you mean {near!r}?" if near else ""
+                raise Misfit(f"{definition['name']} has no such field{hint}", str(name))
+        completed = dict(value)
+        for name, field in fields.items():
+            if name in value:
+                continue
+            if "default" in field:
+                completed[name] = self.default(field["type"], field["default"])
+            elif isinstance(field["type"], list) and "null" in field["type"]:
+                completed[name] = None
+            else:
+                raise Misfit("it is missing and has no default", name)
+        return completed
+
+    def default(self, node: Any, given: Any) -> Any:
+        """Convert a field's default from JSON to a value that its checker can judge."""
+        if isinstance(node, list):
+            for branch in node:
+                try:
+                    value = self.default(branch, given)
+                    self.of(branch)(value)
+                    return branch_name(branch), value
+                except Misfit:
+                    continue
+            raise unexpected(" or ".join(map(branch_name, node)), given)
+        definition = definition_of(node, self._named)
+        kind = definition["type"]
+        if kind in ("bytes", "fixed"):
+            if not isinstance(given, str) or max(given, default="") > "\xff":
+                raise unexpected("a string of the characters U+0000 to U+00FF", given)
+            return given.encode("latin-1")
+        if kind == "array" and isinstance(given, list):
+            return [self.default(definition["items"], one) for one in given]
+        if kind == "map" and isinstance(given, dict):
+            return {key: self.default(definition["values"], one) for key, one in given.items()}
+        if kind == "record" and isinstance(given, dict):
+            present = [field for field in definition["fields"] if field["name"] in given]
+            return {field["name"]: self.default(field["type"], given[field["name"]]) for field in present}
+        return float(given) if kind in ("float", "double") and given in NON_FINITE else given
+
+    def _union(self, nodes: list[Any]) -> Convert:
+        def preference(node: Any) -> int:
+            definition = definition_of(node, self._named)
+            return {"double": 2, "float": 3}.get(definition["type"], "logicalType" in definition)
+
+        branches = {branch_name(node): self.of(node) for node in sorted(nodes, key=preference)}
+        is_nullable = "null" in branches
+        others = [(name, check) for name, check in branches.items() if name != "null"]
+        by_class = {name.rpartition(".")[2]: name for name in branches if name in self._named}
+
+        def check_union(value: Any) -> tuple[str, Any]:
+            if value is None and is_nullable:
+                return _NULL
+            if type(value) is tuple and len(value) == 2 and type(value[0]) is str and value[0] in branches:
+                try:
+                    return value[0], branches[value[0]](value[1])
+                except Misfit:
+                    pass  # it may be an array of two strings
+            if len(others) == 1:
+                return others[0][0], others[0][1](value)
+            if (own := by_class.get(type(value).__name__)) is not None:
+                return own, branches[own](value)
+            deepest = unexpected(" or ".join(branches), value)
+            for name, check in others:
+                try:
+                    return name, check(value)
+                except Misfit as error:
+                    deepest = error if len(error.path) > len(deepest.path) else deepest
+            raise deepest
+
+        return check_union
+
+
+def _array(check: Convert) -> Convert:
+    def check_array(value: Any) -> list[Any]:
+        if not isinstance(value, (list, tuple, set, frozenset)):
+            raise unexpected("a list", value)
+        checked: list[Any] = []
+        try:
+            checked.extend(map(check, value))
+        except Misfit as error:
+            raise error.within(len(checked)) from None
+        return checked
+
+    return check_array
+
+
+def _map(check: Convert) -> Convert:
+    def check_map(value: Any) -> dict[str, Any]:
+        if not isinstance(value, Mapping):
+            raise unexpected("a dict", value)
+        checked = {}
+        try:
+            for key, one in value.items():
+                checked[_string(key)] = check(one)
+        except Misfit as error:
+            raise error.within(str(key)) from None
+        return checked
+
+    return check_map
+
+
+def _enum(symbols: list[str]) -> Convert:
+    known = frozenset(symbols)
+
+    def check(value: Any) -> str:
+        symbol = value.value if isinstance(value, Enum) else value
+        if not isinstance(symbol, str) or symbol not in known:
+            raise unexpected(f"one of {', '.join(symbols):.200}", value)
+        return symbol
+
+    return check
+
+
+def _fixed(size: int) -> Convert:
+    def check(value: Any) -> bytes:
+        data = _bytes(value)
+        if len(data) != size:
+            raise Misfit(f"expected {size} bytes, got {len(data)}")
+        return data
+
+    return check

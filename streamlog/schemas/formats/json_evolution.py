@@ -1,0 +1,295 @@
+"""Check whether one JSON Schema accepts everything that another does, by Confluent's strict rules.
+
+In general that question is too hard to answer, so each keyword has a rule. A change to a keyword without a
+rule, such as `if` or `contains`, is rejected unless it removes the keyword. Two rules are more lenient than
+validation, as in Confluent's registry: a property that has a default may become required, and the branches of
+`oneOf` are assumed not to overlap.
+
+Source: the behavior of Confluent Schema Registry's JSON Schema provider.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from fractions import Fraction
+from typing import Any, Final
+
+from streamlog.schemas.formats.parsed import at, dumped
+
+Node = dict[str, Any]
+
+_TYPES: Final = frozenset({"null", "boolean", "string", "integer", "number", "array", "object"})
+_NUMBERS: Final = frozenset({"integer", "number"})
+_LIMITS: Final = {
+    "Length": "string", "Items": "array", "Contains": "array", "Properties": "object",
+}  # fmt: skip
+"""The suffixes of the keywords that begin with `min` and `max`, and the type that each applies to."""
+_OPAQUE: Final = (
+    *("if", "then", "else", "contains", "propertyNames", "$dynamicRef", "$recursiveRef"),
+    *("unevaluatedProperties", "unevaluatedItems"),
+)
+_COMBINATIONS: Final = ("allOf", "anyOf", "oneOf")
+_CONSTRAINTS: Final = frozenset(
+    {
+        *("type", "enum", "const", "not", "pattern", "multipleOf", "uniqueItems", "required", "properties"),
+        *("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "items", "prefixItems"),
+        *(
+            "additionalItems",
+            "additionalProperties",
+            "patternProperties",
+            "dependencies",
+            "dependentRequired",
+        ),
+        *("dependentSchemas", *_OPAQUE, *(bound + suffix for bound in ("min", "max") for suffix in _LIMITS)),
+    }
+)
+_VALUE_TYPES: Final = {
+    type(None): "null", bool: "boolean", str: "string", int: "integer", float: "number", list: "array", dict: "object",
+}  # fmt: skip
+_STEPS_MAX: Final = 200_000
+
+
+class Comparison:
+    """One comparison of two schemas. `targets` resolves the references of both."""
+
+    def __init__(self, targets: dict[int, Any]) -> None:
+        self._targets = targets
+        self._known: dict[tuple[int, int], list[str]] = {}
+        self._conjuncts: dict[int, tuple[Any, list[Any]]] = {}
+        self._steps = 0
+
+    def problems(self, writer: Any, reader: Any, path: str) -> list[str]:
+        """Return the reasons why `reader` may reject a value that `writer` accepts."""
+        written, read = self._parts(writer), self._parts(reader)
+        pair = id(writer), id(reader)
+        if pair in self._known:
+            return self._known[pair]
+        self._steps += 1
+        if self._steps > _STEPS_MAX:
+            return [f"{at(path)} has too many combinations to compare (SCHEMA_TOO_COMPLEX)"]
+        count = len(self._known)
+        self._known[pair] = []  # a recursive schema is compatible unless another part of it is not
+        found = (
+            [] if False in written else [one for part in read for one in self._implied(written, part, path)]
+        )
+        if found:  # what was concluded under that assumption is void
+            for other in [one for one in list(self._known)[count:] if not self._known[one]]:
+                del self._known[other]
+            self._known[pair] = found
+        return found
+
+    def _parts(self, node: Any) -> list[Any]:
+        """Split a schema into conditions that must all hold: False, a union, or a set of plain keywords."""
+        if id(node) not in self._conjuncts:
+            parts: list[Any] = [False] if node is False else []
+            self._conjuncts[id(node)] = node, parts  # the reference keeps the id unique
+            if isinstance(node, dict):
+                plain = {key: value for key, value in node.items() if key in _CONSTRAINTS}
+                if not any(key in node for key in (*_COMBINATIONS, "$ref", "if")):
+                    plain = _without_unevaluated(plain)
+                parts += [plain] if plain else []
+                parts += [{key: node[key]} for key in ("anyOf", "oneOf") if key in node]
+                inner = [self._targets[id(node)]] if id(node) in self._targets else []
+                parts += [part for one in (*inner, *node.get("allOf", ())) for part in list(self._parts(one))]
+        return self._conjuncts[id(node)][1]
+
+    def _implied(self, written: list[Any], part: Any, path: str) -> list[str]:
+        """Return no problems if one of the writer's conditions implies a condition of the reader."""
+        if part is False:
+            return [f"{at(path)} is not allowed (TYPE_CHANGED)"]
+        attempts = [self._of_parts(one, part, path) for one in written or [{}]]
+        return min(attempts, key=_distance)
+
+    def _of_parts(self, writer: Node, reader: Node, path: str) -> list[str]:
+        written, read = writer.get("anyOf", writer.get("oneOf")), reader.get("anyOf", reader.get("oneOf"))
+        if written is not None:
+            if "anyOf" in writer and "oneOf" in reader and len(written) > 1:
+                return [f"{at(path)} changes from anyOf to oneOf (COMBINED_TYPE_CHANGED)"]
+            return [one for branch in written for one in self.problems(branch, reader, path)]
+        if read is None:
+            return list(self._of_keywords(writer, reader, path))
+        if isinstance(writer.get("type"), list) and len(writer["type"]) > 1:
+            return [
+                one
+                for name in writer["type"]
+                for one in self.problems({**writer, "type": name}, reader, path)
+            ]
+        return min((self.problems(writer, branch, path) for branch in read), key=_distance)
+
+    # -- plain keywords ----------------------------------------------------------------------------------
+
+    def _of_keywords(self, writer: Node, reader: Node, path: str) -> Iterator[str]:
+        types, allowed = _types(writer), _types({"type": reader.get("type")})
+        if lacking := types - allowed - ({"integer"} if "number" in allowed else set()):
+            written = "any type" if types == _TYPES else " or ".join(sorted(lacking))
+            rule = "TYPE_NARROWED" if lacking == {"number"} and "integer" in allowed else "TYPE_CHANGED"
+            yield f"{at(path)} is written as {written} and cannot be read as {' or '.join(sorted(allowed))} ({rule})"
+            return
+        if (wanted := _values(reader)) is not None:
+            values = _values(writer)
+            if values is None:
+                yield f"{at(path)} is restricted to a list of values (ENUM_ARRAY_NARROWED)"
+            elif missing := [one for one in values if one not in wanted]:
+                yield f"{at(path)} can be {', '.join(missing):.200}, which the enum lacks (ENUM_ARRAY_NARROWED)"
+        yield from _of_limits(writer, reader, types, path)
+        if "not" in reader and ("not" not in writer or self.problems(reader["not"], writer["not"], path)):
+            yield f'{at(path)} excludes more values with "not" (NOT_TYPE_EXTENDED)'
+        for key in _OPAQUE:
+            if key in reader and not (key in writer and self._is_same(writer[key], reader[key], path)):
+                yield f'{at(path)} adds or changes "{key}", which cannot be proved compatible (UNKNOWN_CHANGE)'
+        if "object" in types:
+            yield from self._of_objects(writer, reader, path)
+            yield from self._of_dependencies(writer, reader, path)
+        if "array" in types:
+            yield from self._of_arrays(writer, reader, path)
+
+    def _is_same(self, one: Any, other: Any, path: str) -> bool:
+        if isinstance(one, str) or isinstance(other, str):
+            return bool(one == other)
+        return not self.problems(one, other, path) and not self.problems(other, one, path)
+
+    def _of_objects(self, writer: Node, reader: Node, path: str) -> Iterator[str]:
+        written, read = writer.get("properties", {}), reader.get("properties", {})
+        for name in {**written, **read}:
+            inner = f"{path}.{name}"
+            before, after = _property(writer, name), _property(reader, name)
+            found = [
+                one
+                for part in after
+                for one in min((self.problems(old, part, inner) for old in before), key=len)
+            ]
+            if found and name not in written and not any(map(self._parts, before)):
+                yield (
+                    f'{at(inner)} is not declared by the writer, whose schema lacks "additionalProperties": false, '
+                    "so the data may have it with any type (PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL)"
+                )
+            elif found and name not in read and after == [False]:
+                yield (
+                    f'{at(inner)} is not declared by the reader, whose schema has "additionalProperties": false '
+                    "(PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL)"
+                )
+            else:
+                yield from found
+        for name in reader.get("required", ()):
+            if name not in writer.get("required", ()) and not self._has_default(read.get(name)):
+                yield (
+                    f"{at(f'{path}.{name}')} is required, may be absent from the data and has no default "
+                    "(REQUIRED_ATTRIBUTE_ADDED)"
+                )
+        before, after = writer.get("additionalProperties", True), reader.get("additionalProperties", True)
+        old, new = writer.get("patternProperties", {}), reader.get("patternProperties", {})
+        for pattern in {**old, **new}:
+            yield from self.problems(old.get(pattern, before), new.get(pattern, after), f"{path}./{pattern}/")
+        if self.problems(before, after, f"{path}.*"):
+            rule = "REMOVED" if after is False else "NARROWED"
+            yield f'{at(path)} may have properties that "additionalProperties" rejects (ADDITIONAL_PROPERTIES_{rule})'
+
+    def _has_default(self, node: Any) -> bool:
+        return isinstance(node, dict) and (
+            "default" in node or self._has_default(self._targets.get(id(node)))
+        )
+
+    def _of_dependencies(self, writer: Node, reader: Node, path: str) -> Iterator[str]:
+        for key in ("dependencies", "dependentRequired", "dependentSchemas"):
+            for name, wanted in reader.get(key, {}).items():
+                before = writer.get(key, {}).get(name, [] if isinstance(wanted, list) else True)
+                if isinstance(wanted, list) or isinstance(before, list):
+                    is_met = (
+                        isinstance(wanted, list) and isinstance(before, list) and set(wanted) <= set(before)
+                    )
+                else:
+                    is_met = not self.problems(before, wanted, path)
+                if not is_met:
+                    yield f"{at(f'{path}.{name}')} has more dependencies than in the data (DEPENDENCY_ADDED)"
+
+    def _of_arrays(self, writer: Node, reader: Node, path: str) -> Iterator[str]:
+        (written, written_rest), (read, read_rest) = _items(writer), _items(reader)
+        for index in range(max(len(written), len(read))):
+            before = written[index] if index < len(written) else written_rest
+            yield from self.problems(
+                before, read[index] if index < len(read) else read_rest, f"{path}[{index}]"
+            )
+        yield from self.problems(written_rest, read_rest, f"{path}[]")
+        if reader.get("uniqueItems") and not writer.get("uniqueItems"):
+            yield f"{at(path)} may have duplicate items (UNIQUE_ITEMS_ADDED)"
+
+
+def _distance(problems: list[str]) -> tuple[bool, int]:
+    """Rank the explanations of alternatives. One of a different type is the least informative."""
+    return any(one.endswith("(TYPE_CHANGED)") for one in problems), len(problems)
+
+
+def _without_unevaluated(plain: Node) -> Node:
+    """Replace the `unevaluated` keywords by their equivalents in a schema that has no subschemas in place."""
+    if "unevaluatedProperties" in plain and "dependentSchemas" not in plain:
+        plain.setdefault("additionalProperties", plain.pop("unevaluatedProperties"))
+    if "unevaluatedItems" in plain and "contains" not in plain:
+        key = "additionalItems" if isinstance(plain.get("items"), list) else "items"
+        plain.setdefault(key, plain.pop("unevaluatedItems"))
+    return plain
+
+
+def _types(node: Node) -> frozenset[str]:
+    given = node.get("type")
+    types = _TYPES if given is None else frozenset([given] if isinstance(given, str) else given)
+    if "const" in node or "enum" in node:
+        found = {
+            _VALUE_TYPES[type(value)] for value in ([node["const"]] if "const" in node else node["enum"])
+        }
+        return frozenset(found & (types | _NUMBERS if types & _NUMBERS else types))
+    return types
+
+
+def _values(node: Node) -> list[str] | None:
+    values = [node["const"]] if "const" in node else node.get("enum")
+    return None if values is None else [dumped(value, sort_keys=True) for value in values]
+
+
+def _property(node: Node, name: str) -> list[Any]:
+    """Return the schemas that apply to a property."""
+    found = [one for pattern, one in node.get("patternProperties", {}).items() if re.search(pattern, name)]
+    if name in node.get("properties", ()):
+        found.append(node["properties"][name])
+    return found or [node.get("additionalProperties", True)]
+
+
+def _items(node: Node) -> tuple[list[Any], Any]:
+    """Return the schemas of an array's leading items, and the schema of the others."""
+    items = node.get("items", True)
+    if isinstance(items, list):
+        return items, node.get("additionalItems", True)
+    return node.get("prefixItems", []), items
+
+
+def _bound(node: Node, name: str, sign: int) -> tuple[float, bool]:
+    """Return a minimum or maximum in a form in which a higher value is stricter."""
+    plain, exclusive = node.get(name), node.get(f"exclusive{name.title()}")
+    bounds = [(-float("inf"), False)]
+    if plain is not None:
+        bounds.append((sign * plain, exclusive is True))  # draft 4 has a boolean
+    if exclusive is not None and not isinstance(exclusive, bool):
+        bounds.append((sign * exclusive, True))
+    return max(bounds)
+
+
+def _of_limits(writer: Node, reader: Node, types: frozenset[str], path: str) -> Iterator[str]:
+    stricter = []
+    for suffix in (suffix for suffix, name in _LIMITS.items() if name in types):
+        if reader.get(f"min{suffix}", 0) > writer.get(f"min{suffix}", 0):
+            stricter.append(f"min{suffix}")
+        if reader.get(f"max{suffix}", float("inf")) < writer.get(f"max{suffix}", float("inf")):
+            stricter.append(f"max{suffix}")
+    if "string" in types and reader.get("pattern", writer.get("pattern")) != writer.get("pattern"):
+        stricter.append("pattern")
+    if types & _NUMBERS:
+        signs = (("minimum", 1), ("maximum", -1))
+        stricter += [name for name, sign in signs if _bound(reader, name, sign) > _bound(writer, name, sign)]
+        if "multipleOf" in reader and (
+            "multipleOf" not in writer
+            or Fraction(str(writer["multipleOf"])) % Fraction(str(reader["multipleOf"]))
+        ):
+            stricter.append("multipleOf")
+    for keyword in stricter:
+        rule = re.sub("([A-Z])", r"_\1", keyword).upper()
+        yield f'{at(path)} may have values that "{keyword}" rejects ({rule}_CHANGED)'

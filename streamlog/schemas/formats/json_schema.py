@@ -1,0 +1,264 @@
+"""JSON Schemas and their values. `jsonschema` validates them, and never fetches a reference.
+
+A schema without `$schema` follows draft 7, as in Confluent's registry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+from jsonschema import Draft7Validator, exceptions, validators
+from referencing import Registry, Resource
+from referencing.jsonschema import DRAFT7, specification_with
+
+from streamlog.client.foreign_types import encode_hook
+from streamlog.errors.schemas import InvalidSchemaError
+from streamlog.schemas.formats.json_evolution import Comparison
+from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
+from streamlog.schemas.shapes import (
+    ANY,
+    DEPTH_MAX,
+    FIELDS_MAX,
+    Convert,
+    Field,
+    Misfit,
+    Shape,
+    decode_exactly,
+    either,
+    from_json,
+)
+
+CONNECT: Final = "org.apache.kafka.connect.data."
+"""The prefix of the titles with which Kafka Connect marks decimals, dates and times."""
+_CONNECT_KINDS: Final = {f"{CONNECT}{name}": name.lower() for name in ("Date", "Time", "Timestamp")}
+_FORMAT_KINDS: Final = {"date": "date", "time": "time", "date-time": "timestamp", "decimal": "decimal"}
+_SIMPLE_KINDS: Final = {"boolean": "boolean", "string": "string", "integer": "long", "number": "double"}
+_TYPE_NAMES: Final = {bool: "boolean", int: "integer", float: "number", str: "string", type(None): "null"}
+_OF_SCHEMAS: Final = (
+    *("additionalProperties", "additionalItems", "unevaluatedProperties", "unevaluatedItems", "items"),
+    *("prefixItems", "contains", "propertyNames", "not", "if", "then", "else", "allOf", "anyOf", "oneOf"),
+)
+_OF_NAMED_SCHEMAS: Final = (
+    *("properties", "patternProperties", "dependentSchemas", "dependencies", "definitions", "$defs"),
+)
+_encode: Final = msgspec.json.Encoder(enc_hook=encode_hook, decimal_format="number").encode
+_decode: Final = msgspec.json.Decoder().decode
+
+
+def _invalid(problem: str) -> InvalidSchemaError:
+    return InvalidSchemaError(f"invalid JSON Schema: {problem}")
+
+
+class JsonSchema(Parsed, Codec):
+    """A JSON Schema.
+
+    Attributes:
+        root: The parsed JSON.
+        targets: For the `id()` of each object with a `$ref`, the schema that it refers to.
+    """
+
+    type = "JSON"
+
+    def __init__(self, text: str, dependencies: Dependencies) -> None:
+        self.root = loaded(text, "JSON Schema")
+        if not isinstance(self.root, (dict, bool)):
+            raise _invalid(f"expected an object, got {self.root!r:.80}")
+        self.text = dumped(self.root)
+        try:
+            kind = validators.validator_for(self.root, default=Draft7Validator)
+            kind.check_schema(self.root)
+        except exceptions.SchemaError as error:
+            raise _invalid(f"{error.message:.200} at {error.json_path}") from None
+        except (TypeError, AttributeError):
+            raise _invalid('"$schema" must be a string') from None
+        self._draft = specification_with(kind.META_SCHEMA.get("$id", kind.META_SCHEMA.get("id", "")), DRAFT7)
+        others = [(name, self._resource(loaded(other, f"schema {name}"))) for name, other in dependencies]
+        registry: Any = Registry().with_resources(others)
+        self.targets: dict[int, Any] = {}
+        self._link(self.root, registry.resolver_with_root(self._resource(self.root)), set())
+        self._validator = kind(self.root, registry=registry)
+
+    def _resource(self, document: Any) -> Any:
+        return Resource.from_contents(document, self._draft)
+
+    def _link(self, node: Any, resolver: Any, seen: set[int]) -> None:
+        """Resolve each `$ref` that can be reached from a node."""
+        pending = [(node, resolver)]
+        while pending:
+            node, resolver = pending.pop()
+            if not isinstance(node, dict) or id(node) in seen:
+                continue
+            seen.add(id(node))
+            if "$ref" in node:
+                try:
+                    found = resolver.lookup(node["$ref"])
+                except Exception:
+                    raise _invalid(
+                        f"$ref {node['$ref']!r:.200} is neither in the schema nor among its references; "
+                        "nothing is fetched from a URL, so register that schema and list it as a reference"
+                    ) from None
+                if not isinstance(found.contents, (dict, bool)):
+                    raise _invalid(f"$ref {node['$ref']!r:.200} does not refer to a schema")
+                self.targets[id(node)] = found.contents
+                pending.append((found.contents, found.resolver))
+            for child in _children(node):
+                pending.append((child, resolver.in_subresource(self._draft.create_resource(child))))
+
+    def validate(self) -> None:
+        for target in self.targets.values():
+            chain = set()
+            while id(target) in self.targets:
+                if id(target) in chain:
+                    raise _invalid(f"$ref {target['$ref']!r:.200} refers to itself")
+                chain.add(id(target))
+                target = self.targets[id(target)]
+
+    def problems(self, writer: JsonSchema) -> list[str]:
+        if writer.text == self.text and not self.targets:
+            return []
+        return Comparison(writer.targets | self.targets).problems(writer.root, self.root, "")
+
+    # -- values ------------------------------------------------------------------------------------------
+
+    def codec(self, indexes: tuple[int, ...] = ()) -> Codec:
+        return self
+
+    def check(self, document: Any) -> None:
+        """Raise Misfit unless decoded JSON is valid."""
+        error = exceptions.best_match(self._validator.iter_errors(document))
+        if error is not None:
+            raise Misfit(f"{error.message:.300}", *error.absolute_path)
+
+    def encode(self, value: Any) -> bytes:
+        data = _encode(value)
+        if b"null" in data:
+            reject_non_finite(value)
+        self.check(_decode(data))
+        return data
+
+    def decode(self, data: bytes, start: int) -> Any:
+        return _decode(data[start:])
+
+    @cached_property
+    def _typed(self) -> Convert | None:
+        is_native = not self.shape.contains("bytes", "decimal", "date", "time", "timestamp")
+        return None if is_native else from_json(self.shape)
+
+    def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
+        convert = self._typed if is_typed else None
+        if convert is None:
+            return [_decode(data[start:]) for data in column]
+        return [convert(decode_exactly(data[start:])) for data in column]
+
+    # -- shape -------------------------------------------------------------------------------------------
+
+    @cached_property
+    def shape(self) -> Shape:
+        return self._shape(self.root, (), [FIELDS_MAX])
+
+    def _alternatives(self, node: Any, depth: int = 0) -> list[dict[str, Any]]:
+        """Expand references and unions into schemas that each have at most one type."""
+        if not isinstance(node, dict) or depth > 8:
+            return [{}]
+        if id(node) in self.targets:
+            return self._alternatives(self.targets[id(node)], depth + 1)
+        types = node.get("type")
+        if isinstance(types, list):
+            return [{**node, "type": one} for one in types]
+        if types is not None or "properties" in node:
+            return [node]
+        if values := [node["const"]] if "const" in node else node.get("enum"):
+            return [{"type": name} for name in {_TYPE_NAMES.get(type(value)) for value in values}]
+        branches = node.get("anyOf") or node.get("oneOf") or node.get("allOf")
+        return (
+            [one for branch in branches for one in self._alternatives(branch, depth + 1)]
+            if branches
+            else [{}]
+        )
+
+    def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> Shape:
+        alternatives = [one for one in self._alternatives(node) if one.get("type") != "null"]
+        shapes = [self._shape_of_type(one, enclosing, budget) for one in alternatives]
+        return Shape("double") if {one.kind for one in shapes} == {"long", "double"} else either(shapes)
+
+    def _shape_of_type(self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]) -> Shape:
+        name = node.get("type") or ("object" if "properties" in node else None)
+        if name not in ("object", "array"):
+            return _scalar(node, name)
+        properties = node.get("properties") if name == "object" else None
+        child = properties or node.get("additionalProperties" if name == "object" else "items")
+        if id(child) in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
+            return ANY
+        enclosing = (*enclosing, id(child)) if isinstance(child, dict) else enclosing
+        budget[0] -= len(properties or "1")
+        if not properties:
+            return Shape("map" if name == "object" else "array", self._shape(child, enclosing, budget))
+        fields = [
+            self._field(key, one, self._shape(one, enclosing, budget)) for key, one in properties.items()
+        ]
+        return Shape("record", fields=tuple(fields))
+
+    def _field(self, name: str, node: Any, shape: Shape) -> Field:
+        default, convert = node.get("default") if isinstance(node, dict) else None, from_json(shape)
+        if default is not None and convert is not None:
+            try:
+                default = convert(decode_exactly(_encode(default)))
+            except Misfit:
+                default = None
+        is_nullable = any(one.get("type", "null") == "null" for one in self._alternatives(node))
+        return Field(name, shape, default, is_nullable)
+
+
+def _scalar(node: dict[str, Any], name: Any) -> Shape:
+    title = node.get("title")
+    if title == f"{CONNECT}Decimal":
+        parameters = node.get("connect.parameters")
+        digits = (
+            [str(parameters.get(key)) for key in ("connect.decimal.precision", "scale")]
+            if isinstance(parameters, dict)
+            else [""]
+        )
+        if all(map(str.isdecimal, digits)):
+            return Shape("decimal", precision=int(digits[0]), scale=int(digits[1]))
+        return Shape("decimal")
+    if name == "integer" and (
+        title in _CONNECT_KINDS or node.get("connect.type") in ("int8", "int16", "int32")
+    ):
+        return Shape(_CONNECT_KINDS.get(str(title), "int"))
+    if name == "string" and (node.get("contentEncoding") == "base64" or node.get("connect.type") == "bytes"):
+        return Shape("bytes")
+    return Shape(
+        (name == "string" and _FORMAT_KINDS.get(node.get("format", ""))) or _SIMPLE_KINDS.get(name, "any")
+    )
+
+
+def _children(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the schemas that are directly inside a schema."""
+    for keyword, value in node.items():
+        if keyword in _OF_NAMED_SCHEMAS and isinstance(value, dict):
+            yield from (one for one in value.values() if isinstance(one, dict))
+        elif keyword in _OF_SCHEMAS:
+            yield from (
+                one for one in (value if isinstance(value, list) else [value]) if isinstance(one, dict)
+            )
+
+
+def reject_non_finite(value: Any) -> None:
+    """Raise Misfit if a value contains NaN or an infinity, which would be written as null."""
+    if isinstance(value, float) and value - value != 0:
+        raise Misfit(f"JSON has no {value}")
+    children = (
+        value.items()
+        if isinstance(value, dict)
+        else enumerate(value)
+        if isinstance(value, (list, tuple))
+        else ()
+    )
+    for step, child in children:
+        try:
+            reject_non_finite(child)
+        except Misfit as error:
+            raise error.within(step) from None

@@ -1,0 +1,282 @@
+"""Convert Protobuf messages to and from plain values.
+
+unset number, string, ...    its zero value; None if the field tracks presence, as `optional` does
+unset message                None
+enum                         the name, or the number as a string if the schema lacks it
+well-known types             Timestamp, Date, TimeOfDay, Decimal, Struct and the wrappers become Python values
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from functools import cached_property
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor import FieldDescriptor
+
+from streamlog.errors.wording import closest
+from streamlog.schemas.formats.parsed import Codec
+from streamlog.schemas.shapes import (
+    ANY,
+    DEPTH_MAX,
+    EPOCH,
+    FIELDS_MAX,
+    Convert,
+    Field,
+    Misfit,
+    Shape,
+    unexpected,
+)
+
+_KINDS: Final = {
+    FieldDescriptor.CPPTYPE_BOOL: "boolean",
+    FieldDescriptor.CPPTYPE_INT32: "int",
+    FieldDescriptor.CPPTYPE_UINT32: "long",
+    FieldDescriptor.CPPTYPE_INT64: "long",
+    FieldDescriptor.CPPTYPE_UINT64: "ulong",
+    FieldDescriptor.CPPTYPE_FLOAT: "double",
+    FieldDescriptor.CPPTYPE_DOUBLE: "double",
+    FieldDescriptor.CPPTYPE_ENUM: "string",
+    FieldDescriptor.CPPTYPE_STRING: "string",
+}
+
+
+def is_repeated(field: Any) -> bool:
+    """Return whether a field is repeated, in any supported version of `protobuf`."""
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
+
+
+def is_required(field: Any) -> bool:
+    """Return whether a field is required, in any supported version of `protobuf`."""
+    return bool(field.is_required if hasattr(field, "is_required") else field.label == field.LABEL_REQUIRED)
+
+
+def is_map(field: Any) -> bool:
+    """Return whether a field is a map."""
+    return field.message_type is not None and field.message_type.GetOptions().map_entry
+
+
+class _WellKnown(NamedTuple):
+    kind: str
+    python: Any
+    read: Convert
+    write: Callable[[Any, Any], object]
+
+
+def _write_timestamp(message: Any, value: datetime) -> None:
+    since = (value if value.tzinfo else value.replace(tzinfo=timezone.utc)) - EPOCH
+    message.seconds, message.nanos = since.days * 86_400 + since.seconds, since.microseconds * 1000
+
+
+def _write_date(message: Any, value: date) -> None:
+    message.year, message.month, message.day = value.year, value.month, value.day
+
+
+def _write_time(message: Any, value: time) -> None:
+    message.hours, message.minutes, message.seconds = value.hour, value.minute, value.second
+    message.nanos = value.microsecond * 1000
+
+
+def _write_decimal(message: Any, value: Decimal | int) -> None:
+    sign, digits, exponent = Decimal(value).as_tuple()
+    if not isinstance(exponent, int):
+        raise unexpected("a finite Decimal", value)
+    number = int(Decimal((sign, digits, 0)))
+    message.value = number.to_bytes((number.bit_length() + 8) // 8, "big", signed=True)
+    message.precision, message.scale = len(digits), -exponent
+
+
+def _read_decimal(message: Any) -> Decimal:
+    sign, digits, _ = Decimal(int.from_bytes(message.value, "big", signed=True)).as_tuple()
+    return Decimal((sign, digits, -message.scale))
+
+
+_WRAPPERS: Final = {
+    "Bool": "boolean", "Int32": "int", "UInt32": "long", "Int64": "long", "UInt64": "ulong", "Float": "double",
+    "Double": "double", "String": "string", "Bytes": "bytes",
+}  # fmt: skip
+_WELL_KNOWN: Final[dict[str, _WellKnown]] = {
+    "google.protobuf.Timestamp": _WellKnown(
+        "timestamp",
+        datetime,
+        lambda one: EPOCH + timedelta(0, one.seconds, one.nanos // 1000),
+        _write_timestamp,
+    ),
+    "google.type.Date": _WellKnown(
+        "date", date, lambda one: date(one.year, one.month, one.day) if one.ByteSize() else None, _write_date
+    ),
+    "google.type.TimeOfDay": _WellKnown(
+        "time", time, lambda one: time(one.hours, one.minutes, one.seconds, one.nanos // 1000), _write_time
+    ),
+    "confluent.type.Decimal": _WellKnown("decimal", (Decimal, int), _read_decimal, _write_decimal),
+    **{
+        f"google.protobuf.{name}": _WellKnown(
+            "any",
+            object,
+            json_format.MessageToDict,
+            lambda message, value: json_format.ParseDict(value, message),
+        )
+        for name in ("Struct", "Value", "ListValue")
+    },
+    **{
+        f"google.protobuf.{name}Value": _WellKnown(
+            kind, object, attrgetter("value"), lambda message, value: setattr(message, "value", value)
+        )
+        for name, kind in _WRAPPERS.items()
+    },
+}
+
+
+class MessageCodec(Codec):
+    """Converts the values of one message type."""
+
+    def __init__(self, descriptor: Any) -> None:
+        self.descriptor = descriptor
+        self._class = message_factory.GetMessageClass(descriptor)
+        self._readers: dict[str, Convert] = {}
+        self._read = self._reader(descriptor)
+
+    def decode(self, data: bytes, start: int) -> Any:
+        return self._read(self._class.FromString(data[start:]))
+
+    def encode(self, value: Any) -> bytes:
+        message = self._class()
+        _fill(message, value)
+        if not message.IsInitialized():
+            raise Misfit("it is required", message.FindInitializationErrors()[0])
+        data: bytes = message.SerializeToString(deterministic=True)
+        return data
+
+    def _reader(self, descriptor: Any) -> Convert:
+        name = descriptor.full_name
+        if name in _WELL_KNOWN:
+            return _WELL_KNOWN[name].read
+        if name not in self._readers:
+            fields: list[tuple[str, Convert]] = []
+            self._readers[name] = lambda message: {key: read(message) for key, read in fields}
+            fields += [(field.name, self._field_reader(field)) for field in descriptor.fields]
+        return self._readers[name]
+
+    def _element_reader(self, field: Any) -> Convert | None:
+        if field.enum_type is None:
+            return None if field.message_type is None else self._reader(field.message_type)
+        names = {value.number: value.name for value in reversed(field.enum_type.values)}
+        return lambda number: names.get(number) or str(number)
+
+    def _field_reader(self, field: Any) -> Convert:
+        name, get = field.name, attrgetter(field.name)
+        if is_map(field):
+            read = self._element_reader(field.message_type.fields_by_name["value"]) or (lambda one: one)
+            return lambda message: {_key_text(key): read(one) for key, one in sorted(get(message).items())}
+        convert = self._element_reader(field)
+        if is_repeated(field):
+            return lambda message: list(get(message) if convert is None else map(convert, get(message)))
+        value: Convert = get if convert is None else lambda message: convert(get(message))
+        if _is_nullable(field):
+            return lambda message: value(message) if message.HasField(name) else None
+        return value
+
+    @cached_property
+    def shape(self) -> Shape:
+        return self._shape(self.descriptor, (), [FIELDS_MAX])
+
+    def _shape(self, descriptor: Any, enclosing: tuple[str, ...], budget: list[int]) -> Shape:
+        name = descriptor.full_name
+        if name in _WELL_KNOWN:
+            return Shape(_WELL_KNOWN[name].kind)
+        if name in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
+            return ANY
+        budget[0] -= len(descriptor.fields)
+        defaults = self._reader(descriptor)(message_factory.GetMessageClass(descriptor)())
+        fields = []
+        for field in descriptor.fields:
+            element = field.message_type.fields_by_name["value"] if is_map(field) else field
+            if element.message_type is not None:
+                shape = self._shape(element.message_type, (*enclosing, name), budget)
+            else:
+                shape = Shape("bytes" if element.type == element.TYPE_BYTES else _KINDS[element.cpp_type])
+            if is_repeated(field):
+                shape = Shape("map" if is_map(field) else "array", shape)
+            fields.append(
+                Field(field.name, shape, defaults[field.name], _is_nullable(field), (), field.number)
+            )
+        return Shape("record", fields=tuple(fields))
+
+
+def _is_nullable(field: Any) -> bool:
+    return bool(field.has_presence and not field.has_default_value)
+
+
+def _key_text(key: object) -> str:
+    return str(key).lower() if isinstance(key, bool) else str(key)
+
+
+def _fill(message: Any, value: Any) -> None:
+    """Set an empty message to a plain value. Raise Misfit if it does not match."""
+    descriptor = message.DESCRIPTOR
+    message.SetInParent()
+    if (known := _WELL_KNOWN.get(descriptor.full_name)) is not None:
+        if not isinstance(value, known.python):
+            raise unexpected(f"a {known.kind}", value)
+        known.write(message, value)
+        return
+    if not isinstance(value, Mapping):
+        raise unexpected("a dict", value)
+    for name, one in value.items():
+        field = descriptor.fields_by_name.get(name)
+        if field is None:
+            near = closest(str(name), list(descriptor.fields_by_name))
+            hint = f"; did you mean {near!r}?" if near else ""
+            raise Misfit(f"{descriptor.full_name} has no such field{hint}", str(name))
+        try:
+            if one is not None:
+                _set(message, field, one)
+        except Misfit as error:
+            raise error.within(name) from None
+        except (TypeError, ValueError, json_format.ParseError) as error:
+            raise Misfit(f"{one!r:.60} does not fit: {error}", name) from None
+
+
+def _set(message: Any, field: Any, value: Any) -> None:
+    target = getattr(message, field.name)
+    if field.containing_oneof is not None and (other := message.WhichOneof(field.containing_oneof.name)):
+        raise Misfit(f"it is in the same oneof as {other!r}, which is also set")
+    if is_map(field):
+        if not isinstance(value, Mapping):
+            raise unexpected("a dict", value)
+        key_field, value_field = (field.message_type.fields_by_name[name] for name in ("key", "value"))
+        for key, one in value.items():
+            if isinstance(key, str) and key_field.type != key_field.TYPE_STRING:
+                key = key == "true" if key in ("true", "false") else int(key)
+            if value_field.message_type is None:
+                target[key] = _scalar(value_field, one)
+            else:
+                _fill(target[key], one)
+    elif is_repeated(field):
+        if not isinstance(value, (list, tuple)):
+            raise unexpected("a list", value)
+        for one in value:
+            if field.message_type is None:
+                target.append(_scalar(field, one))
+            else:
+                _fill(target.add(), one)
+    elif field.message_type is not None:
+        _fill(target, value)
+    else:
+        setattr(message, field.name, _scalar(field, value))
+
+
+def _scalar(field: Any, value: Any) -> Any:
+    if value is None or isinstance(value, bool) != (field.type == field.TYPE_BOOL):
+        raise unexpected(f"a value of the type {_KINDS[field.cpp_type]}", value)
+    if field.enum_type is None or not isinstance(value, str):
+        return value
+    if value in field.enum_type.values_by_name:
+        return field.enum_type.values_by_name[value].number
+    if not value.removeprefix("-").isdecimal():
+        raise unexpected(f"one of {', '.join(field.enum_type.values_by_name):.200}", value)
+    return int(value)

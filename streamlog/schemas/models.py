@@ -1,0 +1,247 @@
+"""Models: what `serde.avro`, `serde.json_schema` and `serde.protobuf` know about their schema and values."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from streamlog.client import serde
+from streamlog.client.schema_registry import References, RegisteredSchema, SchemaReference
+from streamlog.schemas import classes
+from streamlog.schemas.arguments import Candidate, candidate_of
+from streamlog.schemas.decoding import Writer
+from streamlog.schemas.formats.parsed import Codec, Parsed
+from streamlog.schemas.formats.parsing import parse, parse_new, require_format
+from streamlog.schemas.instances import fields_of_class, fields_of_instance, has_fields
+from streamlog.schemas.shapes import Convert, Misfit, unexpected
+
+if TYPE_CHECKING:
+    from streamlog.schemas.registry import Registry
+
+Register = Callable[[str, Candidate], RegisteredSchema]
+"""Registers a schema under a subject, or looks it up."""
+Decode = Callable[[bytes, int], Any]
+
+
+class Model:
+    """A schema that is given as text. Its values are plain.
+
+    Attributes:
+        name: The name of the serde, which differs between schemas.
+        cls: The class of the values, if they are not plain.
+    """
+
+    cls: Any = None
+
+    def __init__(self, candidate: Candidate, label: str | None = None) -> None:
+        from zlib import crc32
+
+        self.candidate = candidate
+        if not candidate.references:
+            parse_new(candidate.type, candidate.text)
+        self.label = label or f"{crc32(repr(candidate).encode()):08x}"
+        self.name = f"{_FUNCTIONS[candidate.type]}({self.label})"
+
+    def parsed(self, registry: Registry) -> Parsed:
+        """Return the parsed schema."""
+        return parse(
+            self.candidate.type, self.candidate.text, registry.dependencies(self.candidate.references)
+        )
+
+    def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
+        """Register the schema, and return what identifies it in a record."""
+        return Writer(register(subject, self.candidate), self.parsed(registry).codec())
+
+    def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
+        """Return the function that validates and encodes a value."""
+        return codec.encode
+
+    def decoder(self, registry: Registry, writer: Writer) -> Decode:
+        """Return the function that decodes the data of a writer of the same type."""
+        codec: Any = writer.codec
+        if self.candidate.type == "JSON":
+
+            def decode(data: bytes, start: int) -> Any:
+                value = codec.decode(data, start)
+                codec.check(value)
+                return value
+
+            return decode
+        reader: Any = self.parsed(registry)
+        if (reader.root, reader.named) == (codec.root, codec.named):
+            return writer.codec.decode
+        if problems := reader.problems(codec):
+            return _explained(
+                lambda data, start: codec.decode(data, start, reader.for_resolution), problems[0]
+            )
+        return lambda data, start: codec.decode(data, start, reader.for_resolution)
+
+
+def _explained(decode: Decode, problem: str) -> Decode:
+    """Wrap a decoder that can read only some of a writer's values, such as some branches of a union."""
+
+    def explained(data: bytes, start: int) -> Any:
+        try:
+            return decode(data, start)
+        except Exception as error:
+            raise ValueError(problem) from error
+
+    return explained
+
+
+class AvroClass(Model):
+    """A class that is written as Avro. Fields are read by name, whatever the writer's record is called."""
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(candidate_of(_document(classes.avro_schema_of(cls)), "AVRO", ()), _label(cls))
+        self.cls, self._build = cls, classes.builder(cls)
+
+    def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
+        if not has_fields(self.cls):
+            return codec.encode
+        instance, encode = _instances(self.cls, self._build), codec.encode
+        return lambda value: encode(instance(value))
+
+    def decoder(self, registry: Registry, writer: Writer) -> Decode:
+        build, decode = self._build, writer.codec.decode
+        return lambda data, start: build(decode(data, start))
+
+
+class JsonClass(Model):
+    """A class that is written as JSON. The class validates the values, which is faster than `jsonschema`."""
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(candidate_of(classes.json_schema_of(cls), "JSON", ()), _label(cls))
+        self.cls, self._json = cls, serde.json(cls)
+
+    def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
+        from streamlog.schemas.formats.json_schema import reject_non_finite
+
+        serialize, deserialize = self._json.serialize_key or self._json.serialize, self._json.deserialize
+        instance: Convert = lambda value: value  # noqa: E731
+        if has_fields(self.cls):
+            instance = _instances(self.cls, lambda value: deserialize(serde.json().serialize(value) or b""))
+            serialize = self._json.serialize
+
+        def encode(given: Any) -> bytes:
+            value = instance(given)
+            data = serialize(value) or b""
+            if b"null" in data and has_fields(type(value)):
+                reject_non_finite(fields_of_instance(value))
+            deserialize(data)  # a dataclass or Struct accepts any arguments, and a model can be modified
+            return data
+
+        return encode
+
+    def decoder(self, registry: Registry, writer: Writer) -> Decode:
+        deserialize = self._json.deserialize
+        if not has_fields(self.cls) or not classes.forbids_unknown_fields(self.cls):
+            return lambda data, start: deserialize(data[start:])
+        names = {field.name for field in fields_of_class(self.cls)}
+
+        def decode(data: bytes, start: int) -> Any:
+            fields = msgspec.json.decode(data[start:], type=dict[str, msgspec.Raw])
+            return deserialize(
+                msgspec.json.encode({name: one for name, one in fields.items() if name in names})
+            )
+
+        return decode
+
+
+def _instances(cls: Any, build: Convert) -> Convert:
+    """Return a function that accepts an instance of a class, or a dict with its fields."""
+    names = [field.name for field in fields_of_class(cls)]
+    exact = dict if hasattr(cls, "__required_keys__") else cls
+
+    def instance(value: Any) -> Any:
+        if isinstance(value, exact):
+            return value
+        if not isinstance(value, Mapping):
+            raise unexpected(cls.__name__, value)
+        for name in value:
+            if name not in names:
+                raise Misfit(f"{cls.__name__} has no such field", str(name))
+        return build(dict(value))
+
+    return instance
+
+
+class ProtobufClass(Model):
+    """A generated message class."""
+
+    def __init__(self, cls: Any) -> None:
+        from google.protobuf.message import Message
+
+        if not (isinstance(cls, type) and issubclass(cls, Message)):
+            raise classes.unsupported(cls, "protobuf", "expected a message class that protoc has generated")
+        self.cls, self._descriptor = cls, cls.DESCRIPTOR
+        self.candidate, self.label = Candidate("PROTOBUF", ""), self._descriptor.full_name
+        self.name = f"protobuf({self.label})"
+
+    def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
+        from streamlog.schemas.formats.protobuf_files import built_in
+
+        done: dict[str, RegisteredSchema] = {}
+
+        def registered(file: Any, name: str) -> tuple[RegisteredSchema, Any]:
+            imports = [one for one in file.dependencies if built_in(one.name) is None]
+            for one in imports:
+                done[one.name] = done.get(one.name) or registered(one, one.name)[0]
+            references = tuple(
+                SchemaReference(one.name, one.name, done[one.name].version or 0) for one in imports
+            )
+            parsed = parse(
+                "PROTOBUF", b64encode(file.serialized_pb).decode(), registry.dependencies(references)
+            )
+            return register(name, Candidate("PROTOBUF", parsed.text, references)), parsed
+
+        schema, parsed = registered(self._descriptor.file, subject)
+        indexes = parsed.indexes_of(self._descriptor.full_name)
+        return Writer(schema, parsed.codec(indexes), indexes)
+
+    def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
+        def encode(value: Any) -> bytes:
+            if isinstance(value, self.cls):
+                data: bytes = value.SerializeToString(deterministic=True)
+                return data
+            if not isinstance(value, Mapping):
+                raise unexpected(self.cls.__name__, value)
+            return codec.encode(value)
+
+        return encode
+
+    def decoder(self, registry: Registry, writer: Writer) -> Decode:
+        from streamlog.schemas.formats.protobuf_evolution import message_problems
+
+        codec: Any = writer.codec
+        for problem in message_problems(self._descriptor, codec.descriptor, set()):
+            if problem.endswith("KIND_CHANGED)"):  # Protobuf would silently leave such a field unset
+                raise ValueError(f"the data is a {codec.descriptor.full_name}, and {problem}")
+        from_string = self.cls.FromString
+        return lambda data, start: from_string(data[start:])
+
+
+_FUNCTIONS = {"AVRO": "avro", "JSON": "json_schema"}
+
+
+def _label(cls: Any) -> str:
+    return str(cls.__name__ if isinstance(cls, type) and not hasattr(cls, "__origin__") else cls)
+
+
+def _document(schema: Any) -> Any:
+    return f'"{schema}"' if isinstance(schema, str) else schema
+
+
+def model_of(type: str, schema: Any, references: References) -> Model:
+    """Create the model for the argument of a serde function."""
+    require_format(type)
+    if type == "PROTOBUF":
+        return ProtobufClass(schema)
+    if isinstance(schema, (str, Mapping, list)):
+        return Model(candidate_of(schema, type, references))
+    if references:
+        raise classes.unsupported(schema, _FUNCTIONS[type], "references need a schema that is given as text")
+    return AvroClass(schema) if type == "AVRO" else JsonClass(schema)

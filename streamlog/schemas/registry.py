@@ -1,0 +1,148 @@
+"""The base class of the embedded and the remote registry, which converts records for both."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import attrgetter
+from typing import Any, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.client.schema_registry import Decoded, RegisteredSchema, SchemaReference, SchemaRegistry
+from streamlog.errors import SerializationError
+from streamlog.errors.schemas import SchemaNotFoundError
+from streamlog.record import Record
+from streamlog.schemas import frames
+from streamlog.schemas.arguments import dependencies_of
+from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
+from streamlog.schemas.formats.parsed import Dependencies, Parsed
+from streamlog.schemas.formats.parsing import parse
+from streamlog.schemas.shapes import Misfit, decode_exactly, from_json, to_json
+
+_headers: Final = attrgetter("headers")
+
+
+class Registry(SchemaRegistry):
+    """A registry, with what the rest of streamlog needs beyond the public interface."""
+
+    def __init__(self) -> None:
+        self.decoder = Decoder(self.find, self._parse)
+
+    @property
+    def may_have_schemas(self) -> bool:
+        """False if it is known, without a request, that nothing is registered."""
+        return True
+
+    def find(self, ids: list[int | str]) -> list[RegisteredSchema | None]:
+        """Return the schema of each id or GUID, or None for one that is unknown."""
+        raise NotImplementedError
+
+    def by_id(self, id: int | str) -> RegisteredSchema:
+        (found,) = self.find([id])
+        if found is None:
+            raise SchemaNotFoundError(f"there is no schema with the id {id!r:.80}", error_code=40403)
+        return found
+
+    def latest(self, subject: str) -> RegisteredSchema | None:
+        """Return a subject's latest version, or None if it does not exist."""
+        try:
+            return self.get(subject) if self.may_have_schemas else None
+        except SchemaNotFoundError:
+            return None
+
+    def dependencies(self, references: tuple[SchemaReference, ...]) -> Dependencies:
+        """Return the schemas that references lead to."""
+        return dependencies_of(references, lambda subject, version: self.get(subject, version, deleted=True))
+
+    def _parse(self, schema: RegisteredSchema) -> Parsed:
+        return parse(schema.type, schema.schema, self.dependencies(schema.references))
+
+    def writer(self, schema: RegisteredSchema, message: str | None = None) -> Writer:
+        """Return what is needed to write with a schema. `message` selects a Protobuf message by name."""
+        parsed: Any = self.decoder.parsed(schema)
+        indexes = (0,) if schema.type == "PROTOBUF" else ()
+        try:
+            if message is not None and (indexes := indexes and parsed.indexes_of(message)) in (None, ()):
+                raise ValueError(f"the schema has no message {message!r}")
+            return Writer(schema, parsed.codec(indexes), indexes)
+        except ValueError as error:
+            raise SchemaNotFoundError(f"cannot write with the schema {schema.id}: {error}") from None
+
+    # -- records -----------------------------------------------------------------------------------------
+
+    def decoded(self, records: Sequence[Record], is_key: bool, is_typed: bool = False) -> DecodedColumn:
+        """Decode the keys or values of records."""
+        field = attrgetter("key" if is_key else "value")
+        if not self.may_have_schemas or not may_be_registered(
+            map(field, records), map(_headers, records), is_key
+        ):
+            return DecodedColumn([], {})
+        column, headers = list(map(field, records)), list(map(_headers, records))
+        return self.decoder.column(column, headers, is_key=is_key, is_typed=is_typed)
+
+    def decode(self, record: Record, *, key: bool = False) -> Decoded | None:
+        for writer, _, (value,) in self.decoded([record], key).groups:
+            return Decoded(value, json_of(writer, value, record, key), writer.schema)
+        return None
+
+    def to_json(self, records: Sequence[Record]) -> list[Record]:
+        converted = list(records)
+        for is_key in (True, False):
+            for writer, rows, values in self.decoded(records, is_key).groups:
+                for row, value in zip(rows, values, strict=True):
+                    converted[row] = with_data(
+                        converted[row], json_of(writer, value, records[row], is_key), is_key
+                    )
+        return converted
+
+    def json_encoder(
+        self, subject: str, version: int | str = "latest", *, message: str | None = None
+    ) -> Callable[[bytes | str], bytes]:
+        writer = self.writer(self.get(subject, version), message)
+        prefix, codec = prefix_of(writer), writer.codec
+        convert = None if writer.schema.type == "JSON" else from_json(codec.shape)
+
+        def encode(document: bytes | str) -> bytes:
+            try:
+                value = decode_exactly(document)
+                return prefix + codec.encode(value if convert is None or value is None else convert(value))
+            except Misfit as error:
+                reason = str(error)
+            except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+                reason = f"it is not valid JSON: {error}"
+            raise SerializationError(
+                f"the value does not match version {writer.schema.version} of {subject}: {reason}"
+            )
+
+        return encode
+
+
+def registry_of(cluster: Any) -> Registry:
+    """Return a cluster's registry."""
+    return cast(Registry, cluster.schemas)
+
+
+def prefix_of(writer: Writer, uses_guid: bool = False) -> bytes:
+    """Return the bytes that precede the data of a writer."""
+    frame = frames.guid_frame(writer.schema.guid) if uses_guid else frames.id_frame(writer.schema.id)
+    return frame + frames.indexes_frame(writer.indexes) if writer.indexes else frame
+
+
+def json_of(writer: Writer, value: Any, record: Record, is_key: bool) -> bytes:
+    """Return a record's decoded key or value as JSON on one line."""
+    if writer.schema.type != "JSON":
+        return to_json(value, writer.codec.shape)
+    # The original text keeps the digits that a float would lose.
+    data = frames.with_header_frame(
+        record.key if is_key else record.value, record.headers, frames.header_name(is_key)
+    )
+    return msgspec.json.format(data[len(frames.frame_of(data)) :], indent=-1)
+
+
+def with_data(record: Record, data: bytes, is_key: bool) -> Record:
+    """Replace a record's key or value, and remove the header that identified its schema."""
+    headers = record.headers and frames.without_header(record.headers, frames.header_name(is_key))
+    return (
+        replace(record, key=data, headers=headers) if is_key else replace(record, value=data, headers=headers)
+    )

@@ -1,0 +1,136 @@
+"""A serde of the registry, bound to the keys or values of one topic. `client.serde` imports this by name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from streamlog.errors import DeserializationError, SerializationError
+from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_fault_of_record
+from streamlog.schemas import frames
+from streamlog.schemas.arguments import Candidate
+from streamlog.schemas.decoding import mismatch
+from streamlog.schemas.models import Decode, Model, model_of
+from streamlog.schemas.registry import Registry, prefix_of
+
+if TYPE_CHECKING:
+    from streamlog.client.schema_registry import RegisteredSchema
+    from streamlog.client.serde import SchemaSerde
+
+__all__ = ["Bound", "model_of"]
+
+
+class Bound:
+    """The implementation of `serde.BoundSerde`. Any thread may use it."""
+
+    def __init__(self, serde: SchemaSerde[Any], registry: Registry, topic: str, is_key: bool) -> None:
+        self._serde, self._registry = serde, registry
+        self._model: Model | None = serde.model
+        self.subject = serde.subject or f"{topic}-{'key' if is_key else 'value'}"
+        self.header = frames.header_name(is_key)
+        self._uses_header = serde.id_in == "header"
+        self._writing: tuple[bytes, Callable[[Any], bytes]] | None = None
+        self._reading: dict[bytes, tuple[Decode, int, RegisteredSchema]] = {}
+        """For each frame including its message indexes: the decoder, the frame's size and the schema."""
+        self._adopted: set[int] = set()
+
+    # -- writing -----------------------------------------------------------------------------------------
+
+    def prepare(self) -> None:
+        if self._writing is not None:
+            return
+        if self._model is None:
+            writer = self._registry.writer(self._registry.get(self.subject))
+            encode = writer.codec.encode
+        else:
+            writer = self._model.writer(self._registry, self.subject, self._register)
+            encode = self._model.encoder(writer.codec)
+        self._writing = prefix_of(writer, self._uses_header), encode
+
+    def _register(self, subject: str, candidate: Candidate) -> RegisteredSchema:
+        arguments = subject, candidate.text, candidate.type, candidate.references
+        if self._serde.auto_register:
+            return self._registry.register(*arguments)
+        try:
+            return self._registry.lookup(*arguments)
+        except SchemaNotFoundError as error:
+            raise SchemaNotFoundError(
+                f"{error}, and {self._serde.name} has auto_register=False; register the schema first",
+                error_code=error.error_code,
+            ) from None
+
+    def serialize(self, value: Any, headers: list[tuple[str, bytes | None]] | None = None) -> bytes:
+        """Convert a value. Without `headers`, the frame for a header precedes the data."""
+        if self._writing is None:
+            self.prepare()
+        assert self._writing is not None
+        prefix, encode = self._writing
+        try:
+            data = encode(value)
+        except RecursionError:
+            raise SerializationError("the value contains itself or is nested too deeply") from None
+        except Exception as error:
+            raise SerializationError(str(error)) from error
+        if headers is None or not self._uses_header:
+            return prefix + data
+        headers.append((self.header, prefix))
+        return data
+
+    def adopt(self, column: Sequence[bytes | None]) -> None:
+        """Register the schemas of data that is written to the topic unchanged."""
+        found = self._registry.decoder.schemas({frames.frame_of(data) for data in column if data})
+        for schema in sorted(found.values(), key=lambda schema: schema.id):
+            if (
+                schema.id not in self._adopted
+                and self._serde.auto_register
+                and not self._is_superseded(schema)
+            ):
+                self._registry.register(self.subject, schema.schema, schema.type, schema.references)
+            self._adopted.add(schema.id)
+
+    def _is_superseded(self, schema: RegisteredSchema) -> bool:
+        """Return whether the subject's latest version is newer than a schema, and can read its data.
+
+        Partitions are read at different speeds. Registering the older schema now would make it the latest.
+        """
+        latest = self._registry.latest(self.subject)
+        if latest is None or latest.id < schema.id or latest.type != schema.type:
+            return False
+        decoder = self._registry.decoder
+        return not decoder.parsed(latest).problems(decoder.parsed(schema))
+
+    # -- reading -----------------------------------------------------------------------------------------
+
+    def deserialize(self, data: bytes, headers: Iterable[tuple[str, bytes | None]] = ()) -> Any:
+        if headers:
+            data = frames.with_header_frame(data, headers, self.header)
+        reading = self._reading
+        decode, start, schema = reading.get(data[:5]) or reading.get(data[:6]) or self._reader(data)
+        try:
+            return decode(data, start)
+        except Exception as error:
+            if not is_fault_of_record(error):
+                raise
+            is_plain = self._model is None or self._model.cls is None
+            reason = (
+                mismatch(schema, error) if is_plain else f"{error} (the data has the schema id {schema.id})"
+            )
+            raise DeserializationError(reason) from error
+
+    def _reader(self, data: bytes) -> tuple[Decode, int, RegisteredSchema]:
+        model = self._model
+        try:
+            writer, start = self._registry.decoder.writer(data)
+            if data[:start] not in self._reading:
+                schema = writer.schema
+                if model is not None and model.candidate.type != schema.type:
+                    raise ValueError(
+                        f'its schema, with the id {schema.id}, is of type {schema.type}; "schema" reads all types'
+                    )
+                decode = writer.codec.decode if model is None else model.decoder(self._registry, writer)
+                self._reading[data[:start]] = decode, start, schema
+        except SchemaRegistryError:
+            raise
+        except ValueError as error:
+            raise DeserializationError(str(error)) from None
+        return self._reading[data[:start]]

@@ -1,0 +1,298 @@
+"""Shapes: the types of a schema's values, independent of its format.
+
+SQL, Arrow and the sinks derive their column types from shapes, and SQL derives schemas from them.
+
+    kind                      Python value
+    boolean, string, bytes    bool, str, bytes
+    int, long, ulong, double  int of 32, 64 and 64 unsigned bits, float
+    decimal, uuid             Decimal, UUID
+    date, time                date, time
+    timestamp, local          datetime in UTC, naive datetime
+    array, map, record        list, dict, dict
+    any                       a union of different kinds, or the repetition of a recursive type
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Iterator
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal, InvalidOperation
+from math import isfinite
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+Convert = Callable[[Any], Any]
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+FIELDS_MAX: Final = 10_000
+"""The number of fields after which nested records become `any`. Reused types can multiply them."""
+DEPTH_MAX: Final = 32
+"""The nesting of records after which they become `any`."""
+NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+
+
+class Misfit(ValueError):
+    """A value does not match its schema. `path` is filled in while the exception propagates."""
+
+    def __init__(self, problem: str, *path: str | int) -> None:
+        super().__init__(problem)
+        self.path = list(path)
+
+    def within(self, step: str | int) -> Misfit:
+        """Prepend the field or index that contains the value, and return the exception."""
+        self.path.insert(0, step)
+        return self
+
+    def __str__(self) -> str:
+        where = "".join(f"[{one}]" if isinstance(one, int) else f".{one}" for one in self.path)
+        return f"field {where.removeprefix('.')!r}: {self.args[0]}" if where else str(self.args[0])
+
+
+def unexpected(expected: str, value: object) -> Misfit:
+    """Create the error for a value of the wrong type."""
+    return Misfit(
+        f"expected {expected}, got {'None' if value is None else f'{type(value).__name__} {value!r:.60}'}"
+    )
+
+
+class Field(msgspec.Struct, frozen=True):
+    """A field of a record."""
+
+    name: str
+    shape: Shape
+    default: Any = None
+    is_nullable: bool = True
+    aliases: tuple[str, ...] = ()
+    number: int | None = None
+    """The number that identifies a Protobuf field across versions."""
+
+
+class Shape(msgspec.Struct, frozen=True):
+    """A type. `element` belongs to arrays and maps, `fields` to records, and the rest to decimals."""
+
+    kind: str
+    element: Shape | None = None
+    fields: tuple[Field, ...] = ()
+    precision: int | None = None
+    scale: int | None = None
+
+    def contains(self, *kinds: str) -> bool:
+        """Return whether this shape, or any that is nested in it, has one of the kinds."""
+        if self.kind in kinds or (self.element is not None and self.element.contains(*kinds)):
+            return True
+        return any(field.shape.contains(*kinds) for field in self.fields)
+
+    def counterpart(self, wanted: Field) -> Field | None:
+        """Return the field of this record that corresponds to a field of another version."""
+        if wanted.number is not None and self.fields and self.fields[0].number is not None:
+            return next((field for field in self.fields if field.number == wanted.number), None)
+        named = [
+            field for name in (wanted.name, *wanted.aliases) for field in self.fields if field.name == name
+        ]
+        return named[0] if named else next((one for one in self.fields if wanted.name in one.aliases), None)
+
+
+ANY: Final = Shape("any")
+
+
+def either(shapes: Iterable[Shape]) -> Shape:
+    """Return the shape of a value that has any one of several shapes. Records contribute all their fields."""
+    first, *others = [*shapes] or [ANY]
+    if all(other == first for other in others):
+        return first
+    kinds = {first.kind, *(other.kind for other in others)}
+    if kinds == {"record"}:
+        fields: dict[str, list[Field]] = {}
+        for field in (field for shape in (first, *others) for field in shape.fields):
+            fields.setdefault(field.name, []).append(field)
+        merged = [Field(name, either(one.shape for one in same)) for name, same in fields.items()]
+        return Shape("record", fields=tuple(merged))
+    return Shape("long") if kinds == {"int", "long"} else ANY
+
+
+def widened(shape: Shape, other: Shape) -> Shape:
+    """Return `shape` with decimals that also hold the corresponding values of another version exactly."""
+    if shape.kind != other.kind or shape == other:
+        return shape
+    if shape.kind == "decimal":
+        if shape.precision is None or other.precision is None:
+            return Shape("decimal")
+        scale = max(shape.scale or 0, other.scale or 0)
+        whole = max(shape.precision - (shape.scale or 0), other.precision - (other.scale or 0))
+        return Shape("decimal", precision=whole + scale, scale=scale)
+    if shape.element is not None and other.element is not None:
+        return replace(shape, element=widened(shape.element, other.element))
+    pairs = [(field, other.counterpart(field)) for field in shape.fields]
+    fields = [one if old is None else replace(one, shape=widened(one.shape, old.shape)) for one, old in pairs]
+    return replace(shape, fields=tuple(fields))
+
+
+# -- reading a value as another version ------------------------------------------------------------------
+
+
+def _text(value: Any) -> str:
+    return value.decode() if isinstance(value, bytes) else str(value)
+
+
+_PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
+    **{(kind, "double"): float for kind in ("int", "long", "ulong")},
+    **{(kind, "string"): _text for kind in ("bytes", "int", "long")},
+    **{(kind, "boolean"): bool for kind in ("int", "long", "ulong")},
+    **{("boolean", kind): int for kind in ("int", "long", "ulong")},
+    ("string", "bytes"): str.encode,
+}
+
+
+def conversion(source: Shape, target: Shape) -> Convert | None:
+    """Return the function that converts non-null values to another version's shape, or None if they have it.
+
+    UUIDs become strings, because no table has a type for them.
+    """
+    if source.kind == "uuid":
+        return str
+    if source == target and not source.contains("uuid"):
+        return None
+    if source.kind == target.kind == "record":
+        readers = [(field.name, field_reader(source, field)) for field in target.fields]
+        return lambda value: {name: read(value) for name, read in readers}
+    if source.kind == target.kind and source.element is not None and target.element is not None:
+        return _each(source.kind, conversion(source.element, target.element))
+    return _PROMOTIONS.get((source.kind, target.kind))
+
+
+def field_reader(record: Shape, wanted: Field) -> Convert:
+    """Return a function that reads a field of another version from a value of the shape `record`."""
+    default, found = wanted.default, record.counterpart(wanted)
+    if found is None:
+        return lambda value: default
+    name, convert = found.name, conversion(found.shape, wanted.shape)
+    if convert is None:
+        return lambda value: value.get(name, default)
+    return lambda value: None if (one := value.get(name, default)) is None else convert(one)
+
+
+def field_column(record: Shape, wanted: Field, values: list[Any]) -> list[Any]:
+    """Apply `field_reader` to many values, of which none is None."""
+    found, default = record.counterpart(wanted), wanted.default
+    if found is None or conversion(found.shape, wanted.shape) is not None:
+        return list(map(field_reader(record, wanted), values))
+    name = found.name
+    return [value.get(name, default) for value in values]
+
+
+def _each(kind: str, convert: Convert | None) -> Convert | None:
+    """Extend a function to the elements of an array or map."""
+    if convert is None:
+        return None
+
+    def converted(items: Iterable[tuple[Any, Any]]) -> Iterator[tuple[Any, Any]]:
+        for key, one in items:
+            try:
+                yield key, None if one is None else convert(one)
+            except Misfit as error:
+                raise error.within(key) from None
+
+    if kind == "map":
+        return lambda value: dict(converted(value.items())) if isinstance(value, dict) else value
+    return lambda value: [one for _, one in converted(enumerate(value))] if isinstance(value, list) else value
+
+
+# -- JSON ------------------------------------------------------------------------------------------------
+
+
+def to_json(value: Any, shape: Shape | None = None) -> bytes:
+    """Encode a decoded value as JSON. Numbers that JSON lacks become strings, such as "NaN"."""
+    data = _encode(value)
+    if b"null" in data and (shape is None or shape.contains("double", "any")):
+        return _encode(_finite(value))
+    return data
+
+
+def _finite(value: Any) -> Any:
+    if isinstance(value, float):
+        return value if isfinite(value) else str(Decimal(value))
+    if isinstance(value, dict):
+        return {name: _finite(one) for name, one in value.items()}
+    return [_finite(one) for one in value] if isinstance(value, list) else value
+
+
+def from_json(shape: Shape) -> Convert | None:
+    """Return the function that converts the result of `decode_exactly` to a shape, or None if it has it.
+
+    The function raises `Misfit` for a malformed string. It leaves other mismatches to the format's encoder.
+    """
+    if shape.element is not None:
+        return _each(shape.kind, from_json(shape.element))
+    if shape.kind != "record":
+        return _FROM_JSON.get(shape.kind)
+    converters = [(field.name, convert) for field in shape.fields if (convert := from_json(field.shape))]
+
+    def record(value: Any) -> Any:
+        for name, convert in converters if isinstance(value, dict) else ():
+            if value.get(name) is not None:
+                try:
+                    value[name] = convert(value[name])
+                except Misfit as error:
+                    raise error.within(name) from None
+        return value
+
+    return record if converters else None
+
+
+def with_floats(value: Any) -> Any:
+    """Replace the decimals that `decode_exactly` has created with floats."""
+    if isinstance(value, dict):
+        return {name: with_floats(one) for name, one in value.items()}
+    if isinstance(value, list):
+        return [with_floats(one) for one in value]
+    return float(value) if isinstance(value, Decimal) else value
+
+
+def _parser(expected: str, parse: Convert, of_integer: Convert | None = None) -> Convert:
+    def convert(value: Any) -> Any:
+        try:
+            if isinstance(value, str):
+                return parse(value)
+            return of_integer(value) if of_integer is not None and type(value) is int else value
+        except (ValueError, OverflowError, InvalidOperation, msgspec.ValidationError):
+            raise unexpected(expected, value) from None
+
+    return convert
+
+
+def _timestamp(text: str) -> datetime:
+    found = msgspec.convert(text, datetime)
+    return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found.astimezone(timezone.utc)
+
+
+def _double(value: Any) -> Any:
+    return float(value) if isinstance(value, Decimal) or value in NON_FINITE else value
+
+
+def _integer(value: Any) -> Any:
+    if not isinstance(value, Decimal):
+        return value
+    return int(value) if value.adjusted() < 40 and value == value.to_integral_value() else float(value)
+
+
+_FROM_JSON: Final[dict[str, Convert]] = {
+    "any": with_floats,
+    "double": _double,
+    **dict.fromkeys(("int", "long", "ulong"), _integer),
+    "bytes": _parser("base64", lambda text: b64decode(text, validate=True)),
+    "decimal": _parser("a decimal number", Decimal, Decimal),
+    # The integer forms are those of Kafka Connect.
+    "date": _parser("an ISO 8601 date", date.fromisoformat, lambda days: EPOCH.date() + timedelta(days)),
+    "time": _parser(
+        "an ISO 8601 time",
+        lambda text: msgspec.convert(text, time),
+        lambda ms: (EPOCH + timedelta(milliseconds=ms)).time(),
+    ),
+    "timestamp": _parser("an ISO 8601 timestamp", _timestamp, lambda ms: EPOCH + timedelta(milliseconds=ms)),
+    "local": _parser("an ISO 8601 timestamp", lambda text: _timestamp(text).replace(tzinfo=None)),
+}
