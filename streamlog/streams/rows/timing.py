@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from streamlog.streams.rows.event_time import TimeRule
-from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, Node, Source, Subtopology
+from streamlog.streams.rows.topology import CLOCK, EACH, EVERY, PROCESS, Node, Source, Subtopology
 
 
 class Lineage(NamedTuple):
@@ -30,6 +30,9 @@ class Lineage(NamedTuple):
         is_retimed: Whether an earlier step can assign other timestamps.
         is_foreign: Whether some timestamps are unrelated to the inputs' time, as those of a timer are.
         drivers: Those of `topics` that advance stream time even if none of their records arrive.
+        is_driven: Whether a source that drives time is among the origins, in this task or an earlier one.
+        held: Those of `topics` whose results an earlier step holds back until their own time advances. They
+            are not skipped when they are idle, because those results would then be late.
     """
 
     topics: frozenset[str]
@@ -39,6 +42,8 @@ class Lineage(NamedTuple):
     is_retimed: bool = False
     is_foreign: bool = False
     drivers: frozenset[str] = frozenset()
+    is_driven: bool = False
+    held: frozenset[str] = frozenset()
 
     @property
     def has_watermark(self) -> bool:
@@ -89,6 +94,11 @@ class Timing:
         """The plans whose input partitions are merged by time."""
         self.tracked = {plan for plan in plans if plan in self.merged or self._has_time(plan)}
         """The plans that commit their progress in event time together with their offsets."""
+        followed = set(self.watched)
+        for topic, (lineage, plan) in reversed(self.senders.items()):
+            if topic in followed:  # its progress depends on that of all earlier writers
+                self.tracked.add(plan)
+                followed |= lineage.moves
         self.needs_polling = bool(self.watched) or any(map(self._waits_for_idle, nodes))
         """Whether the passing of time, or another process, can release results without any new record."""
         extracted = set(self.rules)
@@ -145,17 +155,19 @@ class Timing:
                     is_mixed=node.drives_time,
                     is_foreign=node.time_rule != self.rules.get(topic),
                     drivers=frozenset({topic} if node.drives_time else ()),
+                    is_driven=node.drives_time,
                 )
             else:
                 self.senders[topic] = outputs[node.parents[0]], plans[node.parents[0]]
-                own = frozenset({topic})
-                lineage = Lineage(own, own, is_mixed=True, drivers=own)
+                own, sender = frozenset({topic}), outputs[node.parents[0]]
+                held = own if sender.is_driven and (sender.delay_ms or sender.held) else frozenset()
+                lineage = Lineage(own, own, is_mixed=True, drivers=own, is_driven=sender.is_driven, held=held)
             self.lineages[node] = lineage
             outputs[node] = lineage._replace(
                 delay_ms=lineage.delay_ms + node.delay_ms,
                 is_mixed=lineage.is_mixed or (node.meets and node.delay_ms > 0),
-                is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY),
-                is_foreign=lineage.is_foreign or node.kind == EVERY,
+                is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY, CLOCK),
+                is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
             )
 
     def _require_watermark(self, lineage: Lineage) -> None:
@@ -195,8 +207,16 @@ def _combined(lineages: Iterable[Lineage]) -> Lineage:
             first.is_retimed or other.is_retimed,
             first.is_foreign or other.is_foreign,
             first.drivers | other.drivers,
+            first.is_driven or other.is_driven,
+            _held(first, topics) | _held(other, topics),
         )
     return first
+
+
+def _held(lineage: Lineage, topics: frozenset[str]) -> frozenset[str]:
+    """Return the topics of one input that a step with more `topics` must not skip."""
+    is_held = lineage.is_driven and lineage.delay_ms > 0 and lineage.topics != topics
+    return lineage.topics if is_held else lineage.held
 
 
 def _is_table(plan: Subtopology, topic: str) -> bool:

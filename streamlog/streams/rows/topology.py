@@ -49,6 +49,8 @@ _ADDRESS: Final = re.compile(" at 0x[0-9a-f]+")
 PROCESS: Final = "process"
 EVERY: Final = "every"
 """The kinds of nodes that can share a store: a `process` step and its timers."""
+CLOCK: Final = "processing_time"
+"""The kind of node that replaces timestamps with wall-clock times."""
 
 Operate: TypeAlias = Callable[..., Any]
 """An open step. It takes each parent's output for the batch, or None, and returns its own output."""
