@@ -59,6 +59,7 @@ if _TYPE_CHECKING:
         col,
         collect,
         count,
+        count_distinct,
         first,
         hopping,
         last,
@@ -98,6 +99,7 @@ __all__ = [
     "collect",
     "connect",
     "count",
+    "count_distinct",
     "errors",
     "first",
     "hopping",
@@ -131,6 +133,7 @@ _LAZY_IMPORTS = {
     **dict.fromkeys(
         (
             *("Stream", "Streams", "Table", "aggregate_with", "average", "col", "collect", "count", "first"),
+            "count_distinct",
             *("hopping", "last", "max_", "min_", "reduce", "session", "sliding", "sum_", "tumbling"),
         ),
         "streamlog.streams",

@@ -248,6 +248,16 @@ class MetricsRegistry:
         """Unregister a collector. This method is idempotent."""
         self._collectors.pop(collector, None)
 
+    def branch(self) -> MetricsRegistry:
+        """Return an empty registry that has the same events, producer counts and client numbers."""
+        branch = MetricsRegistry(self._clock)
+        branch.events, branch.produced, branch._numbers = self.events, self.produced, self._numbers
+        return branch
+
+    def readings(self, now_ms: int) -> Iterable[Reading]:
+        """Return the current values. Pass this method to `collect` to include them in another registry."""
+        return self.snapshot().items()
+
     def next_number(self, kind: str) -> int:
         """Return the next sequence number for naming a client of this kind, starting at 1."""
         number = self._numbers[kind] = self._numbers.get(kind, 0) + 1

@@ -185,6 +185,11 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         return self._blocking.path
 
     @property
+    def is_owner(self) -> bool:
+        """Whether this process runs the cluster's brokers. See `streamlog.Cluster.is_owner`."""
+        return self._blocking.is_owner
+
+    @property
     def brokers(self) -> list[BrokerHandle]:
         """The cluster's brokers, indexed by broker ID."""
         return self._blocking.brokers

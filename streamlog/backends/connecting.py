@@ -51,7 +51,7 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
             f"invalid url={url!r} for connect(): expected a string", option="url", value=url, allowed="a str"
         )
     if url.startswith(KAFKA):
-        return connect_kafka(url, options)
+        return connect_kafka(url, {name: value for name, value in options.items() if name != "shared"})
     host, _, port = url.rpartition(":")
     if port.isdecimal() and host and not host.startswith(":") and "/" not in host:
         raise ConfigError(

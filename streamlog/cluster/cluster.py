@@ -94,7 +94,10 @@ REQUEST_WAIT_MS: Final = 60_000
 class BrokerCluster:
     """All brokers of one directory. `streamlog.Cluster` is the public interface to it."""
 
-    own_name = ""  # only clients of a remote cluster need a name to tell their processes apart
+    own_name = ""  # needed only to tell the processes of a shared directory apart
+    is_owner = True
+    always_numbers_batches = False
+    timeout_hint = ""
     leaders_version = 0
     """Increases when leaders change, so that readers and group members know to look them up again."""
 
@@ -105,6 +108,7 @@ class BrokerCluster:
         sync: str,
         config: ClusterConfig,
         runtime: Runtime | None = None,
+        metrics: MetricsRegistry | None = None,
     ) -> None:
         bytes(ALLOCATOR_HINT_BYTES)
         limit_malloc_arenas()
@@ -112,7 +116,7 @@ class BrokerCluster:
         self.directory = directory
         self.given_config = self.config = config  # as opened, and with `dynamic_config` applied
         self.sync = sync
-        self.metrics = MetricsRegistry(self.runtime.clock)
+        self.metrics = MetricsRegistry(self.runtime.clock) if metrics is None else metrics
         self.incarnation = f"{self.runtime.random.getrandbits(64):016x}"
         self.closed = self._released = False
         self.environments: list[Environment] = []
@@ -130,6 +134,8 @@ class BrokerCluster:
                 config,
             )
             self._join_brokers(brokers)
+            if directory.is_shared:
+                self._keep_guests()
             self.config = self.config_of(None)
             self.metadata.configure(self.config)
             self.brokers = [self.new_broker(*opened) for opened in open_stores(self).items()]
@@ -232,6 +238,13 @@ class BrokerCluster:
         records.append(ControllerElected(CONTROLLER_ID, 1))
         self.metadata.call(AppendMetadata(records, 0, 0))
 
+    def _keep_guests(self) -> None:
+        """Keep the members and transactions of live guests when the coordinators load."""
+        from streamlog.storage import guests
+
+        self.metadata.transactional_ids.update(guests.transaction_holders(self.directory.location))
+        self.metadata.member_survives = partial(guests.member_survives, self.directory.location)
+
     def set_running_brokers(self, brokers: list[Broker]) -> None:
         """Set the running brokers, sorted by id, and update `admit_produce` and `put_produce`."""
         self.brokers = brokers
@@ -269,6 +282,14 @@ class BrokerCluster:
     def is_replicated(self) -> bool:
         """Whether leaders can move, so that every lookup must find the current leader."""
         return self._peers is not None
+
+    @property
+    def has_replicas(self) -> bool:
+        return self._peers is not None
+
+    @property
+    def metadata_version(self) -> int:
+        return self.metadata.state.log_end_offset
 
     def new_broker(self, broker_id: int, environment: Environment) -> Broker:
         config = self.config_of(broker_id)
@@ -329,6 +350,11 @@ class BrokerCluster:
     def after_own_turn(self, call: Callable[[], None]) -> bool:
         """Postpone `call` and return True if this thread must not block, for example inside a turn."""
         return self.metadata.after_own_turn(call)
+
+    def check_may_wait(self, pending: Pending) -> None:
+        """Raise ReentrantCallError if this thread is inside a turn, where waiting would deadlock."""
+        if self.metadata.busy:
+            self.metadata.check_may_wait(pending)
 
     def close_environment(self, environment: Environment) -> None:
         """Close a store after its broker has stopped, or when the cluster closes."""
@@ -453,12 +479,12 @@ class BrokerCluster:
         self.ask_controller(api.CreateTopic(name, partitions, replication_factor, config))
         return self.topic(name)
 
-    def delete_topic(self, name: str) -> None:
+    def delete_topic(self, name: str, topic_id: str = "") -> None:
         self.check_usable()
         if not self.config.delete_topic_enable:
             why = f"cannot delete topic {name!r}: the cluster was opened with delete_topic_enable=False"
             raise TopicDeletionDisabledError(why, topic=name)
-        image = self.ask_controller(api.DeleteTopic(name))
+        image = self.ask_controller(api.DeleteTopic(name, topic_id))
         self._post_to_brokers(DropTopic(image))
         for broker in self.brokers:
             try:
@@ -486,14 +512,14 @@ class BrokerCluster:
             waiter = waiter or self.runtime.waiter()
             waiter.wait(CONTROLLER_POLL_MS)
 
-    def create_partitions(self, name: str, total: int) -> TopicImage:
+    def create_partitions(self, name: str, total: int, topic_id: str = "") -> TopicImage:
         self.check_usable()
-        self.ask_controller(api.CreatePartitions(name, total))
+        self.ask_controller(api.CreatePartitions(name, total, topic_id=topic_id))
         return self.topic(name)
 
-    def alter_topic(self, name: str, changes: dict[str, str | None]) -> TopicImage:
+    def alter_topic(self, name: str, changes: dict[str, str | None], topic_id: str = "") -> TopicImage:
         self.check_usable()
-        self.ask_controller(api.AlterTopicConfig(name, changes))
+        self.ask_controller(api.AlterTopicConfig(name, changes, topic_id))
         self._post_to_brokers(RefreshTopic(name))
         self.move_high_watermarks()
         return self.topic(name)
@@ -513,6 +539,17 @@ class BrokerCluster:
         call = leader.call if self._peers is None else partial(self._peers.fetch_scheduler.call, leader)
         start: int = call(request, REQUEST_WAIT_MS)
         return start
+
+    # -- producer ids and transactions -----------------------------------------------------------------------
+
+    def new_producer_id(self) -> int:
+        return self.metadata.new_producer_id()
+
+    def transaction_coordinator(self, transactional_id: str) -> Broker:
+        return coordinator_client.find_coordinator(self, api.TransactionRequest, transactional_id)
+
+    def call_transaction(self, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
+        return coordinator_client.call_transaction(self, transactional_id, event, timeout_ms)
 
     # -- groups ----------------------------------------------------------------------------------------------
 

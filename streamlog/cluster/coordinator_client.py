@@ -10,6 +10,7 @@ Sources: Kafka FindCoordinator, TransactionManager (which errors are retried).
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.coordinators.host import COORDINATORS
@@ -24,15 +25,21 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
     TopicAlreadyExistsError,
+    TransactionAbortableError,
 )
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.deliveries import Leaders
 
 TOPIC_CONFIG: Final = {"cleanup.policy": "compact", "retention.ms": "-1"}
 COORDINATOR_RETRY_MS: Final = 10
 """The retry backoff when a coordinator is moving or is still completing the previous transaction."""
+
+
+class ReplicationStartedError(TransactionAbortableError):
+    """A guest's EndTxn carried offsets, but the cluster has replicas now. The transaction is still open."""
 
 
 def ensure_topic(cluster: BrokerCluster, kind: type[CoordinatorRequest]) -> None:
@@ -122,13 +129,19 @@ def call_transaction(
     ensure_topic(cluster, TransactionRequest)
     if type(event) is InitProducerId:
         cluster.metadata.transactional_ids[transactional_id] = None
-    request = TransactionRequest(transactional_id, event)
+    return retry_coordinator(
+        cluster, partial(call, cluster, TransactionRequest(transactional_id, event)), timeout_ms
+    )
+
+
+def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> tuple[int, int]:
+    """Call `send` with the time that is left until it succeeds or fails with an error that is final."""
     clock, left_ms = cluster.runtime.clock, timeout_ms
     deadline_ms = clock.monotonic_ms() + timeout_ms
     waiter = None
     while True:
         try:
-            answer: tuple[int, int] = call(cluster, request, left_ms)
+            answer: tuple[int, int] = send(left_ms)
             return answer
         except StreamlogError as error:
             if not error.retriable or clock.monotonic_ms() >= deadline_ms:

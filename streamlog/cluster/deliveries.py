@@ -21,8 +21,40 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
+    from typing import Protocol
+
     from streamlog.format.batch import Batch
+    from streamlog.runtime import Runtime
+
+    class Leader(Protocol):
+        """A broker, or a guest's link to the owner of its directory."""
+
+        def admit(self) -> None: ...
+
+        def put(self, pending: Pending) -> None: ...
+
+        def advance(self) -> None: ...
+
+    class Leaders(Protocol):
+        """A cluster, as the dispatcher sees it. `backends.local.backend` describes the properties."""
+
+        closed: bool
+        runtime: Runtime
+
+        @property
+        def has_replicas(self) -> bool: ...
+
+        @property
+        def timeout_hint(self) -> str: ...
+
+        def check_usable(self) -> None: ...
+
+        def check_may_wait(self, pending: Pending) -> None: ...
+
+        def leader(self, topic: str, number: int) -> Leader: ...
+
+        def transaction_coordinator(self, transactional_id: str) -> Leader: ...
+
 
 Key: TypeAlias = tuple[str, int]
 
@@ -62,7 +94,7 @@ class Item(msgspec.Struct, eq=False):
     not_before_ms: int = 0
     sent_ms: int = 0
     request: Pending | None = None  # the request in flight, if any
-    leader: Broker | None = None  # the broker that it was sent to
+    leader: Leader | None = None  # the broker that it was sent to
     error: StreamlogError | None = None  # the error of the last attempt
     is_stamped: bool = False  # whether it has its sequence number (see `producer_identity`)
     may_be_written: bool = False  # whether a failed attempt may have written it to the log
@@ -100,14 +132,15 @@ def is_leader_error(error: StreamlogError) -> bool:
     return isinstance(error, (NotLeaderOrFollowerError, LeaderNotAvailableError, NetworkError))
 
 
-def overdue_error(key: Key, item: Item, now_ms: int) -> StreamlogError | None:
+def overdue_error(key: Key, item: Item, now_ms: int, cluster: Leaders | None = None) -> StreamlogError | None:
     """Return an error if the item was not sent or not answered by its deadline, or else None."""
     if item.request is None:
         return (item.error or _unsent(key)) if now_ms >= item.delivery.deadline_ms else None
     timeout_ms = item.response_deadline_ms - item.sent_ms
     if now_ms < item.response_deadline_ms:
         return None
-    error = NetworkError(f"no response from the leader of {key[0]}-{key[1]} within {timeout_ms} ms")
+    hint = "" if cluster is None else cluster.timeout_hint
+    error = NetworkError(f"no response from the leader of {key[0]}-{key[1]} within {timeout_ms} ms{hint}")
     error.indefinite = True  # type: ignore[misc]
     return error
 

@@ -58,10 +58,9 @@ from streamlog.runtime import Service, interrupts_lock_holder
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streamlog.broker.broker import Broker
     from streamlog.broker.replication.fetch_scheduler import FetchScheduler
     from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.deliveries import Leader, Leaders
     from streamlog.format.batch import Batch
 
 WINDOW_BATCHES: Final = 5
@@ -81,7 +80,8 @@ LEADER_BACKOFF_MS: Final = 2
 class Dispatcher:
     """The router that delivers producers' batches to the partition leaders of one cluster."""
 
-    def __init__(self, cluster: BrokerCluster, fetch_scheduler: FetchScheduler) -> None:
+    def __init__(self, cluster: Leaders, fetch_scheduler: FetchScheduler | None) -> None:
+        """Create the dispatcher. A guest has no `fetch_scheduler`, since the owner replicates."""
         self._cluster = cluster
         self._fetch_scheduler = fetch_scheduler
         self._clock = cluster.runtime.clock
@@ -160,6 +160,28 @@ class Dispatcher:
         if self.queues and not self._is_watched:
             self._service.wake()
 
+    def stage(self, pendings: tuple[Pending, ...]) -> Pending | None:
+        """Put the ready batches into their leader's inbox, and leave it to the caller to advance the leader.
+
+        Return the one request that carries all unfinished batches of `pendings`, or None if there is no such
+        request or one of their batches has failed.
+        """
+        if self._caller() in self._advancing or self._lock._is_owned():
+            return None
+        try:
+            self._pump()
+        except BaseException:
+            self._service.wake()
+            raise
+        self._has_sent = True
+        if not self._is_watched:
+            self._service.wake()
+        with self._lock:
+            items = [item for item in chain(*self.queues.values()) if item.delivery.pending in pendings]
+            results = [result for item in items for result in item.delivery.results if result is not None]
+            requests = {item.request for item in items}
+        return requests.pop() if len(requests) == 1 and not any(one.error for one in results) else None
+
     def wait(self, pending: Pending, timeout_ms: int | None = None) -> None:
         """Block until `pending` is done, sending and replicating batches in this thread where possible.
 
@@ -170,8 +192,8 @@ class Dispatcher:
         if self._lock._is_owned() and not pending.done:
             raise _cannot_wait()
         self._advancing.pop(self._caller(), None)  # a finalizer may have interrupted the loop in `advance`
-        if self._cluster.metadata.busy and not pending.done:
-            self._cluster.metadata.check_may_wait(pending)
+        if not pending.done:
+            self._cluster.check_may_wait(pending)
         deadline_ms = None if timeout_ms is None else self._clock.monotonic_ns() // 1_000_000 + timeout_ms
         runtime, waiter = self._cluster.runtime, pending.waiter
 
@@ -181,7 +203,7 @@ class Dispatcher:
         while True:
             if pending.done:
                 break
-            if runtime.may_help():
+            if self._fetch_scheduler is not None and runtime.may_help():
                 self._fetch_scheduler.fetch_until(self.advance, is_done)
             else:
                 self.advance()
@@ -223,12 +245,12 @@ class Dispatcher:
 
     # -- sending ---------------------------------------------------------------------------------------------
 
-    def _pump(self) -> list[Broker]:
+    def _pump(self) -> list[Leader]:
         """Put requests into the leaders' inboxes, and return the brokers that now have work."""
         if not (self._arrived or self._ready):
             return []
         now_ms = self._clock.monotonic_ns() // 1_000_000
-        together: dict[tuple[Broker, int], list[Item]] = {}
+        together: dict[tuple[Leader, int], list[Item]] = {}
         adding: dict[TransactionalProducer, list[Key]] = {}
         failed: list[tuple[Item, StreamlogError]] = []
         with self._lock:
@@ -259,10 +281,10 @@ class Dispatcher:
                     continue
                 _stamp(key, items)
                 together.setdefault((leader, items[0].delivery.produce.acks), []).extend(items)
-            requests: list[tuple[Broker, Pending]] = []
+            requests: list[tuple[Leader, Pending]] = []
             for (leader, acks), items in together.items():
                 requests.append((leader, self._request(leader, acks, items, now_ms)))
-        brokers: list[Broker] = []
+        brokers: list[Leader] = []
         for leader, request in requests:
             brokers.append(leader)
             try:
@@ -296,6 +318,8 @@ class Dispatcher:
         if late:
             failed += [(item, TransactionAbortableError(TOO_LATE)) for item in late]
             return []  # the later items are considered once these have left the queue
+        if not self._cluster.has_replicas:
+            return items  # the only broker adds the partition when it writes the batch
         producer = not_in_transaction(key, items[:1])
         if producer is None:
             return transaction_partitions.sendable(key, items)
@@ -334,7 +358,7 @@ class Dispatcher:
                 self._ready[key] = None
         self._service.wake()
 
-    def _request(self, leader: Broker, acks: int, items: list[Item], now_ms: int) -> Pending:
+    def _request(self, leader: Leader, acks: int, items: list[Item], now_ms: int) -> Pending:
         """Build a Produce for one leader. Called with the lock held."""
         entries: list[tuple[str, int, Batch]] = []
         cost_bytes, timeout_ms = 0, items[0].delivery.retrying.request_timeout_ms
@@ -427,7 +451,7 @@ class Dispatcher:
         retrying, now_ms = item.delivery.retrying, self._clock.monotonic_ms()
         drop_frames(error)
         item.error = error
-        item.may_be_written |= error.retriable and item.request is not None
+        item.may_be_written |= (error.retriable or error.indefinite) and item.request is not None
         is_retriable = error.retriable or self._can_retry_out_of_order(item, error)
         if not is_retriable or item.attempts > retrying.retries or not item.delivery.produce.acks:
             return False
@@ -477,7 +501,7 @@ class Dispatcher:
         with self._lock:
             for key, queue in self.queues.items():
                 for item in queue:
-                    error = overdue_error(key, item, now_ms)
+                    error = overdue_error(key, item, now_ms, self._cluster)
                     if error is None:
                         continue
                     late.append((item, item.request, Produced(-1, -1, -1, error)))

@@ -29,8 +29,7 @@ from streamlog.cluster.deliveries import Item, Key
 from streamlog.errors import ClosedError, NetworkError, StreamlogError
 
 if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.deliveries import Leader, Leaders
 
 
 class TransactionalProducer(Protocol):
@@ -48,7 +47,7 @@ class TransactionPartitions:
 
     def __init__(
         self,
-        cluster: BrokerCluster,
+        cluster: Leaders,
         on_added: Callable[[list[Key]], None],
         on_refused: Callable[[TransactionalProducer, list[Key], StreamlogError], None],
     ) -> None:
@@ -56,10 +55,8 @@ class TransactionPartitions:
         self._on_added = on_added
         self._on_refused = on_refused
 
-    def add(self, producer: TransactionalProducer, keys: list[Key]) -> Broker | None:
+    def add(self, producer: TransactionalProducer, keys: list[Key]) -> Leader | None:
         """Enqueue an AddPartitions request. Return the coordinator's broker, or None on failure."""
-        from streamlog.cluster.coordinator_client import find_coordinator
-
         added = producer.partitions  # this transaction's set; the next one gets a new set
         stamp = producer.producer_id, producer.producer_epoch
 
@@ -78,7 +75,7 @@ class TransactionPartitions:
 
         request = TransactionRequest(producer.transactional_id, AddPartitions(*stamp, keys))
         try:
-            broker = find_coordinator(self._cluster, TransactionRequest, producer.transactional_id)
+            broker = self._cluster.transaction_coordinator(producer.transactional_id)
             broker.admit()
         except StreamlogError as error:
             self._on_refused(producer, keys, error)

@@ -5,7 +5,9 @@ The directory's *owner* is the one process that has it open for writing.
     data/
       FORMAT       two lines: `streamlog-store 1`, `written-by 0.1.0`; see `read_format`
       LOCK         locked with flock by the owner; its text identifies the owner
-      CONTROL      a socket, present while it is being served (client/cluster/control_socket.py)
+      OWNER        the owner's socket, for guests and relayed requests (cluster/sharing/)
+      guests/      one locked file for each process that shares the directory with its owner (guests.py)
+      locks/       named locks (client/cluster/locks.py)
       metadata/    the environment of the metadata log
       broker-0/    one environment per broker
       streams/     state that can be recomputed (client/state_store.py); not included in backups
@@ -52,7 +54,15 @@ from streamlog.storage.filesystem import (
     sync_new_directory,
 )
 from streamlog.storage.lmdb_errors import is_inherited
-from streamlog.storage.ownership import LOCK_FILE, Owner, pid_namespace, read_owner, read_text, write_owner
+from streamlog.storage.ownership import (
+    GUESTS,
+    LOCK_FILE,
+    Owner,
+    pid_namespace,
+    read_owner,
+    read_text,
+    write_owner,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,6 +76,7 @@ METADATA: Final = "metadata"
 BROKER_PREFIX: Final = "broker-"
 STREAMS: Final = "streams"
 LOCKS: Final = "locks"
+OWNER_SOCKET: Final = "OWNER"
 
 FORMAT_MAGIC: Final = "streamlog-store"
 FORMAT_NUMBER: Final = 1
@@ -102,6 +113,7 @@ class ClusterDirectory:
         "_pid",
         "format",
         "in_memory",
+        "is_shared",
         "location",
         "read_only",
     )
@@ -112,6 +124,7 @@ class ClusterDirectory:
         self.format = store_format
         self.read_only = descriptor < 0
         self.in_memory = in_memory
+        self.is_shared = False
         self._descriptor = descriptor
         self._owner = Owner()
         self._is_new = False
@@ -130,15 +143,17 @@ class ClusterDirectory:
         read_only: bool = False,
         allow_network_fs: bool = False,
         written_by: str = "unknown",
+        shared: bool = False,
     ) -> ClusterDirectory:
         """Open the cluster in `path`. Unless `read_only`, lock it, and create it if it does not exist.
 
-        `written_by` is the version of this program, which is recorded in FORMAT.
+        `written_by` is the version of this program, which is recorded in FORMAT. Unless `shared`, a directory that
+        has guests counts as locked, even while it has no owner.
 
         Raises NotAStreamlogDirectoryError, UnsupportedFormatError, ClusterLockedError, ReadOnlyError,
         NetworkFileSystemError or StorageError.
         """
-        location = _absolute(path)
+        location = absolute(path)
         if os.path.exists(location) and not os.path.isdir(location):
             raise NotAStreamlogDirectoryError(f"{location} is a file, not a cluster directory", path=location)
         if read_only:
@@ -154,7 +169,7 @@ class ClusterDirectory:
         if not allow_network_fs:
             reject_network_file_system(location)
         _check_cluster_or_empty(location)
-        descriptor = _lock(location)
+        descriptor = _lock(location, shared=shared)
         try:
             is_new = read_format(location) is None
             store_format = _ensure_format(location, written_by)
@@ -164,7 +179,7 @@ class ClusterDirectory:
             if isinstance(error, OSError) and not isinstance(error, StorageError):
                 raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
-        opened._is_new = is_new
+        opened._is_new, opened.is_shared = is_new, shared
         return opened
 
     @property
@@ -216,7 +231,22 @@ class ClusterDirectory:
                 self._descriptor,
                 previous.listener if listener is None else listener,
                 previous.incarnation if incarnation is None else incarnation,
+                self.is_shared,
             )
+
+    def give_away(self) -> None:
+        """If this process runs as root, give the lock file and the stores to the directory's owner."""
+        from streamlog.storage.file_locks import give_to_owner_of
+
+        if os.geteuid() == 0 and os.stat(self.location).st_uid != 0:
+            stores = [self.metadata_path, *map(self.broker_path, self.brokers())]
+            files = [os.path.join(store, name) for store in stores for name in os.listdir(store)]
+            for path in (
+                *stores,
+                *files,
+                *(os.path.join(self.location, one) for one in (LOCK_FILE, FORMAT_FILE)),
+            ):
+                give_to_owner_of(self.location, path)
 
     def discard(self, is_unused: Callable[[], bool]) -> None:
         """Make `close` delete the cluster if `open` created it and `is_unused()` is true at that time."""
@@ -231,6 +261,7 @@ class ClusterDirectory:
                 is_unused is not None
                 and self._descriptor >= 0
                 and not os.path.exists(self.streams_path)
+                and not _live_guests(self.location)
                 and is_unused()
             ):
                 self._empty()
@@ -246,6 +277,8 @@ class ClusterDirectory:
 
         FORMAT and LOCK are deleted last, so other processes see either a locked cluster or no cluster.
         """
+        for name in (GUESTS, LOCKS):
+            _remove_tree(os.path.join(self.location, name))
         for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
             _remove_tree(location)
         for name in (FORMAT_FILE, LOCK_FILE):
@@ -351,7 +384,7 @@ def read_format(path: AnyPath) -> StoreFormat | None:
 # -- private -----------------------------------------------------------------------------------------
 
 
-def _absolute(path: AnyPath) -> str:
+def absolute(path: AnyPath) -> str:
     """Make a path absolute. Like pathlib, keep `..`, since it may follow a symbolic link."""
     location = os.path.join(os.getcwd(), path)
     return location if "/../" in f"{location}/" else os.path.normpath(location)
@@ -418,12 +451,12 @@ def _ensure_format(path: str, written_by: str) -> StoreFormat:
     return StoreFormat(FORMAT_NUMBER, written_by)
 
 
-def _lock(path: str, create: bool = True) -> int:
+def _lock(path: str, create: bool = True, shared: bool = False) -> int:
     """Acquire the lock, record this process as the owner, and return the locked descriptor."""
     import fcntl
 
     file = os.path.join(path, LOCK_FILE)
-    attempts_left = _LOCK_ATTEMPTS_MAX if create else 1
+    attempts_left = _LOCK_ATTEMPTS_MAX if create and not shared else 1  # a shared opener keeps trying
     while True:
         try:
             descriptor = os.open(file, os.O_RDWR | (os.O_CREAT if create else 0), FILE_MODE)
@@ -432,7 +465,9 @@ def _lock(path: str, create: bool = True) -> int:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if _same_file(descriptor, file):
-                write_owner(descriptor, "")
+                if not shared and _live_guests(path):
+                    raise BlockingIOError(errno.EAGAIN, "one of the guests is about to take over")
+                write_owner(descriptor, shared=shared)
                 return descriptor
         except OSError as error:
             os.close(descriptor)
@@ -440,13 +475,22 @@ def _lock(path: str, create: bool = True) -> int:
                 raise failed(f"lock {file}", path, error) from error
             attempts_left -= 1
             if not attempts_left:
-                raise _locked(path) from None
+                raise locked_error(path) from None
             give_way()
             continue
         except BaseException:
             os.close(descriptor)
             raise
         os.close(descriptor)  # the locked file was deleted in the meantime
+
+
+def _live_guests(path: str) -> list[int | None]:
+    """Return the pids of the processes that are guests of the directory."""
+    if not os.path.exists(os.path.join(path, GUESTS)):
+        return []
+    from streamlog.storage.guests import live_guests
+
+    return [guest.pid for guest in live_guests(path)]
 
 
 def _unlock(descriptor: int) -> None:
@@ -483,28 +527,31 @@ def _same_file(descriptor: int, file: str) -> bool:
         return False
 
 
-def _locked(path: str) -> ClusterLockedError:
+def locked_error(path: str, wants_to_share: bool = False) -> ClusterLockedError:
+    """Build the error for a directory that is in use, with advice that depends on who uses it and how."""
     owner = read_owner(path)
-    if (owner.pid, owner.pid_namespace) == (os.getpid(), pid_namespace()):
-        holder, advice = "this process", "use the cluster that is already open"
+    is_here = (owner.pid, owner.pid_namespace) == (os.getpid(), pid_namespace())
+    holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
+    if is_here:
+        holder = "this process"
+    elif owner.host not in ("", os.uname().nodename):
+        holder += f" on {owner.host}"
+    if wants_to_share:
+        advice = "it was opened exclusively there; pass shared=True there too, or close it there"
+    elif owner.shared:
+        advice = 'it is shared, so open it with shared=True, or read-only with mode="r"'
+    elif is_here:
+        advice = "use the cluster that is already open"
     else:
-        holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
-        if owner.host not in ("", os.uname().nodename):
-            holder += f" on {owner.host}"
         advice = 'stop that process, open the directory read-only with mode="r"'
         if is_inherited(path):
             advice = (
                 "this process was forked from it and cannot open the directory, even read-only; fork "
                 "before opening it, use the 'spawn' start method"
             )
-        advice += ", or share the cluster: "
-        if owner.listener:
-            advice += f'streamlog.connect("kafka://{owner.listener}")'
-        else:
-            advice += (
-                'run `streamlog serve` instead and call streamlog.connect("kafka://127.0.0.1:9092") in '
-                "each process"
-            )
+        advice += ", or share the cluster: pass shared=True to streamlog.open in each process"
+    if owner.listener and not is_here:
+        advice += f', or call streamlog.connect("kafka://{owner.listener}")'
     return ClusterLockedError(
         f"{path} is already open in {holder}; {advice}",
         path=path,

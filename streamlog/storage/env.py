@@ -12,7 +12,7 @@ Invariants:
  3. LMDB is never closed while a snapshot is open: `close()` rejects new snapshots, and the last open one
     closes the file. Readers append to `_readers` before they read `_begin`, and `close()` replaces `_begin`
     before it reads `_readers`, so at least one of the two sees the other.
- 4. A forked child never touches LMDB. Its copy of the environment only raises StoreForkedError.
+ 4. A forked child never uses LMDB through its copy of the environment, which raises StoreForkedError.
  5. Every LMDB error is translated to a streamlog error before it leaves this layer.
  6. A new data file is renamed into place only after its first pages are on disk, so an empty or zero-filled
     file is corrupt.
@@ -28,7 +28,7 @@ import os
 import weakref
 from collections import deque
 from struct import error as struct_error
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar
 
 import lmdb
 import msgspec
@@ -53,11 +53,15 @@ from streamlog.storage.statistics import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
+
+    from streamlog.runtime import TurnLock
 
     Cursor = lmdb.Cursor[memoryview]
 
 Sync = Literal["full", "normal", "off"]
+ResultT = TypeVar("ResultT")
 
 DATA_FILE: Final = "data.mdb"
 NEW_DATA_FILE: Final = "data.mdb.new"
@@ -180,9 +184,11 @@ class Environment:
         "_begin",
         "_begin_write",
         "_bytes_max",
+        "_calls",
         "_close_token",
         "_engine",
         "_forked",
+        "_gate",
         "_has_new_name",
         "newest_write",
         "_live_pages_max",
@@ -224,6 +230,8 @@ class Environment:
         # The limits for normal writes and for `write(reclaiming=True)`; 0 means no limit.
         self._live_pages_max = (0, 0)
         self._close_token = [None]
+        self._calls: deque[None] = deque()  # like `_readers`, for calls outside a transaction
+        self._gate: TurnLock | None = None
         self._syncs_after_commit = False
         self._has_new_name = has_new_name
         """Whether the file and its directory are new, and their directory entries are not yet synced."""
@@ -364,7 +372,7 @@ class Environment:
     def last_transaction_id(self) -> int:
         """Return the id of the latest commit. Raises ClosedError."""
         try:
-            return self._live_engine().info()["last_txnid"]
+            return self._call(lambda engine: engine.info()["last_txnid"])
         except EngineError as error:
             raise self.named(error) from error
 
@@ -373,7 +381,7 @@ class Environment:
     def sync(self) -> None:
         """Flush all commits to disk."""
         try:
-            self._sync(self._live_engine())
+            self._call(self._sync)
         except EngineError as error:
             raise self.named(error) from error
 
@@ -388,14 +396,14 @@ class Environment:
 
     def release_stale_readers(self) -> int:
         """Free the reader slots of killed processes, and return their number."""
-        return self._live_engine().reader_check()
+        return self._call(lambda engine: engine.reader_check())
 
     def oldest_reader(self) -> OldReader | None:
         """Return the oldest snapshot in any process, or None if none is older than the latest commit.
 
         Such a snapshot prevents the reuse of freed pages.
         """
-        return oldest_reader(self._live_engine())
+        return self._call(oldest_reader)
 
     def backup(self, path: str | os.PathLike[str], snapshot: Snapshot | None = None) -> None:
         """Write a compacted copy of the live store into a new or empty directory.
@@ -412,7 +420,9 @@ class Environment:
 
     def stats(self) -> EnvironmentStats:
         """Return the environment's size, limits and reader statistics."""
-        return read_stats(self._live_engine(), self.location, self.disk_bytes_max, len(self._readers))
+        return self._call(
+            lambda engine: read_stats(engine, self.location, self.disk_bytes_max, len(self._readers))
+        )
 
     def close(self, *, force: bool = False) -> bool:
         """Reject further use and close the file. Return whether the file is now closed.
@@ -448,6 +458,53 @@ class Environment:
     def named(self, error: Exception) -> Exception:
         """Translate an LMDB error to a streamlog error."""
         return named(error, self.location, DATA_FILE, None if self.closed else self._engine)
+
+    # -- forking -----------------------------------------------------------------------------------
+
+    def pause(self, gate: TurnLock) -> None:
+        """Make other threads wait for `gate`, which the caller holds, before they read or sync."""
+        self._gate = gate
+        if not self.closing:
+            self._begin = self._begin_after_pause
+
+    def resume(self) -> None:
+        self._gate = None
+        if not self.closing:
+            self._begin = self._engine.begin
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no thread is reading or syncing."""
+        return self.closed or not (self._readers or self._calls or self.closing)
+
+    def close_inherited(self) -> None:
+        """In a child that was forked while the environment was idle, close its copy so that it can reopen."""
+        self._gate = None
+        self._engine.close()
+        self.closing = self.closed = True
+        inherited.discard(os.path.realpath(self.location))
+
+    def _begin_after_pause(self, *arguments: Any) -> Any:
+        while (gate := self._gate) is not None and not gate._is_owned():
+            self._readers.pop()
+            try:
+                with gate:
+                    pass
+            finally:
+                self._readers.append(None)
+        return self._live_engine().begin(*arguments)
+
+    def _call(self, function: Callable[[lmdb.Environment], ResultT]) -> ResultT:
+        while True:
+            try:
+                self._calls.append(None)
+                gate = self._gate
+                if gate is None or self._forked or gate._is_owned():
+                    return function(self._live_engine())
+            finally:
+                self._calls.pop()
+            with gate:
+                pass
 
     def _sync(self, engine: lmdb.Environment) -> None:
         engine.sync(True)
@@ -629,6 +686,19 @@ def verify_file(path: str | os.PathLike[str]) -> list[str]:
 _environments: weakref.WeakValueDictionary[int, Environment] = weakref.WeakValueDictionary()
 
 
+def environments_in(location: str) -> list[Environment]:
+    """Return this process's open environments that are directly in a cluster directory."""
+    real = os.path.realpath(location)
+    found = [reference() for reference in _environments.valuerefs()]
+    return [
+        one
+        for one in found
+        if one is not None
+        and not (one.closed or one._forked)
+        and os.path.realpath(os.path.dirname(one.location)) == real
+    ]
+
+
 def _mark_forked() -> None:
     """Disable inherited environments in a forked child.
 
@@ -638,7 +708,9 @@ def _mark_forked() -> None:
     for environment in environments:
         environment._forked = True
         environment._begin = environment._begin_write = environment._refuse
-    inherited.update([os.path.realpath(environment.location) for environment in environments])
+    inherited.update(
+        [os.path.realpath(environment.location) for environment in environments if not environment.closed]
+    )
 
 
 if hasattr(os, "register_at_fork"):

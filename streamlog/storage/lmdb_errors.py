@@ -49,8 +49,8 @@ def is_inherited(path: str) -> bool:
 def forked(path: str) -> StoreForkedError:
     return StoreForkedError(
         f"{path} was open in the parent process when this process was forked, so it cannot be used or "
-        "reopened here; fork before opening it, use the 'spawn' start method, or connect through the "
-        "parent's listener",
+        "reopened here; fork before opening it, or use the 'spawn' start method; with shared=True, the "
+        "cluster and its non-transactional producers survive a fork, and can create new clients",
         path=path,
     )
 

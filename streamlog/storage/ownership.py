@@ -19,11 +19,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     AnyPath = str | os.PathLike[str]
 
 LOCK_FILE: Final = "LOCK"
+GUESTS: Final = "guests"
 PID_NAMESPACE: Final = "/proc/self/ns/pid"
 PROC_LOCKS: Final = "/proc/locks"
 
@@ -88,10 +87,11 @@ def read_text(file: str) -> str:
         return opened.read().decode("utf-8", "replace")
 
 
-def live_owner(path: Path) -> Owner | None:
+def live_owner(path: AnyPath) -> Owner | None:
     """Return the process that currently owns the cluster in `path`, or None."""
+    lock_file = os.path.join(path, LOCK_FILE)
     try:
-        inode = (path / LOCK_FILE).stat().st_ino
+        inode = os.stat(lock_file).st_ino
     except OSError:
         return None
     owner = read_owner(path)
@@ -99,11 +99,11 @@ def live_owner(path: Path) -> Owner | None:
         with open(PROC_LOCKS, encoding="ascii", errors="replace") as file:
             lines = file.read().splitlines()
     except OSError:
-        return owner if _is_alive(owner) and _is_locked(path / LOCK_FILE) else None
+        return owner if _is_alive(owner) and _is_locked(lock_file) else None
     if any(_is_lock_on(line, inode, owner.pid) for line in lines):
         return owner
     is_elsewhere = owner.pid_namespace != pid_namespace()
-    return owner if is_elsewhere and _is_locked(path / LOCK_FILE) else None
+    return owner if is_elsewhere and _is_locked(lock_file) else None
 
 
 def _is_lock_on(line: str, inode: int, pid: int | None) -> bool:
@@ -116,7 +116,7 @@ def _is_lock_on(line: str, inode: int, pid: int | None) -> bool:
     return fields[5].rpartition(":")[2] == str(inode) and (pid is None or fields[4] in (str(pid), "0", "-1"))
 
 
-def _is_locked(file: Path) -> bool:
+def _is_locked(file: str) -> bool:
     import fcntl
 
     try:

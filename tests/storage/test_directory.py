@@ -356,7 +356,7 @@ def test_announce_leaves_no_stale_content_in_the_lock_file(tmp_path: Path) -> No
 @pytest.mark.parametrize("path", ["/a/b", "/a/b/", "/a//./b", "a/../b", "x"])
 def test_a_path_is_made_absolute_as_pathlib_does(path: str) -> None:
     """Unlike `os.path.abspath`, keep `..`, because `link/..` depends on the link's target."""
-    assert Path(directory._absolute(path)) == Path(path).absolute()
+    assert Path(directory.absolute(path)) == Path(path).absolute()
 
 
 def test_unreadable_lock_file_has_no_owner(tmp_path: Path) -> None:

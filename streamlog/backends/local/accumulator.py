@@ -35,11 +35,11 @@ from streamlog.errors import ClosedError, StreamlogError
 from streamlog.format.compression import CODECS
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.pending import Pending
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.record import Headers
 
@@ -60,7 +60,7 @@ class RecordAccumulator:
     timestamp_ms_min = 0
 
     def __init__(
-        self, backend: BrokerCluster, config: ProducerConfig, loop: CallersLoop | None = None
+        self, backend: WritableBackend, config: ProducerConfig, loop: CallersLoop | None = None
     ) -> None:
         """Create the accumulator. `loop` is the caller's event loop, whose thread must not be blocked."""
         self.config = config
@@ -92,6 +92,11 @@ class RecordAccumulator:
     @property
     def is_foreign(self) -> bool:
         return self._backend.is_foreign
+
+    @property
+    def is_in_loop(self) -> bool:
+        """Whether the producer belongs to an event loop."""
+        return self._loop is not None
 
     @property
     def pending_records(self) -> int:
@@ -298,7 +303,8 @@ class RecordAccumulator:
             )
             for number, part in parts:
                 self._append_part(buffer, number, part, segments)
-            self.sender.advance()
+            if start + chunk_records >= total:  # earlier chunks share commits of up to COMMIT_BYTES_MAX
+                self.sender.advance()
             if chunk_records == total:
                 return SentMany(segments, chunk_order)
             order += [start + index for index in chunk_order or range(len(chunk.values))]

@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.cluster.options import checked_assignment, different_options
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.dynamic_config import alter_config
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.admin import BrokerControl, Quotas
+    from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.listening import Listener
     from streamlog.cluster.readonly.reader import ClusterReader
@@ -33,13 +34,25 @@ LISTENER: Final = "streamlog.wire.server.listener"
 
 def brokers_of(cluster: Cluster) -> BrokerCluster:
     """Return a cluster's brokers. Raises UnsupportedOperationError if this process does not run them."""
-    backend = backend_of(cluster)
+    backend: Any = backend_of(cluster)
+    if is_shared(cluster) and backend.is_owner:
+        backend = backend.local
     if not isinstance(backend, BrokerCluster):
         raise UnsupportedOperationError(
             f"this operation requires brokers that run in this process, but those of "
             f'{backend.directory.location} do not; use streamlog.open(path) with mode="rw"'
         )
     return backend
+
+
+def election_partitions(
+    backend: Backend, topic: str | None, partitions: Iterable[int] | None
+) -> list[tuple[str, int]] | None:
+    """Return the partitions that the arguments of `elect_leaders` name, or None for all."""
+    if topic is None:
+        return None
+    count = len(backend.topic(topic).partitions)
+    return [(topic, number) for number in (range(count) if partitions is None else partitions)]
 
 
 class DirectoryAdmin:
@@ -123,11 +136,7 @@ class LocalAdmin(DirectoryAdmin):
     def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None:
         from streamlog.broker.controller.controller import ElectLeaders
 
-        wanted = None
-        if topic is not None:
-            count = len(self._backend.topic(topic).partitions)
-            wanted = [(topic, number) for number in (range(count) if partitions is None else partitions)]
-        self._backend.control(ElectLeaders(wanted, election))
+        self._backend.control(ElectLeaders(election_partitions(self._backend, topic, partitions), election))
 
     def alter_config(self, config: Mapping[str, Any], broker: int | None) -> None:
         alter_config(self._backend, config, broker)

@@ -12,18 +12,18 @@ from streamlog.config import ConsumerConfig, ProducerConfig
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.cluster.cluster import BrokerCluster
 
 
 class LocalClients:
-    """Creates the producers and consumers of a `BrokerCluster`."""
+    """Creates the producers and consumers of a `WritableBackend`."""
 
     producer_config = ProducerConfig
     consumer_config = ConsumerConfig
 
-    def __init__(self, cluster: BrokerCluster) -> None:
+    def __init__(self, cluster: WritableBackend) -> None:
         self._cluster = cluster
 
     def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:

@@ -37,13 +37,13 @@ from streamlog.errors import (
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.backends.local.fetch_waiting import FetchGate
     from streamlog.backends.local.membership import Membership
     from streamlog.client.backend import LogBackend
     from streamlog.client.consuming.assignment import Assignment
     from streamlog.client.consuming.backend import Errors, Offsets
     from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.columns import Fields
     from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
     from streamlog.runtime import Waiter
@@ -87,9 +87,9 @@ class LocalBackend:
             engine.collect_fast = self._take_new_records
 
     @property
-    def _brokers(self) -> BrokerCluster:
+    def _brokers(self) -> WritableBackend:
         """The brokers, which group members need. A cluster opened with mode="r" rejects `subscribe`."""
-        return cast("BrokerCluster", self._cluster)
+        return cast("WritableBackend", self._cluster)
 
     # -- partitions ------------------------------------------------------------------------------------------
 
@@ -129,7 +129,7 @@ class LocalBackend:
 
     def topics_matching(self, pattern: Pattern[str]) -> tuple[str, ...]:
         """Return the matching topics. The result is cached until the metadata or the pattern changes."""
-        key = self._brokers.metadata.state.log_end_offset, pattern
+        key = self._brokers.metadata_version, pattern
         if self._matched[0] != key:
             images = list(self._cluster.topics.values())
             names = [image.name for image in images if not image.is_hidden and pattern.match(image.name)]

@@ -17,15 +17,15 @@ from streamlog.errors import ClosedError
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.turn import Pending
-    from streamlog.cluster.cluster import BrokerCluster
 
 RETRY_BACKOFF_MS: Final = 50
 """Initial backoff before a rejected LeaveGroup is resent. It doubles up to the heartbeat interval."""
 
 
 def leave_group(
-    backend: BrokerCluster, group_id: str, member_id: str, config: ConsumerConfig, *, wait: bool
+    backend: WritableBackend, group_id: str, member_id: str, config: ConsumerConfig, *, wait: bool
 ) -> None:
     """Send LeaveGroup to the coordinator. Raises a retriable error if none is available in time."""
     event = LeaveGroup(token=0, members=(LeavingMember(member_id),))
@@ -62,7 +62,7 @@ class Departed:
     has_left = True
 
     def __init__(
-        self, backend: BrokerCluster, group_id: str, event: LeaveGroup, config: ConsumerConfig
+        self, backend: WritableBackend, group_id: str, event: LeaveGroup, config: ConsumerConfig
     ) -> None:
         self._interval_ms = config.heartbeat_interval_ms
         self._backend = backend

@@ -46,9 +46,9 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.coordinators.hosted_group import HostedGroup
     from streamlog.client.consuming.assignment import Assignment
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.runtime import Waiter
 
 CLIENT_ID: Final = "streamlog"
@@ -78,7 +78,7 @@ class Membership:
 
     def __init__(
         self,
-        backend: BrokerCluster,
+        backend: WritableBackend,
         config: ConsumerConfig,
         watcher: Watcher,
         assignment: Assignment,
@@ -181,7 +181,7 @@ class Membership:
             self.phase is Phase.STABLE
             and not self.changes
             and not self.is_expelled
-            and self._topics_version == self._backend.metadata.state.log_end_offset
+            and self._topics_version == self._backend.metadata_version
             and self._leaders_seen == self._backend.leaders_version
             and self.hosted is not None
             and not self.hosted.is_gone
@@ -316,7 +316,7 @@ class Membership:
 
     def _notice_change(self) -> bool:
         """Check whether the member must rejoin because the group or its topics changed."""
-        version = self._backend.metadata.state.log_end_offset
+        version = self._backend.metadata_version
         assert self.hosted is not None, "a stable member must have found its coordinator"
         view = self.hosted.view
         if self.is_expelled:
@@ -379,7 +379,7 @@ class Membership:
             user_data = assignor.ASSIGNORS[name].user_data(self._last_owned, self.generation)
             for_strategy = msgspec.structs.replace(subscription, user_data=user_data)
             protocols.append((name, consumer_protocol.encode_subscription(for_strategy)))
-        if not self.member_id:
+        if not (self.member_id or self._generated_id):  # a join whose response was lost may have added it
             self._generated_id = f"{CLIENT_ID}-{self._backend.runtime.random.getrandbits(128):032x}"
         self._post(
             Phase.JOINING,
@@ -443,6 +443,10 @@ class Membership:
         self.counts.failed_rebalances += 1
         if isinstance(error, MemberIdRequiredError):
             self.member_id = str(error.facts.get("member_id", ""))
+        elif isinstance(error, IllegalGenerationError) and self._is_ahead_of(error):
+            # The coordinator failed before it stored this generation. Its successor still has this member,
+            # with the same partitions, and would wait for it if it rejoined under a new ID.
+            self.generation = error.current_generation
         elif isinstance(error, (UnknownMemberIdError, IllegalGenerationError)):
             self._lose()
         elif isinstance(error, FencedInstanceIdError):
@@ -454,6 +458,10 @@ class Membership:
             isinstance(error, StreamlogError) and error.retriable
         ):
             raise error
+
+    def _is_ahead_of(self, error: IllegalGenerationError) -> bool:
+        current = error.facts.get("current_generation")
+        return isinstance(current, int) and current < self.generation
 
     def _lose(self, member_id: str = "") -> None:
         """Handle removal from the group. The member's partitions may already belong to others."""

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
-from streamlog.backends.remote import SERVED, connect_served, served_at
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import stop_queries
+from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.config import ClusterConfig
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, Runtime
-from streamlog.storage.directory import ClusterDirectory, memory_directory
+from streamlog.storage.directory import ClusterDirectory, absolute, locked_error, memory_directory
 
 if TYPE_CHECKING:
     from streamlog.backends.local.reader_cluster import ReaderCluster
 
 SYNC_MODES: Final = ("full", "normal", "off")
+_sharing_by_default: Final[list[None]] = []
 
 
 def open(
@@ -32,14 +33,15 @@ def open(
     brokers: int | None = None,
     sync: str = "full",
     mode: str = "rw",
+    shared: bool = False,
     config: Mapping[str, Any] | None = None,
     runtime: Runtime | None = None,
     **options: Any,
 ) -> Cluster | ReaderCluster:
     """Open the cluster in a directory, creating it if it does not exist.
 
-    Only one process at a time can open a directory for writing. Within that process, opening it again with
-    the same options shares the running cluster.
+    By default, only one process at a time can open a directory for writing. With `shared=True`, any number of
+    processes can. Within a process, opening it again with the same options shares the running cluster.
 
     Args:
         path: The directory. `":memory:"` creates a private cluster that is deleted on close, and
@@ -50,6 +52,8 @@ def open(
             brokers, it behaves like `"full"`. With `"off"`, records survive a process crash (`kill -9`) and
             are synced to disk every `flush_ms` and on close.
         mode: `"rw"`, or `"r"` for read-only access, which also works while another process is writing.
+        shared: Let other processes on this machine write too. All of them must pass `shared=True` and the
+            same options, and any of them may exit or be killed. `":memory:"` and `mode="r"` ignore it.
         config: Cluster options under Kafka's names, such as `{"num.partitions": 4}`.
         runtime: A `streamlog.testing.Simulation`, to run in virtual time. Defaults to real time and threads.
         **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`.
@@ -58,20 +62,21 @@ def open(
         A `Cluster`, or a `ReaderCluster` if `mode` is `"r"`. Close it, or use it as a context manager.
 
     Raises:
-        ClusterLockedError: Another process has the directory open for writing.
-        ConfigError: An argument is invalid, or this process already has the cluster open with other options.
+        ClusterLockedError: Another process has the directory open for writing, unless both pass `shared=True`.
+        ConfigError: An argument is invalid, or the cluster is already open with other options.
         StorageError: The directory cannot be used. The subclass and the message give the reason.
     """
-    if sync not in SYNC_MODES:
-        raise ConfigError(
-            f"invalid sync={sync!r}: expected one of {', '.join(map(repr, SYNC_MODES))}",
-            option="sync",
-            value=sync,
-            allowed=SYNC_MODES,
-        )
+    _check_sync(sync)
     if mode not in ("rw", "r"):
         raise ConfigError(
             f"invalid mode={mode!r}: expected 'rw' or 'r'", option="mode", value=mode, allowed="'rw' or 'r'"
+        )
+    if not isinstance(shared, bool):
+        raise ConfigError(
+            f"invalid shared={shared!r}: expected True or False",
+            option="shared",
+            value=shared,
+            allowed="a bool",
         )
     _check_runtime(runtime)
     parsed = ClusterConfig.from_options(options, config)
@@ -80,12 +85,16 @@ def open(
         from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
 
         return open_reader(text, parsed, runtime)
-    if SERVED in os.environ and (url := served_at(text)) is not None:
-        return connect_served(url, text)
+    if (shared or _sharing_by_default) and not text.startswith(MEMORY):
+        if parsed.replica_lag_max_messages is not None:
+            _warn_of_lag_in_messages(parsed.replica_lag_max_messages)
+        return _open_shared(text, "program", brokers, sync, parsed, runtime)
     requested = {"brokers": brokers, "sync": sync, "config": parsed, "runtime": runtime}
     with registry.lock:
         key = identity(text)
         opened = None if key is None else registry.clusters.get(key)
+        if opened is not None and opened.is_shared:
+            raise locked_error(absolute(text))
         if opened is not None and not opened.backend.closed:
             _check_same_options(text, opened, requested)
             return Cluster(opened)
@@ -111,6 +120,117 @@ def open(
 
 open_cluster = open
 """An alias for internal modules, in which the name `open` would hide the built-in function."""
+
+
+def open_for_command(
+    path: str | os.PathLike[str],
+    *,
+    brokers: int | None = None,
+    sync: str | None = None,
+    config: Mapping[str, Any] | None = None,
+) -> Cluster:
+    """Open a directory as a command does: shared, with the owner's options, and leaving ownership to programs.
+
+    Options that are given must match the owner's. If the files for sharing cannot be created, for example on
+    a full disk, the directory is opened exclusively.
+    """
+    text, parsed = _checked_path(path), ClusterConfig.from_options({}, config)
+    _check_sync(sync or "full")
+    if not text.startswith(MEMORY):
+        try:
+            return _open_shared(
+                text, "command", brokers, sync, parsed, None, ClusterConfig.overrides(config or {})
+            )
+        except StorageError as error:
+            if not error.facts.get("prevents_sharing"):
+                raise
+    return open(text, brokers=brokers, sync=sync or "full", config=config)
+
+
+def open_as_owner(
+    path: str | os.PathLike[str],
+    *,
+    brokers: int | None = None,
+    sync: str = "full",
+    config: Mapping[str, Any] | None = None,
+    **options: Any,
+) -> Cluster:
+    """Open a shared directory as its owner. Raises ClusterLockedError if a program owns it."""
+    text = _checked_path(path)
+    if text.startswith(MEMORY):
+        return open(text, brokers=brokers, sync=sync, config=config, **options)
+    _check_sync(sync)
+    return _open_shared(text, "server", brokers, sync, ClusterConfig.from_options(options, config), None)
+
+
+def open_guest(
+    path: str | os.PathLike[str],
+    *,
+    brokers: int | None = None,
+    sync: str | None = None,
+    config: Mapping[str, Any] | None = None,
+    runtime: Runtime | None = None,
+    **options: Any,
+) -> Cluster:
+    """Open a shared directory as if from another process, with the owner's options. For tests."""
+    parsed = ClusterConfig.from_options(options, config)
+    given = ClusterConfig.overrides({**(config or {}), **options})
+    return _open_shared(_checked_path(path), "guest", brokers, sync, parsed, runtime, given)
+
+
+def _open_shared(
+    text: str,
+    role: str,
+    brokers: int | None,
+    sync: str | None,
+    config: ClusterConfig,
+    runtime: Runtime | None,
+    given: Collection[str] | None = None,
+) -> Cluster:
+    """Open a shared directory. `given` names the options to insist on, if the others are the owner's."""
+    from streamlog.backends.local.shared import Role
+    from streamlog.backends.local.shared_opening import open_shared
+    from streamlog.cluster.sharing.terms import adopting_terms, terms_of
+
+    if text.startswith("~") and not os.path.exists(text):
+        _warn_of_tilde(text)
+    if given is None:
+        terms = terms_of(sync or "full", config, brokers)
+    else:
+        terms = adopting_terms(sync, config, given, brokers)
+    cluster = open_shared(text, terms, Role(role), runtime)
+    close_all_at_exit()
+    return cluster
+
+
+@contextmanager
+def share_by_default() -> Iterator[None]:
+    """Make `open` behave as with `shared=True` in this process, for a program that a command runs."""
+    _sharing_by_default.append(None)
+    try:
+        yield
+    finally:
+        _sharing_by_default.pop()
+
+
+def discard_if_unused(cluster: Cluster) -> None:
+    """Make closing delete the cluster if this opening created it, and nothing is stored in it or uses it."""
+    backend: Any = backend_of(cluster)
+    local = backend.local if is_shared(cluster) else backend
+    if isinstance(local, BrokerCluster):
+        image = local.metadata.image
+        kept = ("topics", "broker_configs", "acls", "client_quotas", "scram_credentials")
+        local.directory.discard(lambda: not any(getattr(image, name) for name in kept))
+
+
+def _check_sync(sync: object) -> None:
+    if sync not in SYNC_MODES:
+        raise ConfigError(
+            f"invalid sync={sync!r}: expected one of {', '.join(map(repr, SYNC_MODES))}",
+            option="sync",
+            value=sync,
+            allowed=SYNC_MODES,
+        )
 
 
 def _checked_path(path: object) -> str:

@@ -20,7 +20,21 @@ if TYPE_CHECKING:
     from streamlog.client.admin import Quotas
 
 
-class ReaderAdmin(DirectoryAdmin):
+class StoredAdmin(DirectoryAdmin):
+    """The lookups of a process that reads the metadata from its store."""
+
+    _backend: ClusterReader
+
+    def cluster_id(self) -> str:
+        from streamlog.cluster.remote_clients.serving_clients import cluster_id
+
+        return self._backend.with_stores(lambda stores: cluster_id(stores.metadata))
+
+    def client_quotas(self) -> Quotas:
+        return {entity: dict(limits) for entity, limits in self._backend.image().client_quotas.items()}
+
+
+class ReaderAdmin(StoredAdmin):
     """Inspects a directory through a `ClusterReader`. Every operation that writes raises ReadOnlyError."""
 
     _backend: ClusterReader
@@ -29,16 +43,8 @@ class ReaderAdmin(DirectoryAdmin):
         topics = sum(not topic.is_hidden for topic in list(self._backend.topics.values()))
         return f"topics={topics} owner={self._backend.owner()!r}"
 
-    def cluster_id(self) -> str:
-        from streamlog.cluster.remote_clients.serving_clients import cluster_id
-
-        return self._backend.with_stores(lambda stores: cluster_id(stores.metadata))
-
     def brokers(self) -> list[BrokerHandle]:
         return Brokers(BrokerHandle(number) for number in self._backend.brokers)
-
-    def client_quotas(self) -> Quotas:
-        return {entity: dict(limits) for entity, limits in self._backend.image().client_quotas.items()}
 
     def streams_path(self) -> NoReturn:
         self._backend.refuse_write("storing state in it (pass directory= to state_store)")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -176,15 +177,7 @@ class ReaderCluster(Cluster):
             call_all([store.close for store in list(self._stores)])
         finally:
             with registry.lock:
-                self._release()
-
-    def _release(self) -> None:
-        for key, opened in list(registry.readers.items()):
-            if opened.backend is self._reader:
-                opened.count -= 1
-                if opened.count <= 0:
-                    self._reader.close()
-                    del registry.readers[key]  # last, so the next open finishes an interrupted close
+                registry.release_reader(self._reader)
 
     def _check_open(self) -> None:
         if self._closed or self._reader.closed:
@@ -202,34 +195,47 @@ def open_reader(
     """
     text = os.fspath(path)
     with registry.lock:
-        directory = _memory_path(text) if text.startswith(MEMORY) else Path(text)
-        key = identity(str(directory)) or object()
-        opened = registry.readers.get(key)
-        if opened is not None and not opened.backend.closed:
-            assert isinstance(opened.backend, ClusterReader)
-            opened.count += 1
-            return ReaderCluster(opened.backend)
-        if opened is not None:
-            opened.backend.close()
-
-        def find_owner() -> BrokerCluster | None:
-            for opened in registry.clusters.values():
-                owner = opened.backend
-                if isinstance(owner, BrokerCluster) and identity(owner.directory.location) == key:
-                    return owner
-            return None
-
-        owner = find_owner()
-        if runtime is None and owner is not None:
-            runtime = owner.runtime
-        reader = ClusterReader(directory, config, find_owner, registry.lock, runtime)
+        directory = _memory_path(text) if text.startswith(MEMORY) else text
+        reader = acquire_reader(directory, config, runtime, registry.lock)
         try:
-            reader.open()
+            reader.open()  # report now if they cannot be opened
         except BaseException:
-            reader.close()
+            registry.release_reader(reader)
             raise
-        registry.readers[key] = OpenReader(reader)
         return ReaderCluster(reader)
+
+
+def acquire_reader(
+    directory: str | Path,
+    config: ClusterConfig,
+    runtime: Runtime | None,
+    lock: AbstractContextManager[object],
+) -> ClusterReader:
+    """Return this process's reader of a directory, which opens the stores at first use.
+
+    The caller holds `lock`, which is the registry's, and later calls `registry.release_reader`.
+    """
+    key = identity(str(directory)) or object()
+    opened = registry.readers.get(key)
+    if opened is not None and not opened.backend.closed:
+        assert isinstance(opened.backend, ClusterReader)
+        opened.count += 1
+        return opened.backend
+    if opened is not None:
+        opened.backend.close()
+
+    def find_owner() -> BrokerCluster | None:
+        for owner in (*(one.backend for one in list(registry.clusters.values())), *registry.owners.values()):
+            if isinstance(owner, BrokerCluster) and identity(owner.directory.location) == key:
+                return owner
+        return None
+
+    owner = find_owner()
+    if runtime is None and owner is not None:
+        runtime = owner.runtime
+    reader = ClusterReader(Path(directory), config, find_owner, lock, runtime)
+    registry.readers[key] = OpenReader(reader)
+    return reader
 
 
 def _memory_path(text: str) -> Path:

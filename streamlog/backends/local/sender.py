@@ -48,10 +48,10 @@ from streamlog.format.compression import CODECS, Codec
 from streamlog.runtime import Service, holds_lock
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.requests.producer_identity import ProducerIdentity
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.config import ProducerConfig
 ResultT = TypeVar("ResultT")
 
@@ -61,7 +61,7 @@ class Sender:
 
     def __init__(
         self,
-        backend: BrokerCluster,
+        backend: WritableBackend,
         config: ProducerConfig,
         loop: CallersLoop | None,
         serve: Callable[[int], int | None],
@@ -279,11 +279,11 @@ class Sender:
 
     def _identify(self) -> ProducerIdentity | None:
         """Create the idempotent producer identity. A single broker needs none, as nothing is resent."""
-        if self.config.enable_idempotence:
+        if self.config.enable_idempotence or self.backend.always_numbers_batches:
             from streamlog.broker.requests.producer_identity import ProducerIdentity
 
             try:
-                self.identity = ProducerIdentity(self.backend.metadata.new_producer_id)
+                self.identity = ProducerIdentity(self.backend.new_producer_id)
             except ReentrantCallError:
                 pass  # inside a turn of the metadata log; the next batch retries
         return self.identity
@@ -305,7 +305,7 @@ class Sender:
             try:
                 self.backend.wait(batch.pending, max(left_ms, 0))
             except StreamlogTimeoutError as error:
-                raise batch.not_written_within(timeout_ms) from error
+                raise batch.not_written_within(timeout_ms, self.backend.timeout_hint) from error
             batch.settle()
         self.reap()
 

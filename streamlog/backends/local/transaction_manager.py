@@ -10,7 +10,7 @@ Source: Kafka TransactionManager, KIP-98, KIP-447, KIP-890.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streamlog.backends.local.accumulator import RecordAccumulator
 from streamlog.backends.local.transactional_identity import TransactionalIdentity, take_over
@@ -20,7 +20,7 @@ from streamlog.client.retrying import COORDINATOR_MOVES
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
 from streamlog.client.transactions.backend import TransactionBackend
 from streamlog.client.transactions.transaction import FATAL, Ongoing
-from streamlog.cluster.coordinator_client import COORDINATOR_RETRY_MS, call_transaction
+from streamlog.cluster.coordinator_client import COORDINATOR_RETRY_MS, ReplicationStartedError
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX, fencing_error
@@ -40,10 +40,10 @@ from streamlog.errors.kept_errors import fresh_copy
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.pending import Pending
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.transactions.transaction import Transaction
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.config import ProducerConfig
     from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
 
@@ -52,7 +52,7 @@ _EXHAUSTED = -1, PRODUCER_EPOCH_MAX + 1
 
 
 def transactional_accumulator(
-    backend: BrokerCluster, config: ProducerConfig, loop: CallersLoop | None = None
+    backend: WritableBackend, config: ProducerConfig, loop: CallersLoop | None = None
 ) -> RecordAccumulator:
     """Create a transactional producer's accumulator. Fence the previous producer and abort its transaction.
 
@@ -68,7 +68,11 @@ class TransactionManager(TransactionBackend):
     """The transactions of one accumulator."""
 
     def __init__(
-        self, backend: BrokerCluster, accumulator: RecordAccumulator, stamp: tuple[int, int], is_in_loop: bool
+        self,
+        backend: WritableBackend,
+        accumulator: RecordAccumulator,
+        stamp: tuple[int, int],
+        is_in_loop: bool,
     ) -> None:
         self.config = accumulator.config
         self.clock = backend.runtime.clock
@@ -104,7 +108,7 @@ class TransactionManager(TransactionBackend):
         accumulator = self.producer
         if ongoing.offsets:
             self._backend.ensure_offsets_topic()  # no group may have been used yet
-        if self._backend.is_replicated:
+        if self._backend.has_replicas:
             self.write_all(ongoing)
             if self._is_known_to_coordinator(ongoing):
                 self._end(ongoing)
@@ -112,7 +116,7 @@ class TransactionManager(TransactionBackend):
         in_flight = accumulator.send_all()
         # If the cluster became replicated since the check above, the records go through the dispatcher, and
         # EndTxn must not overtake them.
-        if accumulator.records_failed > ongoing.failed_before or self._backend.is_replicated:
+        if accumulator.records_failed > ongoing.failed_before or self._backend.has_replicas:
             self.write_all(ongoing)  # raises an error that describes the failure
         if self._is_known_to_coordinator(ongoing):
             try:
@@ -160,9 +164,13 @@ class TransactionManager(TransactionBackend):
     def _end(self, ongoing: Ongoing, after: tuple[Pending, ...] = ()) -> None:
         """Commit the transaction. `after` holds its produce requests, which may still be queued."""
         try:
-            if self._backend.is_replicated:
+            if self._backend.has_replicas:
                 self.hold_offsets(ongoing)
-            self._send_end_txn(ongoing, True, list(ongoing.offsets.items()), after)
+            try:
+                self._send_end_txn(ongoing, True, list(ongoing.offsets.items()), after)
+            except ReplicationStartedError:
+                self.hold_offsets(ongoing)
+                self._send_end_txn(ongoing, True)
         except (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError) as error:
             raise CommitFailedError(
                 f"the transaction was aborted because one of its consumers is no longer a group member: {error}"
@@ -233,6 +241,11 @@ class TransactionManager(TransactionBackend):
                 if error is not None and not isinstance(error, UnknownTopicOrPartitionError):
                     raise error  # errors for deleted topics are ignored
         ongoing.offsets = {}
+
+
+def call_transaction(backend: WritableBackend, name: str, event: Any, timeout_ms: int) -> tuple[int, int]:
+    """Send an event to the coordinator of a transactional id. Tests intercept requests here."""
+    return backend.call_transaction(name, event, timeout_ms)
 
 
 def _ended_before(what: str) -> TransactionAbortableError:

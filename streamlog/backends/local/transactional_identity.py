@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING
 
 from streamlog.broker.requests.api import InitProducerId
 from streamlog.broker.requests.producer_identity import ProducerIdentity
-from streamlog.cluster.coordinator_client import call_transaction
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX
 
 if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.config import ProducerConfig
     from streamlog.format.batch import Batch
 
@@ -40,7 +39,7 @@ class TransactionalIdentity(ProducerIdentity):
     def stamp(self) -> tuple[int, int]:
         return self.producer_id, self.producer_epoch
 
-    def keep(self, backend: BrokerCluster, config: ProducerConfig) -> None:
+    def keep(self, backend: WritableBackend, config: ProducerConfig) -> None:
         """Before a transaction, request a new epoch if the epochs are exhausted or the ID may have expired.
 
         Raises ProducerFencedError if another producer has taken over the ID.
@@ -79,8 +78,8 @@ class TransactionalIdentity(ProducerIdentity):
 
 
 def take_over(
-    backend: BrokerCluster, config: ProducerConfig, expected: tuple[int, int] | None = None
+    backend: WritableBackend, config: ProducerConfig, expected: tuple[int, int] | None = None
 ) -> tuple[int, int]:
     """Acquire the transactional ID, or renew it from `expected`. Return the next producer ID and epoch."""
-    event = InitProducerId(config.transaction_timeout_ms, backend.metadata.new_producer_id(), expected)
-    return call_transaction(backend, str(config.transactional_id), event, config.max_block_ms)
+    event = InitProducerId(config.transaction_timeout_ms, backend.new_producer_id(), expected)
+    return backend.call_transaction(str(config.transactional_id), event, config.max_block_ms)

@@ -107,6 +107,7 @@ _CLIENT_REQUESTS: Final = frozenset(
     }
 )
 """The client requests that need a controller."""
+_CHANGES_OF_TOPICS: Final = (api.CreatePartitions, api.DeleteTopic, api.AlterTopicConfig)
 
 
 class MetadataLog(RequestHandler):
@@ -132,8 +133,15 @@ class MetadataLog(RequestHandler):
         self.state = ReplicaState()
         self.default_counts = default_counts
         self._producer_ids: Iterator[int] = iter(())
-        self.transactional_ids: dict[str, None] = {}
-        """The transactional ids used since opening. Their transactions are not aborted as abandoned."""
+        self.transactional_ids: dict[str, str | None] = {}
+        """The transactional ids used since opening, each with the guest that took it last, if one did.
+
+        Their transactions are not aborted as abandoned.
+        """
+        self.member_survives: Callable[[Any], bool] | None = None
+        """In a shared directory, tells whether a group member has outlived the previous owner."""
+        self.on_change: Callable[[], None] | None = None
+        """Called outside the turn after any change of the image."""
         self.saved_offset = 0  # the offset that the image's checkpoint covers
         self._requested_offset = 0  # the end offset when a checkpoint was last requested
         self._requested_bytes = 0  # the log's size at that time
@@ -178,6 +186,8 @@ class MetadataLog(RequestHandler):
             return DEFER  # one decision per turn, so that the next one sees these records in the image
         if self._controller is not None and type(request) in _CLIENT_REQUESTS:
             self._controller.check_controller(turn.now_ms)
+        if type(request) in _CHANGES_OF_TOPICS:
+            topic_changes.check_topic_id(self.image, request.name, request.topic_id)
         match request:
             case CopyImage():
                 turn.reply(pending, (self.state.log_end_offset, copy_of(self.image)))
@@ -243,9 +253,9 @@ class MetadataLog(RequestHandler):
             )
 
     def _created(self, request: api.CreateTopic) -> cluster_image.TopicCreated:
-        counts = self.counts_of(request)
+        counts, topic_id = self.counts_of(request), request.topic_id or self.new_topic_id()
         return topic_changes.decide_create_topic(
-            self.image, request.name, self.new_topic_id(), *counts, request.config, request.assignments
+            self.image, request.name, topic_id, *counts, request.config, request.assignments
         )
 
     def counts_of(self, request: api.CreateTopic) -> tuple[int, int]:
@@ -334,6 +344,8 @@ class MetadataLog(RequestHandler):
             self.outbox.append(lambda: on_records(records, end))
         if self.on_config is not None and any(isinstance(r, cluster_image.ConfigChanged) for r in records):
             self.outbox.append(self.on_config)
+        if self.on_change is not None:
+            self.outbox.append(self.on_change)
         self.state = state
         if (
             state.log_end_offset - self._requested_offset >= CHECKPOINT_EVERY_RECORDS

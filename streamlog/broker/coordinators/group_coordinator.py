@@ -220,7 +220,7 @@ class GroupCoordinator(Coordinator):
             # Remove the members of a killed process. Every load does this again, so it need not be written to
             # the log.
             machine = hosted.machine
-            machine.apply(machine.finish_loading(now_ms, wall_ms))
+            machine.apply(machine.finish_loading(now_ms, wall_ms, self._broker.metadata.member_survives))
             stale = machine.drop_stale_offsets(topic_ids) + machine.stale_held_offsets(topic_ids)
             if stale:
                 self._broker.force_enqueue(GroupRequest(hosted.name, events.StaleOffsets(stale)))

@@ -92,7 +92,9 @@ def _known(
     # With replication, the dispatcher has already added the partition (see `cluster.transaction_partitions`).
     # The exception is a request with an `identity`: an in-process producer put it directly into the inbox,
     # bypassing the dispatcher. Add its partition here, even if replication has started in the meantime.
-    if is_transactional and (broker.replication is None or request.identity is not None):
+    if is_transactional and (
+        broker.replication is None or request.identity is not None or request.joins_transaction
+    ):
         _join_transaction(broker, turn, request, batch, partition)
     states = _producer_states()
     known = states.known_in(draft, batch.producer_id)

@@ -69,6 +69,8 @@ class Produce(msgspec.Struct, frozen=True):
 
     This serves as Kafka's VerificationGuard (see `producer_states.check_verified`).
     """
+    joins_transaction: bool = False
+    """Whether a guest, which knew of no replicas, left it to the leader to add the partitions."""
 
 
 class Produced(msgspec.Struct, frozen=True):
@@ -110,12 +112,16 @@ class CreateTopic(msgspec.Struct, frozen=True):
     config: dict[str, str] = {}
     assignments: dict[int, list[int]] | None = None
     """The replicas of each partition, as an alternative to `partitions` and `replication_factor`."""
+    topic_id: str = ""
+    """The id for the topic, by which a guest recognizes it after a lost response. Generated if empty."""
 
 
 class DeleteTopic(msgspec.Struct, frozen=True):
     """A request to delete a topic. It is rejected for unknown and internal topics."""
 
     name: str
+    topic_id: str = ""
+    """If set, here and in other requests, the request is rejected for a newer topic of the same name."""
 
 
 class CreatePartitions(msgspec.Struct, frozen=True):
@@ -125,6 +131,7 @@ class CreatePartitions(msgspec.Struct, frozen=True):
     total: int
     assignments: list[list[int]] | None = None
     """The replicas of each new partition. If None, they are spread over the brokers."""
+    topic_id: str = ""
 
 
 class AlterTopicConfig(msgspec.Struct, frozen=True):
@@ -132,6 +139,7 @@ class AlterTopicConfig(msgspec.Struct, frozen=True):
 
     name: str
     changes: dict[str, str | None]
+    topic_id: str = ""
 
 
 class AlterBrokerConfig(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
@@ -63,6 +63,12 @@ class OpenClients(Generic[ClientT]):
         """Return the application's object for a client, or None if it was collected or closed."""
         reference = self._handles.get(client)
         return None if reference is None else reference()
+
+    def renew_after_fork(self, kept: Collection[ClientT]) -> None:
+        """In a forked child, stop tracking all clients but `kept`, and replace the parent's thread."""
+        self._handles = {client: self._handles[client] for client in kept}
+        self._dropped.clear()
+        self._service = Service(self._backend.runtime, "streamlog-closer", self._close_dropped)
 
     def stop(self) -> None:
         """Stop the background thread. Dropped clients that it has not closed yet remain tracked."""

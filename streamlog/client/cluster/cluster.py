@@ -84,7 +84,7 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, InspectingMixin, HasSch
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             "a cluster cannot be pickled because it belongs to the process that opened it; pass its path "
-            "to other processes, which can open it with mode='r' while this process has it open"
+            "to other processes, which can open it with shared=True if this process does too, or with mode='r'"
         )
 
     def __repr__(self) -> str:
@@ -115,6 +115,16 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, InspectingMixin, HasSch
     def path(self) -> Path:
         """The cluster's directory. For a `":memory:"` cluster, it exists only while the cluster is open."""
         return self._admin.path()
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether this process runs the cluster's brokers, which `listen` and fault injection require.
+
+        In a shared directory, this is true in one process, and becomes true in another when that one exits.
+        It is false with `mode="r"` and for Apache Kafka.
+        """
+        self._check_open()
+        return bool(getattr(self._backend, "is_owner", False))
 
     @property
     def brokers(self) -> list[BrokerHandle]:
@@ -662,10 +672,16 @@ class Cluster(SuggestsNames, ListenerMixin, Inspectable, InspectingMixin, HasSch
             self._closed = self not in self._opened.handles  # if not released, `close` can be retried
 
     def _release_handle(self) -> None:
+        opened = self._opened
         with registry.lock:
-            self._opened.handles.pop(self, None)
-            if not self._opened.handles:
-                self._opened.close()
+            opened.handles.pop(self, None)
+            if opened.handles:
+                return
+            if not opened.is_shared:
+                opened.close()
+                return
+            opened.unregister()
+        opened.close()  # the threads of a shared directory need the lock until they have stopped
 
     def _check_open(self) -> None:
         self._backend.check_usable()

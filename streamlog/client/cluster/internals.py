@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.cluster.options import topic_overrides
-from streamlog.storage.directory import ClusterDirectory
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -31,8 +30,7 @@ def runtime_of(cluster: Cluster) -> Runtime:
 
 def is_shared(cluster: Cluster) -> bool:
     """Return whether the cluster is a directory that other processes may have open for writing too."""
-    backend = cluster._backend
-    return bool(backend.own_name) and isinstance(backend.directory, ClusterDirectory)
+    return hasattr(cluster, "_opened") and cluster._opened.is_shared
 
 
 def producers_of(cluster: Cluster) -> list[Producer]:
@@ -50,6 +48,28 @@ def abandon(cluster: Cluster, producer: Producer) -> None:
     for kept in cluster._producers:
         if cluster._producers.handle_of(kept) is producer:
             cluster._producers.remove(kept)
+
+
+def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
+    """In a forked child, make a shared cluster forget the parent's clients, queries and stores.
+
+    Return the producers that can continue, each as the cluster's and the application's object.
+    """
+    kept: list[list[Producer]] = []
+    producers = cluster._producers
+    for producer in producers:
+        from streamlog.client.producing.producer import detach_after_fork, survives_fork
+
+        both = [producer, *filter(None, [producers.handle_of(producer)])]
+        for one in both:
+            detach_after_fork(one)
+        if survives_fork(producer):
+            kept.append(both)
+    producers.renew_after_fork([both[0] for both in kept])
+    cluster._consumers.renew_after_fork(())
+    cluster._consumers = type(cluster._consumers)(cluster._backend)
+    cluster._stores, cluster._called_before_closing, cluster._sql = {}, {}, None
+    return kept
 
 
 def stop_queries(cluster: Cluster) -> None:

@@ -25,7 +25,7 @@ MEMORY: Final = ":memory:"
 class OpenCluster:
     """A backend and the `Cluster` objects that share it. The backend closes when the last of them does."""
 
-    __slots__ = ("backend", "admin", "clients", "key", "options", "handles")
+    __slots__ = ("backend", "admin", "clients", "key", "options", "handles", "is_shared", "__weakref__")
 
     def __init__(
         self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
@@ -36,6 +36,8 @@ class OpenCluster:
         self.key = key
         self.options = options
         self.handles: dict[Cluster, None] = {}
+        self.is_shared = False
+        """Whether it is a shared directory, which is closed without the registry's lock."""
 
     def close(self) -> None:
         """Close and unregister the backend.
@@ -43,11 +45,12 @@ class OpenCluster:
         An interrupted close is retried once. If the retry is also interrupted, the backend stays registered,
         and the next `open` finishes closing it.
         """
-        call_all((self.backend.close, self._unregister))
+        call_all((self.backend.close, self.unregister))
 
-    def _unregister(self) -> None:
-        if registry.clusters.get(self.key) is self:
-            del registry.clusters[self.key]
+    def unregister(self) -> None:
+        with registry.lock:
+            if registry.clusters.get(self.key) is self:
+                del registry.clusters[self.key]
 
 
 class OpenReader:
@@ -66,6 +69,8 @@ class Registry:
     def __init__(self) -> None:
         self.clusters: dict[object, OpenCluster] = {}
         self.readers: dict[object, OpenReader] = {}
+        self.owners: dict[object, Backend] = {}
+        """The brokers that this process runs for shared directories."""
         self.lock = new_reentrant_lock()
 
     def add(
@@ -75,10 +80,23 @@ class Registry:
         opened = self.clusters[key] = OpenCluster(backend, admin, clients, key, options)
         return opened
 
+    def release_reader(self, reader: object) -> None:
+        """Drop a reference to a reader, and close it if that was the last. The caller holds the lock."""
+        for key, opened in list(self.readers.items()):
+            if opened.backend is reader:
+                opened.count -= 1
+                if opened.count <= 0:
+                    opened.backend.close()
+                    del self.readers[key]  # last, so the next open finishes an interrupted close
+
     def clear_after_fork(self) -> None:
-        """Clear the registry in a forked child, which must not use the parent's clusters."""
+        """Clear the registry in a forked child, which must not use the parent's clusters.
+
+        `backends.local.forking` registers the shared directories again.
+        """
         self.readers.clear()
-        for opened in list(self.clusters.values()):
+        self.owners.clear()
+        for opened in [one for one in self.clusters.values() if not one.is_shared]:
             opened.backend.closed = True  # `check_usable` reports the fork as the reason
             for producers in [cluster._producers for cluster in list(opened.handles) if cluster._producers]:
                 from streamlog.client.producing.producer import detach_after_fork

@@ -439,6 +439,18 @@ def detach_after_fork(producer: Producer) -> None:
     producer._topics = {}
 
 
+def survives_fork(producer: Producer) -> bool:
+    """Return whether a producer of a shared directory can continue in a forked child, with a new backend."""
+    backend = producer._backend
+    return not (backend.is_closed or backend.transactions is not None or getattr(backend, "is_in_loop", True))
+
+
+def replace_backend(producer: Producer, backend: ProducerBackend) -> None:
+    """Give a forked child's producer another backend."""
+    producer._backend = backend
+    producer._topics = backend.topics
+
+
 if speedups is not None:
     # The C version handles a record that joins an open batch, and calls the Python method for all others.
     Producer.send = speedups.sender(  # type: ignore[method-assign]

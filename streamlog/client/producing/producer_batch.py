@@ -238,11 +238,11 @@ class ProducerBatch(msgspec.Struct, eq=False):
         self.settled = True
         return True
 
-    def not_written_within(self, timeout_ms: int) -> StreamlogTimeoutError:
+    def not_written_within(self, timeout_ms: int, hint: str = "") -> StreamlogTimeoutError:
         """Return the error for a caller whose wait timed out after `timeout_ms`."""
         return StreamlogTimeoutError(
             f"{plural(self.record_count, 'record')} for {self.topic}-{self.partition} not written within "
-            f"{timeout_ms} ms; the write may still succeed",
+            f"{timeout_ms} ms; the write may still succeed{hint}",
             topic=self.topic,
             partition=self.partition,
             timeout_ms=timeout_ms,

@@ -2,7 +2,7 @@
 
 State that is not in the log, such as pending joins and session deadlines, is not available. A group shows the
 members in its last record only if they belong to the directory's current owner (the process that has it open
-for writing). Members of a killed process are omitted, because the next owner would drop them.
+for writing) or to a live guest. Members of a killed process are omitted, because the next owner would drop them.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group.group_machine import GroupMachine
 from streamlog.core.group.group_records import decode_key
-from streamlog.core.group.group_state import GroupLimits, GroupView
+from streamlog.core.group.group_state import GroupLimits, GroupView, Member
 from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.storage import guests
 
 if TYPE_CHECKING:
     from streamlog.cluster.readonly.reader import ClusterReader
@@ -116,6 +117,9 @@ class StoredGroups:
         fold = self._folds[number] = partition.fold(GroupsFold, self._folds.get(number))
         return fold
 
+    def _survives(self, member: Member) -> bool:
+        return guests.is_alive(self._cluster.directory.location, member.incarnation)
+
     def _without_stale_members(self, machine: GroupMachine) -> StoredGroup:
         """Return the group without the members that joined under an earlier owner of the directory."""
         fork = machine.fork()
@@ -123,6 +127,6 @@ class StoredGroups:
             incarnation = self._cluster.owner_incarnation()
             if incarnation != "":  # if a live owner's incarnation is unknown, trust the stored members
                 fork.incarnation = incarnation or "nobody"
-                decision = fork.finish_loading(0)
+                decision = fork.finish_loading(0, None, self._survives)
                 fork.apply(decision)
         return StoredGroup(machine.group_id, fork, fork.view())

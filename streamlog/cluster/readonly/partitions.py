@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.broker.metrics.topic_meters import TopicMeters
@@ -22,11 +23,13 @@ from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.replica import ReplicaState
+from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.runtime import Lock, Runtime
 from streamlog.storage.env import Snapshot
 from streamlog.storage.fold_checkpoints import load_fold
 
 if TYPE_CHECKING:
+    from streamlog.broker.partitions.producer_states import ProducerTable
     from streamlog.cluster.readonly.reader import ClusterReader
 
 FoldT = TypeVar("FoldT", bound=LogFold)
@@ -40,13 +43,14 @@ POLL_BUSY_MS: Final = 5
 class ReaderPartition(Partition):
     """A partition whose view is read from the store each time."""
 
-    __slots__ = ("_cluster", "_known_end")
+    __slots__ = ("_cluster", "_known")
 
     def __init__(
         self, cluster: ClusterReader, topic: TopicImage, number: int, config: TopicConfig, meters: TopicMeters
     ) -> None:
         self._cluster = cluster
-        self._known_end = -1  # the log end offset for which `producers` was loaded
+        self._known: tuple[object, int, ProducerTable | None] = None, -1, None
+        """The replica and log end offset for which the producer states were last loaded, and those states."""
         image = topic.partitions[number]
         state = ReplicaState(leader_epoch=image.leader_epoch)
         # No broker hosts this partition.
@@ -62,12 +66,19 @@ class ReaderPartition(Partition):
     def view(self, view: ReplicaState | None) -> None:
         """Ignore the assignment, since views always come from the store."""
 
-    def stabilized(self, snapshot: Snapshot, state: ReplicaState) -> ReplicaState:
+    def stabilized(self, snapshot: Snapshot, state: ReplicaState, broker_id: int) -> ReplicaState:
         """Return the view with its first unstable offset, based on the snapshot's producer states."""
-        if self._known_end != state.log_end_offset:
-            self.producers = load_producers(snapshot, self.log_id, state)
-            self._known_end = state.log_end_offset
-        return state if self.producers is None else self.producers.stabilized(state)
+        replica = broker_id, state.leader_epoch
+        known_replica, end_offset, table = self._known  # read once, as other threads have other snapshots
+        if (known_replica, end_offset) != (replica, state.log_end_offset):
+            if table is not None and known_replica == replica:
+                table = _with_new_batches(table, snapshot, self.log_id, end_offset, state.log_end_offset)
+            else:
+                table = None
+            table = table or load_producers(snapshot, self.log_id, state)
+            self._known = replica, state.log_end_offset, table
+            self.producers = table or self.producers
+        return state if table is None else table.stabilized(state)
 
     def fold(self, make: Callable[[int], FoldT], fold: FoldT | None = None) -> FoldT:
         """Replay the log up to its high watermark, continuing from the earlier result `fold` if valid."""
@@ -85,6 +96,29 @@ class ReaderPartition(Partition):
 
     def __repr__(self) -> str:
         return f"ReaderPartition({self.topic}-{self.number})"
+
+
+def _with_new_batches(
+    table: ProducerTable, snapshot: Snapshot, log_id: int, offset: int, end_offset: int
+) -> ProducerTable | None:
+    """Return a table with only the open transactions, after the batches from `offset` to `end_offset`.
+
+    Return None if some of those batches are missing, or if loading a checkpoint is cheaper.
+    """
+    from streamlog.broker.partitions.producer_states import SAVE_BATCHES, ProducerTable, intact_headers
+
+    fresh = ProducerTable({}, 0, decided=table.decided)
+    open_offsets = fresh.open_offsets = dict(table.open_offsets)
+    for header in islice(intact_headers(snapshot, log_id, offset), SAVE_BATCHES):
+        if header.base_offset != offset:
+            return None
+        offset = header.next_offset
+        if header.is_control:
+            if header.producer_id in open_offsets:
+                fresh.decided.append((open_offsets.pop(header.producer_id), offset))
+        elif header.attributes & TRANSACTIONAL:
+            open_offsets.setdefault(header.producer_id, header.base_offset)
+    return fresh if offset == end_offset else None
 
 
 def broker_of(image: PartitionImage) -> int:
@@ -145,7 +179,12 @@ class PollingWatcher(Watcher):
         queue = self._queue
         if not queue:
             return None
-        watch: Watch = next(iter(queue))
+        while True:
+            try:
+                watch: Watch = next(iter(queue))
+                break
+            except RuntimeError:
+                continue  # another thread changed the queue between `iter` and `next`
         self._taken = watch
         del queue[watch]
         return watch
@@ -166,9 +205,11 @@ class PollingWatcher(Watcher):
 
     def _poll(self) -> None:
         self._polled_ms = self._clock.monotonic_ms()
+        if not self._seen:
+            return
         # Read the marks before the views, so that the next poll finds any commit made in between.
         marks = self._cluster.marks()
-        if marks == self._marks or not self._seen:
+        if marks == self._marks:
             return
         watches = list(self._seen)
         for watch, view in zip(watches, self._cluster.views([s.source for s in watches]), strict=True):

@@ -58,7 +58,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.metrics import MetricsRegistry
-from streamlog.runtime import Lock, Runtime, ThreadedRuntime
+from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment, Snapshot
@@ -89,7 +89,7 @@ class ClusterReader:
         path: Path,
         config: ClusterConfig,
         find_owner: Callable[[], BrokerCluster | None],
-        opening_lock: Lock,
+        opening_lock: AbstractContextManager[object],
         runtime: Runtime | None = None,
     ) -> None:
         """Create a reader. `find_owner` returns the cluster open for writing in this process, if any.
@@ -97,7 +97,7 @@ class ClusterReader:
         It is called with `opening_lock` held.
         """
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
-        self.config = config
+        self.given_config = config
         self.closed = False
         self._process = os.getpid()
         self.metrics = MetricsRegistry(self.runtime.clock)
@@ -124,11 +124,15 @@ class ClusterReader:
         state = "closed" if self.closed else f"{len(self._image.topics)} topics"
         return f"ClusterReader({str(self.directory.path)!r}, {state})"
 
+    @property
+    def config(self) -> ClusterConfig:
+        return self.given_config
+
     # -- environments ----------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """Open the environments. The caller holds `opening_lock`."""
-        self._stores = self._find_stores()
+        """Open the environments, unless they are open. The caller holds `opening_lock`."""
+        self._stores = self._stores or self._find_stores()
 
     def _find_stores(self) -> Stores:
         owner = self._find_owner()
@@ -138,7 +142,7 @@ class ClusterReader:
         for attempt in range(ATTEMPTS_MAX):
             try:
                 is_final = attempt + 1 == ATTEMPTS_MAX or self.owner() is None
-                return open_stores(self.directory, self.config, skips_corrupt=is_final)
+                return open_stores(self.directory, self.given_config, skips_corrupt=is_final)
             except (CorruptStoreError, NotAStreamlogDirectoryError):
                 # The owner may still be creating its files, or may have allocated pages without writing them
                 # yet.
@@ -289,7 +293,7 @@ class ClusterReader:
     def _config_in(self, image: ClusterImage, topic: TopicImage) -> TopicConfig:
         from streamlog.cluster.dynamic_config import effective
 
-        return TopicConfig.with_overrides(topic.config, effective(self.config, image.broker_configs))
+        return TopicConfig.with_overrides(topic.config, effective(self.given_config, image.broker_configs))
 
     def topic_options(self, name: str) -> dict[str, str]:
         return self.topic_config(name).dotted()
@@ -350,11 +354,12 @@ class ClusterReader:
 
         def read(stores: Stores) -> tuple[ReplicaState | None, Snapshot]:
             while True:
-                leader_id = self._leader_id(stores, partition)
+                leader_id = self._leader_id(stores, self._refresh(stores), partition)
                 snapshot = stores.broker(leader_id).snapshot()
                 try:
-                    view = self._view(stores, snapshot, partition)
-                    if view is None or self._leader_id(stores, partition) == leader_id:
+                    image = self._refresh(stores)  # after opening the snapshot (invariant 1)
+                    view = self._view(stores, image, snapshot, partition)
+                    if view is None or self._leader_id(stores, image, partition) == leader_id:
                         return view, snapshot
                 except BaseException:
                     snapshot.close()
@@ -379,13 +384,15 @@ class ClusterReader:
         def read(stores: Stores) -> list[ReplicaState | None]:
             snapshots: dict[int, Snapshot] = {}
             try:
-                leaders = [self._leader_id(stores, partition) for partition in partitions]
+                image = self._refresh(stores)
+                leaders = [self._leader_id(stores, image, partition) for partition in partitions]
                 for leader_id in leaders:
                     if leader_id in snapshots:
                         continue
                     snapshots[leader_id] = stores.broker(leader_id).snapshot()
+                image = self._refresh(stores)  # after opening the snapshots (invariant 1)
                 return [
-                    self._view(stores, snapshots[leader_id], partition)
+                    self._view(stores, image, snapshots[leader_id], partition)
                     for leader_id, partition in zip(leaders, partitions, strict=True)
                 ]
             finally:
@@ -394,9 +401,9 @@ class ClusterReader:
 
         return self.with_stores(read)
 
-    def _leader_id(self, stores: Stores, partition: Partition) -> int:
+    def _leader_id(self, stores: Stores, image: ClusterImage, partition: Partition) -> int:
         """Return the broker whose store to read. For a deleted topic, return the last one used."""
-        topic = self._refresh(stores).topics.get(partition.topic)
+        topic = image.topics.get(partition.topic)
         if topic is not None and topic.topic_id == partition.topic_id:
             partition.leader_id = self._good_replica(stores, partition, topic.partitions[partition.number])
         return partition.leader_id
@@ -423,16 +430,18 @@ class ClusterReader:
             raise ClosedError("the cluster's owner has just closed it")
         return owner
 
-    def _view(self, stores: Stores, snapshot: Snapshot, partition: Partition) -> ReplicaState | None:
+    def _view(
+        self, stores: Stores, cluster: ClusterImage, snapshot: Snapshot, partition: Partition
+    ) -> ReplicaState | None:
         checkpoint = log.load_checkpoint(snapshot, partition.log_id)
-        topic = self._refresh(stores).topics.get(partition.topic)  # after opening the snapshot (invariant 1)
+        topic = cluster.topics.get(partition.topic)
         if topic is None or topic.topic_id != partition.topic_id:
             return None
         image = topic.partitions[partition.number]
         state = state_of(checkpoint, image.leader_epoch)
         if state.high_watermark < state.log_end_offset and len(image.replicas) > 1:
             state = self._with_recovered_watermark(stores, snapshot, partition, image, state)
-        return cast(ReaderPartition, partition).stabilized(snapshot, state)
+        return cast(ReaderPartition, partition).stabilized(snapshot, state, partition.leader_id)
 
     def _with_recovered_watermark(
         self,
@@ -463,7 +472,7 @@ class ClusterReader:
         def next_slice(stores: Stores) -> list[Dumped]:
             return next(
                 dump_slices(
-                    stores.broker(self._leader_id(stores, partition)),
+                    stores.broker(self._leader_id(stores, self._refresh(stores), partition)),
                     partition.log_id,
                     start_offset,
                     end_offset,
@@ -505,7 +514,9 @@ class ClusterReader:
         """Raise a ReadOnlyError that identifies the directory's owner and suggests what to do."""
         path = self.directory.path
         owner = self.owner()
-        if self._owned_here() is not None:
+        if owner is not None and owner.shared:
+            advice = "it is shared, so you can open it for writing with shared=True"
+        elif self._owned_here() is not None:
             advice = 'this process also has it open for writing, so use the cluster opened with mode="rw"'
         elif owner is None:
             advice = 'no process has it open for writing, so you can open it with mode="rw"'

@@ -44,6 +44,7 @@ from streamlog.errors import (
     InvalidRequestError,
     InvalidTopicError,
     TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
 )
 from streamlog.errors.wording import plural
 
@@ -178,6 +179,12 @@ def decide_add_partitions(
         replica_lists,
         _inactive_in(image, name, replica_lists, first_number=current_count),
     )
+
+
+def check_topic_id(image: ClusterImage, name: str, topic_id: str) -> None:
+    """Raise UnknownTopicOrPartitionError if a request names a topic id that the topic no longer has."""
+    if topic_id and image.topic(name).topic_id != topic_id:
+        raise UnknownTopicOrPartitionError(f"topic {name!r} was deleted and created again", topic=name)
 
 
 def decide_delete_topic(image: ClusterImage, name: str) -> TopicDeleted:

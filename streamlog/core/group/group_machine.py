@@ -66,7 +66,7 @@ from streamlog.core.group.group_records import (
     decode_offset_value,
     encode_offset_key,
 )
-from streamlog.core.group.group_state import GroupLimits, GroupState, GroupView, State, from_stored
+from streamlog.core.group.group_state import GroupLimits, GroupState, GroupView, Member, State, from_stored
 from streamlog.core.group.held_records import HeldRecords
 from streamlog.core.machine import Decision, Key, Machine, Value
 from streamlog.errors import CoordinatorNotAvailableError, GroupIdNotFoundError
@@ -231,10 +231,12 @@ class GroupMachine(Machine):
         group_rebalance.expire(draft)
         return draft.finish()
 
-    def finish_loading(self, now_ms: int, wall_ms: int | None = None) -> Decision[GroupChange]:
+    def finish_loading(
+        self, now_ms: int, wall_ms: int | None = None, survives: Callable[[Member], bool] | None = None
+    ) -> Decision[GroupChange]:
         """Drop members of other incarnations and start the remaining sessions, after the last `replay`."""
         draft = self._draft(now_ms, wall_ms)
-        group_rebalance.finish_loading(draft, self.incarnation)
+        group_rebalance.finish_loading(draft, self.incarnation, survives)
         return draft.finish()
 
     def fork(self) -> GroupMachine:

@@ -86,6 +86,9 @@ def join(draft: GroupDraft, event: JoinGroup) -> None:
         return
     if _handle_resubmitted_join(draft, event):
         return
+    if not event.member_id and event.new_member_id in group.members:
+        # A member that generates its own id repeats a first join whose response was lost.
+        event = msgspec.structs.replace(event, member_id=event.new_member_id)
     if not _has_capacity(draft, event):
         if event.member_id in group.members:
             draft.remove(event.member_id)

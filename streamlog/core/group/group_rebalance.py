@@ -17,6 +17,8 @@ tryCompleteInitialRebalanceElseSchedule; KIP-62 (rebalance timeout), KIP-134 (in
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from streamlog.core.group.group_draft import GroupDraft
@@ -161,14 +163,18 @@ def _wait_for_more(draft: GroupDraft) -> None:
     group.initial_remaining_ms = max(group.initial_remaining_ms - delay_ms, 0)
 
 
-def finish_loading(draft: GroupDraft, incarnation: str) -> None:
+def finish_loading(draft: GroupDraft, incarnation: str, survives: Callable[[Member], bool] | None) -> None:
     """Remove the in-process members of earlier incarnations, and start the remaining sessions.
 
     An incarnation is an id generated each time the cluster is opened, so those members no longer exist. Kafka
-    has no equivalent.
+    has no equivalent. In a shared directory, `survives` identifies the members that outlive an owner.
     """
     group = draft.group
-    gone = [m.member_id for m in group.members.values() if m.incarnation not in ("", incarnation)]
+    gone = [
+        member.member_id
+        for member in group.members.values()
+        if member.incarnation not in ("", incarnation) and not (survives and survives(member))
+    ]
     for member_id in gone:
         draft.remove(member_id)
     for member in group.members.values():

@@ -1,0 +1,174 @@
+"""Let a forked child use the shared directories that its parent had open.
+
+    before the fork   wait until no thread is inside a turn or LMDB, and keep all threads out
+    in the parent     let them continue
+    in the child      close the copies of the environments; reconnect at first use
+
+The child must close its copy of an environment before it can open the file, and that hangs if a thread of the
+parent was inside LMDB at the fork. A thread may need a second snapshot to end its first, so a pause that does
+not succeed quickly is lifted and tried again. If none succeeds, the child gets StoreForkedError.
+"""
+
+from __future__ import annotations
+
+import os
+import weakref
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from streamlog.client.cluster.internals import renew_after_fork
+from streamlog.client.cluster.registry import OpenCluster, registry
+from streamlog.errors import ClosedError
+from streamlog.runtime import ThreadedRuntime, TurnLock, new_reentrant_lock
+from streamlog.runtime.clock import SystemClock, give_way
+from streamlog.storage.env import Environment, environments_in
+
+if TYPE_CHECKING:
+    from streamlog.backends.local.shared import SharedDirectory
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.client.producing.producer import Producer
+    from streamlog.config import ProducerConfig
+
+PAUSE_MS_MAX: Final = 10_000
+
+_watched: Final[weakref.WeakSet[OpenCluster]] = weakref.WeakSet()
+_forking: Final = new_reentrant_lock()
+_gate: Final = new_reentrant_lock()
+_held: Final[list[TurnLock]] = []
+_paused: Final[list[Environment]] = []
+_clock: Final = SystemClock()
+
+
+def watch(opened: OpenCluster) -> None:
+    """Make a shared directory survive forks."""
+    if isinstance(opened.backend.runtime, ThreadedRuntime):
+        with _forking:
+            _watched.add(opened)
+
+
+def _directories() -> list[SharedDirectory]:
+    return [cast("SharedDirectory", opened.backend) for opened in list(_watched) if not opened.backend.closed]
+
+
+def _before() -> None:
+    _forking.acquire()
+    deadline_ms, patience_ms = _clock.monotonic_ms() + PAUSE_MS_MAX, 2
+    while _directories() and not _try_to_pause(patience_ms):
+        _resume()
+        if _clock.monotonic_ms() >= deadline_ms:
+            return
+        give_way()
+        patience_ms += 1 + patience_ms // 4
+
+
+def _try_to_pause(patience_ms: int) -> bool:
+    if not _hold(registry.lock, patience_ms):
+        return False
+    for shared in _directories():
+        local = shared.local
+        if local is not None:
+            locks = [local.stores_lock, *(one.turn_lock for one in (*local.brokers, local.metadata))]
+            if not all(_hold(lock, patience_ms) for lock in locks):
+                return False
+    _hold(_gate, patience_ms)
+    _paused[:] = {one: None for shared in _directories() for one in environments_in(shared.location)}
+    for environment in _paused:
+        environment.pause(_gate)
+    deadline_ms = _clock.monotonic_ms() + patience_ms
+    while not all(environment.is_idle for environment in _paused):
+        if _clock.monotonic_ms() > deadline_ms:
+            return False
+        give_way()
+    return True
+
+
+def _hold(lock: TurnLock, patience_ms: int) -> bool:
+    if lock._is_owned() or not lock.acquire(timeout=patience_ms / 1000):
+        return False
+    _held.append(lock)
+    return True
+
+
+def _resume() -> None:
+    while _paused:
+        _paused.pop().resume()
+    while _held:
+        _held.pop().release()
+    for shared in _directories():
+        local = shared.local
+        for handler in () if local is None else (*local.brokers, local.metadata):
+            handler.advance()  # other threads have left their requests to the holder of the turn lock
+
+
+def _in_parent() -> None:
+    try:
+        _resume()
+    finally:
+        _forking.release()
+
+
+def _in_child() -> None:
+    _forking._at_fork_reinit()
+    _gate._at_fork_reinit()
+    _held.clear()
+    while _paused:
+        _paused.pop().close_inherited()
+    for opened in list(_watched):
+        shared = cast("SharedDirectory", opened.backend)
+        for backend in (shared.guest, shared.local):
+            if backend is not None:
+                backend.closed = True  # its clients report the fork as the reason
+        shared.reset()
+        if not shared.closed:
+            registry.clusters[opened.key] = opened
+        for cluster in list(opened.handles):
+            for producers in renew_after_fork(cluster):
+                InheritedProducer(cluster, producers)
+
+
+class InheritedProducer:
+    """A producer's backend in a forked child. It replaces itself with a new, empty one at first use.
+
+    The records that were batched at the fork are the parent's to send.
+    """
+
+    is_foreign = True  # so closing it does nothing
+    is_closed = False
+    is_in_loop = False
+    pending_records = 0
+    transactions = None
+
+    def __init__(self, cluster: Cluster, producers: list[Producer]) -> None:
+        """Install the backend in the cluster's and the application's object for one producer."""
+        self.config: ProducerConfig = producers[0].config
+        self.topics: dict[str, Any] = {}
+        self._cluster = cluster
+        self._producers = [weakref.ref(producer) for producer in producers]
+        self._lock = new_reentrant_lock()
+        self._successor: ProducerBackend | None = None
+        self._install(cast("ProducerBackend", self))
+
+    def __repr__(self) -> str:
+        return f"<Producer {'closed' if self.is_closed else 'inherited through fork'}>"
+
+    def __getattr__(self, name: str) -> Any:
+        with self._lock:
+            if self.is_closed:
+                raise ClosedError("this producer is closed; create a new one with cluster.producer(...)")
+            if self._successor is None:
+                self._cluster._check_open()
+                self._successor = self._cluster._clients.producer(self.config, None)
+                self._install(self._successor)
+        return getattr(self._successor, name)
+
+    def after_own_step(self, call: object) -> bool:
+        return False
+
+    def _install(self, backend: ProducerBackend) -> None:
+        from streamlog.client.producing.producer import replace_backend
+
+        for producer in filter(None, (reference() for reference in self._producers)):
+            replace_backend(producer, backend)
+
+
+os.register_at_fork(before=_before, after_in_parent=_in_parent, after_in_child=_in_child)

@@ -1,0 +1,471 @@
+"""One opening of a shared directory: the owner, a guest, or a guest whose process has taken over.
+
+    no owner --lock, listen, open the brokers--> owner; clients use the brokers as in an exclusive cluster
+    an owner --connect--> guest --the owner is lost, and this process wins the lock--> guest and owner
+
+After a takeover, new clients use the brokers directly, and existing ones keep the guest. A command is always
+a guest, so that it can give its brokers up when a program arrives.
+
+`Cluster` and its topic and group handles hold the `SharedDirectory`, which forwards to the backend. That lets
+them reconnect in a forked child. Producers and consumers hold the backend itself.
+
+Invariants:
+
+ 1. The brokers are started and stopped under the registry's lock, like all LMDB environments of a directory.
+ 2. That lock is not held while waiting for a guest's threads, which need it to take over and to read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.backends.local.admin import LocalAdmin
+from streamlog.backends.local.clients import LocalClients
+from streamlog.client.cluster.registry import identity, registry
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.sharing.frames import Terms
+from streamlog.cluster.sharing.host import Host
+from streamlog.cluster.sharing.terms import check_terms, config_of
+from streamlog.config import ConsumerConfig, ProducerConfig
+from streamlog.errors import (
+    ClosedError,
+    ClusterLockedError,
+    NotAStreamlogDirectoryError,
+    StorageError,
+    StreamlogTimeoutError,
+)
+from streamlog.runtime import Runtime, ThreadedRuntime, call_all, call_in_thread, new_reentrant_lock
+from streamlog.storage import guests
+from streamlog.storage.directory import ClusterDirectory, locked_error, read_format
+from streamlog.storage.ownership import live_owner, read_owner
+from streamlog.version import VERSION
+
+if TYPE_CHECKING:
+    from streamlog.client.admin import Admin
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.producing.awaiting import CallersLoop
+    from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.cluster.sharing.guest import Guest
+    from streamlog.cluster.sharing.handlers import Handler
+    from streamlog.cluster.sharing.transport import Connection, Transport
+
+OPENING_MS_MAX: Final = 60_000
+OPENING_POLL_MS: Final = 2
+PRECEDENCE_MS: Final = 1_000
+"""The time for which a command leaves a free directory to a program. The program may be stopped."""
+FINISHING_MS: Final = 5_000
+"""The time that closing gives relayed requests and forwarded calls to finish."""
+
+
+class Role(Enum):
+    """How an opening takes part in choosing the owner."""
+
+    PROGRAM = "program"
+    """It is the owner if there is none, and remains so."""
+    SERVER = "server"
+    """Like a program, but it fails to open if a program is the owner."""
+    COMMAND = "command"
+    """It is always a guest. It runs the brokers if no other process does, until a program arrives."""
+    GUEST = "guest"
+    """Like a command, but it keeps the brokers."""
+
+
+class SharedDirectory:
+    """The `Backend` of a shared directory. Attributes that are not defined here are those of `backend`."""
+
+    is_foreign = False
+
+    def __init__(
+        self,
+        location: str,
+        terms: Terms,
+        role: Role,
+        runtime: Runtime | None,
+        plugin: Callable[[str], Handler],
+    ) -> None:
+        """Prepare the opening. `plugin` is passed to the host."""
+        self.location = location
+        self.terms = terms
+        self.role = role
+        self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
+        self.closed = False
+        self._plugin = plugin
+        self._transport = transport_of(self.runtime)
+        self._lock = _StoresLock(self.runtime)
+        self.reset()
+
+    def reset(self) -> None:
+        """Return to the state before `connect`, without closing anything. Called in a forked child."""
+        self.backend: Any = None
+        self.guest: Guest | None = None
+        self.local: BrokerCluster | None = None
+        """The brokers, while this opening runs them."""
+        self.handlers: list[Handler] = []
+        self._host: Host | None = None
+        self._reader: ClusterReader | None = None
+        self._admins: dict[object, Admin] = {}
+        self._connecting = new_reentrant_lock()
+        self._key: object = None
+        self._is_handing_over = False
+        self._ownerless_since_ms: int | None = None
+
+    def __repr__(self) -> str:
+        return f"SharedDirectory({self.location!r}, {self.role.value}, {self.backend!r})"
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self.backend or self.connect(), name)
+
+    def check_usable(self) -> None:
+        (self.backend or self.connect()).check_usable()
+
+    # -- opening ---------------------------------------------------------------------------------------------
+
+    def connect(self) -> Any:
+        """Become the owner or a guest, unless that has happened, and return the backend."""
+        with self._connecting:
+            if self.closed:
+                raise ClosedError(
+                    f"the cluster at {self.location} is closed; open it again with streamlog.open(...)"
+                )
+            if self.backend is None:
+                try:
+                    self.backend = self._join()
+                except BaseException:
+                    self._leave()
+                    self.reset()
+                    raise
+            return self.backend
+
+    def _join(self) -> BrokerCluster | Guest:
+        deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
+        while (connection := self._find_owner()) is None:
+            if self.local is not None and not self.terms.adopts:
+                return self.local
+            if self.runtime.clock.monotonic_ms() >= deadline_ms:
+                raise self._not_admitted()
+            if self.local is None:
+                self.runtime.waiter().wait(OPENING_POLL_MS)
+        guest = self._start_guest(connection)
+        admission = guest.link.admission
+        if not guest.link.wait(admission, deadline_ms - self.runtime.clock.monotonic_ms()):
+            raise self._not_admitted()
+        admission.result()
+        if self.role is Role.SERVER and self.local is None:
+            raise ClusterLockedError(
+                f"{self.location} is already owned by process {admission.reply.pid}; start the server before "
+                "the other processes, or call cluster.listen() in that one",
+                path=self.location,
+                pid=admission.reply.pid,
+            )
+        guest.image()
+        return guest
+
+    def _not_admitted(self) -> StreamlogTimeoutError:
+        pid = read_owner(self.location).pid
+        return StreamlogTimeoutError(
+            f"cannot open {self.location}: its owner, process {pid}, did not respond within {OPENING_MS_MAX} "
+            "ms; check that it is not stopped",
+            timeout_ms=OPENING_MS_MAX,
+            pid=pid,
+        )
+
+    def _start_guest(self, connection: Connection) -> Guest:
+        from streamlog.backends.local.reader_cluster import acquire_reader
+        from streamlog.cluster.sharing.guest import Guest
+
+        presence = None
+        try:
+            self._key = identity(self.location)
+            with self._lock:
+                self._reader = acquire_reader(self.location, config_of(self.terms), self.runtime, self._lock)
+            incarnation = f"{self.runtime.random.getrandbits(64):016x}"
+            presence = _unless_unshareable(
+                lambda: guests.Presence(self.location, incarnation, self.terms.adopts)
+            )
+            poller = self._transport.poller()
+            self.guest = guest = Guest(
+                self._reader, presence, self.terms, self.runtime, poller, self._find_owner, self.handlers
+            )
+        except BaseException:
+            connection.close()
+            if presence is not None:
+                presence.close()
+            raise
+        if self.local is not None:
+            _attach(guest, self.local)
+        guest.link.start(connection)
+        return guest
+
+    # -- choosing the owner ----------------------------------------------------------------------------------
+
+    def _find_owner(self) -> Connection | None:
+        """Connect to the owner. If there is none, try to become it, and return None."""
+        if self._is_handing_over:
+            return None
+        connection = self._transport.connect(self.location) if read_owner(self.location).shared else None
+        if connection is not None:
+            self._ownerless_since_ms = None
+        elif self.local is None and not self._defers_to_program():
+            self._try_to_own()
+            if self.local is not None and self.guest is not None:
+                return self._transport.connect(self.location)
+        return connection
+
+    def _defers_to_program(self) -> bool:
+        if self.role is not Role.COMMAND or all(one.adopts for one in guests.live_guests(self.location)):
+            return False
+        now_ms = self.runtime.clock.monotonic_ms()
+        if self._ownerless_since_ms is None:
+            self._ownerless_since_ms = now_ms
+        return now_ms - self._ownerless_since_ms < PRECEDENCE_MS
+
+    def _try_to_own(self) -> None:
+        guest = self.guest
+        if guest is not None and (identity(self.location) != self._key or read_format(self.location) is None):
+            raise NotAStreamlogDirectoryError(
+                f"{self.location} was deleted while it was open", path=self.location
+            )
+        with self._lock:
+            if guest is not None and guest.closed:
+                return
+            try:
+                directory = ClusterDirectory.open(
+                    self.location,
+                    allow_network_fs=config_of(self._own_terms()).allow_network_fs,
+                    written_by=f"streamlog {VERSION}",
+                    shared=True,
+                )
+            except ClusterLockedError:
+                owner = live_owner(self.location)
+                if owner is not None and owner.pid is not None and not owner.shared:
+                    raise locked_error(self.location, wants_to_share=True) from None
+                return
+            self._start_brokers(directory)
+
+    def _own_terms(self) -> Terms:
+        guest = self.guest
+        if guest is None or not guest.link.admission.done:
+            return self.terms
+        welcome: Any = guest.welcome
+        return msgspec.structs.replace(welcome.terms, adopts=self.terms.adopts)
+
+    def _agreed_terms(self) -> Terms:
+        """Return the terms for the brokers. A new process must accept those of the guests that are left."""
+        terms = self._own_terms()
+        is_new = self.guest is None or not self.guest.link.admission.done
+        for other in guests.live_guests(self.location):
+            if other.terms is not None:
+                if is_new:
+                    check_terms(self.location, other.pid, terms, Terms(*other.terms))
+                return Terms(*other.terms, terms.brokers)
+        return terms
+
+    def _start_brokers(self, directory: ClusterDirectory) -> None:
+        undo: list[Callable[[], object]] = [directory.close]
+        try:
+            terms, guest = self._agreed_terms(), self.guest
+            # Guests queue at the socket while the stores are opened.
+            listener = _unless_unshareable(lambda: self._transport.listen(self.location))
+            undo.insert(0, listener.close)
+            key = self._key = identity(self.location)
+            if key in registry.readers:
+                registry.readers[key].backend.release()
+            metrics = None if guest is None else guest.metrics.branch()
+            local = BrokerCluster(
+                directory, terms.brokers, terms.sync or "full", config_of(terms), self.runtime, metrics
+            )
+            undo.insert(1, local.close)
+            local.own_name = local.incarnation if guest is None else guest.own_name
+            directory.give_away()
+            handlers = self.handlers if guest is None and not self.terms.adopts else []
+            hand_over = self._hand_over if self.role is Role.COMMAND else None
+            host = Host(local, self._transport, listener, handlers, self._plugin, hand_over)
+            undo.insert(0, host.close)
+            host.start()
+        except BaseException:
+            call_all(undo)
+            raise
+        registry.owners[key] = self.local = local
+        self._host = host
+        if guest is not None:
+            _attach(guest, local)
+
+    def _hand_over(self) -> None:
+        """Start giving the brokers up. Called by the host's thread, which cannot wait for itself."""
+
+        def run() -> None:
+            try:
+                self._stop_brokers()
+            finally:
+                self._ownerless_since_ms, self._is_handing_over = None, False
+
+        if not self._is_handing_over:
+            self._is_handing_over = True
+            call_in_thread(self.runtime, run)
+
+    def _stop_brokers(self) -> None:
+        with self._lock:
+            local, host = self.local, self._host
+            if local is None or host is None:
+                return
+            if self.guest is not None:
+                self.guest.link.local = None
+                self.guest.metrics.forget(local.metrics.readings)
+            try:
+                call_all([host.close, local.close])
+            finally:
+                if local.closed:
+                    self.local = self._host = None
+                    self._admins.pop(local, None)
+                    if registry.owners.get(self._key) is local:
+                        del registry.owners[self._key]
+        host.workers.join(FINISHING_MS)
+        host.asks.join(FINISHING_MS)
+
+    # -- using it --------------------------------------------------------------------------------------------
+
+    @property
+    def is_owner(self) -> bool:
+        self.check_usable()
+        return self.local is not None
+
+    def for_new_clients(self) -> Any:
+        """Return the backend for a new producer or consumer."""
+        backend, local = self.backend or self.connect(), self.local
+        return backend if local is None or self.role is Role.COMMAND else local
+
+    def admin(self) -> Admin:
+        backend = self.for_new_clients()
+        if backend not in self._admins:
+            from streamlog.backends.local.guest_admin import GuestAdmin
+
+            self._admins[backend] = (LocalAdmin if isinstance(backend, BrokerCluster) else GuestAdmin)(
+                backend
+            )
+        return self._admins[backend]
+
+    def add_handler(self, handler: Handler) -> Callable[[], None]:
+        """Register a handler for relayed requests, and return a function that unregisters it."""
+        self.check_usable()
+        handlers, guest = self.handlers, self.guest
+
+        def announce() -> None:
+            if guest is not None and not guest.closed:
+                guest.presence.record_handlers(bool(handlers))
+
+        def remove() -> None:
+            with self._connecting:
+                if handler in handlers:
+                    handlers.remove(handler)
+                    if not handlers and (guest is None or not guest.asks.count()):
+                        announce()
+
+        with self._connecting:
+            handlers.append(handler)
+            announce()
+        return remove
+
+    # -- closing ---------------------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Leave the directory. If this process is the owner, a guest takes over. Idempotent."""
+        if self.backend is None or not self.backend.after_own_turn(self.close):
+            self.closed = True
+            self._leave()
+
+    def _leave(self) -> None:
+        guest = self.guest
+        steps = [] if guest is None else [partial(guest.asks.join, FINISHING_MS), guest.close]
+        call_all([*steps, self._stop_brokers, self._release_reader])
+
+    def _release_reader(self) -> None:
+        with self._lock:
+            reader, self._reader = self._reader, None
+            if reader is not None:
+                registry.release_reader(reader)
+
+
+class SharedAdmin:
+    """The `Admin` of a shared directory, which depends on whether this process is its owner right now."""
+
+    def __init__(self, shared: SharedDirectory) -> None:
+        self._shared = shared
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._shared.admin(), name)
+
+    def path(self) -> Any:
+        from pathlib import Path
+
+        return Path(self._shared.location)
+
+    def summary(self) -> str:
+        if self._shared.backend is None:
+            return "shared"
+        return f"{self._shared.admin().summary()} shared, {'owner' if self._shared.local else 'guest'}"
+
+
+class SharedClients:
+    """The `ClientFactory` of a shared directory."""
+
+    producer_config = ProducerConfig
+    consumer_config = ConsumerConfig
+
+    def __init__(self, shared: SharedDirectory) -> None:
+        self._shared = shared
+
+    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
+        return LocalClients(self._shared.for_new_clients()).producer(config, loop)
+
+    def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
+        return LocalClients(self._shared.for_new_clients()).consumer(config, on_close)
+
+
+class _StoresLock:
+    """The registry's lock. In a simulation, waiting for it lets the actor that holds it run."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    def __enter__(self) -> bool:
+        while not registry.lock.acquire(isinstance(self._runtime, ThreadedRuntime)):
+            self._runtime.waiter().wait(1)
+        return True
+
+    def __exit__(self, *_: object) -> None:
+        registry.lock.release()
+
+
+def transport_of(runtime: Runtime) -> Transport:
+    """Return Unix sockets or, for a simulation, its queues."""
+    if isinstance(runtime, ThreadedRuntime):
+        from streamlog.cluster.sharing.sockets import SocketTransport
+
+        return SocketTransport(runtime)
+    from streamlog.cluster.sharing.memory import memory_transport
+
+    return memory_transport(runtime)
+
+
+def _attach(guest: Guest, local: BrokerCluster) -> None:
+    """Connect a guest to the brokers that its own process runs."""
+    guest.link.local = local
+    guest.metrics.events, guest.metrics.produced = local.metrics.events, local.metrics.produced
+    guest.metrics.collect(local.metrics.readings)
+
+
+def _unless_unshareable(create: Callable[[], Any]) -> Any:
+    """Create a file that only sharing needs. On failure, mark the error so that a command can do without."""
+    try:
+        return create()
+    except StorageError as error:
+        error.facts["prevents_sharing"] = True
+        raise

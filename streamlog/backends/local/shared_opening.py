@@ -1,0 +1,94 @@
+"""Open a shared directory and register it, so that later openings in the process use the same one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from streamlog.backends.local import forking
+from streamlog.backends.local.shared import Role, SharedAdmin, SharedClients, SharedDirectory
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.registry import OpenCluster, identity, registry
+from streamlog.cluster.sharing.terms import check_brokers, check_terms
+from streamlog.errors import ConfigError, InvalidRequestError
+from streamlog.runtime import Runtime, new_reentrant_lock
+from streamlog.storage.directory import absolute, locked_error
+
+if TYPE_CHECKING:
+    from streamlog.client.admin import Admin
+    from streamlog.cluster.sharing.frames import Terms
+    from streamlog.cluster.sharing.handlers import Handler
+
+PLUGINS: Final = frozenset({"streamlog.client.cluster.owner_view", "streamlog.ui.owner"})
+"""The modules whose `answer(cluster, request)` a relayed request may call in the owner."""
+
+_opening: Final = new_reentrant_lock()
+os.register_at_fork(after_in_child=_opening._at_fork_reinit)
+
+
+def open_shared(path: str, terms: Terms, role: Role, runtime: Runtime | None) -> Cluster:
+    """Open a shared directory. Only a program's opening is reused by others in the process."""
+    location = absolute(path)
+    if role is not Role.PROGRAM:
+        return _open(location, terms, role, runtime)
+    with _opening:
+        with registry.lock:
+            opened = registry.clusters.get(identity(location))
+            if opened is not None and not opened.backend.closed:
+                _check_same_opening(location, opened, terms, runtime)
+                cluster = Cluster(opened)
+            else:
+                cluster = None
+        if cluster is None:
+            return _open(location, terms, role, runtime)
+    try:
+        check_brokers(location, terms, len(cluster.brokers))
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
+
+
+def _check_same_opening(location: str, opened: OpenCluster, terms: Terms, runtime: Runtime | None) -> None:
+    shared = opened.backend
+    if not isinstance(shared, SharedDirectory):
+        raise locked_error(location, wants_to_share=True)
+    check_terms(location, os.getpid(), terms, shared.terms)
+    if runtime is not None and runtime is not shared.runtime:
+        raise ConfigError(
+            f"{location} is already open in this process with a different value for runtime",
+            option="runtime",
+            value=runtime,
+            allowed=repr(shared.runtime),
+        )
+
+
+def _open(location: str, terms: Terms, role: Role, runtime: Runtime | None) -> Cluster:
+    handles: dict[Cluster, None] = {}
+    shared = SharedDirectory(location, terms, role, runtime, partial(_plugin, handles))
+    opened = OpenCluster(shared, cast("Admin", SharedAdmin(shared)), SharedClients(shared), object(), {})
+    opened.handles, opened.is_shared = handles, True
+    try:
+        forking.watch(opened)
+        cluster = Cluster(opened)
+        shared.connect()
+        with registry.lock:
+            if role is Role.PROGRAM:
+                opened.key = identity(location) or opened.key
+            registry.clusters[opened.key] = opened
+        return cluster
+    except BaseException:
+        opened.close()
+        raise
+
+
+def _plugin(handles: dict[Cluster, None], name: str) -> Handler:
+    from importlib import import_module
+
+    if name not in PLUGINS:
+        raise InvalidRequestError(f"unknown plug-in {name[:100]!r}")
+    answer: Callable[[Cluster, dict[str, Any]], Any] = import_module(name).answer
+    clusters = list(handles)
+    return partial(answer, clusters[0]) if clusters else lambda _: None

@@ -1,0 +1,189 @@
+"""The lookups and admin calls that the owner executes for its guests.
+
+A guest repeats a call whose reply was lost. Calls that change a topic name its id, so a repeat never affects
+a newer topic of the same name, and an error that only shows that the first attempt succeeded is ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.broker.requests import api
+from streamlog.cluster import coordinator_client
+from streamlog.cluster.dynamic_config import alter_config
+from streamlog.core.cluster.topic_changes import check_topic_id
+from streamlog.errors import (
+    ElectionNotNeededError,
+    InvalidPartitionsError,
+    InvalidRequestError,
+    NoReassignmentInProgressError,
+    StreamlogError,
+    TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.sharing.frames import Call
+
+PRODUCER_IDS: Final = 16
+"""The number of producer ids that a guest reserves, so that a first `send` need not wait for the owner."""
+
+
+def execute(brokers: BrokerCluster, call: Call) -> Any:
+    """Execute a call and return its result."""
+    known = CALLS.get(call.name)
+    if known is None:
+        raise InvalidRequestError(f"unknown call {call.name[:100]!r}")
+    brokers.check_usable()
+    return known.function(brokers, call.is_repeat, *call.arguments)
+
+
+def is_quick(brokers: BrokerCluster, call: Call) -> bool:
+    """Return whether a call never waits, so that it needs no thread of its own."""
+    known = CALLS.get(call.name)
+    return known is None or (known.only_reads and not brokers.is_replicated)
+
+
+def producer_ids(brokers: BrokerCluster, _: bool = False, count: int = PRODUCER_IDS) -> list[int]:
+    return [brokers.metadata.new_producer_id() for _ in range(min(count, PRODUCER_IDS))]
+
+
+# -- topics --------------------------------------------------------------------------------------------------
+
+
+def _create_topic(
+    brokers: BrokerCluster, _: bool, name: str, topic_id: str, partitions: int, factor: int, config: Any
+) -> None:
+    try:
+        brokers.ask_controller(api.CreateTopic(name, partitions, factor, config, topic_id=str(topic_id)))
+    except TopicAlreadyExistsError:
+        if getattr(brokers.topics.get(name), "topic_id", None) != topic_id:
+            raise
+
+
+def _delete_topic(brokers: BrokerCluster, is_repeat: bool, name: str, topic_id: str) -> None:
+    with suppress(*[UnknownTopicOrPartitionError] if is_repeat else []):
+        brokers.delete_topic(name, topic_id)
+
+
+def _create_partitions(brokers: BrokerCluster, is_repeat: bool, name: str, topic_id: str, total: int) -> None:
+    try:
+        brokers.create_partitions(name, total, topic_id)
+    except InvalidPartitionsError:
+        if not (is_repeat and total == len(brokers.topic(name).partitions)):
+            raise
+
+
+def _alter_topic(brokers: BrokerCluster, _: bool, name: str, topic_id: str, changes: Any) -> None:
+    brokers.alter_topic(name, changes, topic_id)
+
+
+def _delete_records(
+    brokers: BrokerCluster, _: bool, name: str, topic_id: str, number: int, offset: int
+) -> int:
+    check_topic_id(brokers.metadata.image, name, topic_id)
+    return brokers.delete_records(name, number, offset)
+
+
+def _ensure_topic(brokers: BrokerCluster, _: bool, is_for_groups: bool) -> None:
+    coordinator_client.ensure_topic(brokers, api.GroupRequest if is_for_groups else api.TransactionRequest)
+
+
+def _high_watermarks(brokers: BrokerCluster, _: bool, keys: list[Any]) -> list[tuple[int, int, int]]:
+    """Return the log id, leader epoch and high watermark of each partition whose leader knows them."""
+    found = []
+    for topic, number in keys:
+        with suppress(StreamlogError):
+            partition = brokers.partition(topic, number)
+            view = settled_view_of(partition)
+            found.append((partition.log_id, view.leader_epoch, view.high_watermark))
+    return found
+
+
+# -- groups --------------------------------------------------------------------------------------------------
+
+
+def _group(brokers: BrokerCluster, _: bool, group_id: str) -> Any:
+    hosted = brokers.coordinator.group(group_id)
+    return None if hosted is None else hosted.view
+
+
+def _groups(brokers: BrokerCluster, _: bool) -> list[str]:
+    return [hosted.group_id for hosted in brokers.coordinator.groups() if not hosted.machine.is_vacant]
+
+
+def _committed(brokers: BrokerCluster, _: bool, group_id: str, keys: list[Any] | None) -> Any:
+    partitions = None if keys is None else [TopicPartition(*key) for key in keys]
+    return brokers.coordinator.committed(group_id, partitions)
+
+
+# -- brokers -------------------------------------------------------------------------------------------------
+
+
+def _add_broker(brokers: BrokerCluster, is_repeat: bool, count_before: int) -> int:
+    from streamlog.cluster import lifecycle
+
+    if is_repeat and len(brokers.metadata.image.brokers) > count_before:
+        return count_before
+    return lifecycle.add(brokers)
+
+
+def _reassign(brokers: BrokerCluster, is_repeat: bool, topic: str, topic_id: str, assignment: Any) -> None:
+    from streamlog.broker.controller.controller import Reassign
+
+    check_topic_id(brokers.metadata.image, topic, topic_id)
+    with suppress(*[NoReassignmentInProgressError] if is_repeat else []):
+        brokers.control(Reassign(topic, assignment))
+
+
+def _elect_leaders(brokers: BrokerCluster, is_repeat: bool, keys: list[Any] | None, election: str) -> None:
+    from streamlog.broker.controller.controller import ElectLeaders
+
+    with suppress(*[ElectionNotNeededError] if is_repeat else []):
+        brokers.control(ElectLeaders(None if keys is None else [tuple(key) for key in keys], election))
+
+
+def _alter_config(brokers: BrokerCluster, _: bool, changes: Any, broker_id: int | None) -> None:
+    alter_config(brokers, changes, broker_id)
+
+
+def _alter_client_quotas(
+    brokers: BrokerCluster, _: bool, quotas: Any, user: str | None, client_id: str | None
+) -> None:
+    from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
+
+    (error,) = alter_client_quotas(brokers, [Alteration(user, client_id, quotas)])
+    if error is not None:
+        raise error
+
+
+class _Known(NamedTuple):
+    function: Callable[..., Any]
+    """Called with the brokers, whether the call is a repeat, and the call's arguments."""
+    only_reads: bool = False
+
+
+CALLS: Final = {
+    "producer_ids": _Known(producer_ids),
+    "create_topic": _Known(_create_topic),
+    "delete_topic": _Known(_delete_topic),
+    "create_partitions": _Known(_create_partitions),
+    "alter_topic": _Known(_alter_topic),
+    "delete_records": _Known(_delete_records),
+    "ensure_topic": _Known(_ensure_topic),
+    "high_watermarks": _Known(_high_watermarks, only_reads=True),
+    "group": _Known(_group, only_reads=True),
+    "groups": _Known(_groups),
+    "committed": _Known(_committed, only_reads=True),
+    "add_broker": _Known(_add_broker),
+    "reassign": _Known(_reassign),
+    "elect_leaders": _Known(_elect_leaders),
+    "alter_config": _Known(_alter_config),
+    "alter_client_quotas": _Known(_alter_client_quotas),
+    "clean": _Known(lambda brokers, _: brokers.housekeeping.run_now()),
+}

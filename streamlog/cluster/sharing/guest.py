@@ -1,0 +1,354 @@
+"""The backend of a process that shares a directory with its owner.
+
+    producers --> Dispatcher --> Link --> the host of the owner, which looks like one broker
+    consumers --> snapshots of the stores; the host reports changes and coordinates groups
+
+A guest stays a guest. If its process takes over, the link connects to the host in the same process.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+import msgspec
+
+from streamlog.broker.coordinators.host import COORDINATORS
+from streamlog.broker.requests import api
+from streamlog.cluster.dispatching import Dispatcher
+from streamlog.cluster.heartbeats import Heartbeats
+from streamlog.cluster.sharing import frames
+from streamlog.cluster.sharing.calls import PRODUCER_IDS
+from streamlog.cluster.sharing.guest_groups import GuestGroups
+from streamlog.cluster.sharing.guest_reading import GuestReader
+from streamlog.cluster.sharing.guest_transactions import GuestTransactions
+from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
+from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
+from streamlog.cluster.sharing.link import Link
+from streamlog.cluster.sharing.terms import config_of
+from streamlog.core.group.group_events import JoinGroup
+from streamlog.errors import (
+    ClosedError,
+    CoordinatorNotAvailableError,
+    StreamlogError,
+    StreamlogTimeoutError,
+    TopicAlreadyExistsError,
+)
+from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
+from streamlog.storage.lmdb_errors import forked
+from streamlog.storage.ownership import read_owner
+from streamlog.version import VERSION
+
+if TYPE_CHECKING:
+    from streamlog.broker.turns.pending import Pending
+    from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.cluster.sharing.transport import Connection, Poller
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.storage.guests import Presence
+
+REQUEST_WAIT_MS: Final = 60_000
+WATERMARK_WAIT_MS: Final = 2_000
+
+
+class Guest(GuestReader):
+    """A cluster whose brokers run in the directory's owner."""
+
+    is_replicated = True
+    always_numbers_batches = True
+    writer = None
+
+    def __init__(
+        self,
+        stores: ClusterReader,
+        presence: Presence,
+        terms: frames.Terms,
+        runtime: Runtime,
+        poller: Poller,
+        find_owner: Callable[[], Connection | None],
+        handlers: list[Handler],
+    ) -> None:
+        """Create the guest. It is usable once `link.start` has been called and `link.admission` is done."""
+        super().__init__(stores, config_of(terms), runtime)
+        self.own_name = self.incarnation = presence.incarnation
+        self.presence = presence
+        self.terms = terms
+        """The terms to present to a host."""
+        self.sync = terms.sync or "full"
+        self.welcome: frames.Welcome | None = None
+        """The frame with which the latest host admitted this guest."""
+        self.link = Link(runtime, poller, self, find_owner)
+        self.watches = GuestWatches(runtime, self.link.send)
+        self.coordinator: GuestGroups = GuestGroups(self)  # type: ignore[assignment]
+        self.heartbeats = Heartbeats(runtime)
+        self.dispatcher = Dispatcher(self, None)
+        self.put_produce, self.advance = self.dispatcher.put, self.dispatcher.advance
+        self.asks = Workers(runtime, "streamlog-relay")
+        self._transactions = GuestTransactions(self)
+        self.call_transaction, self.corrected = self._transactions.call, self._transactions.corrected
+        self.subscriptions = self.watches.subscriptions
+        self._handlers = handlers
+        self._status = frames.Status(False, -1, -1)
+        self._producer_ids: deque[int] = deque()
+        self._ids_request: Pending | None = None
+        self._watermarks_request: Pending | None = None
+        self._internal_topics: set[type] = set()
+
+    def __repr__(self) -> str:
+        return f"Guest({self.directory.location!r}, {'closed' if self.closed else self.incarnation})"
+
+    def close(self) -> None:
+        """Stop the threads and fail the unanswered requests. Idempotent."""
+        self.closed = True
+        call_all(
+            [
+                self.heartbeats.stop,
+                self.dispatcher.close,
+                self.link.close,
+                self.watches.wake_all,
+                self.presence.close,
+            ]
+        )
+
+    def check_usable(self) -> None:
+        if self.closed:
+            self.raise_closed()
+
+    admit_produce = check_usable  # type: ignore[assignment]
+
+    def raise_closed(self) -> NoReturn:
+        if self.is_foreign:
+            raise forked(self.directory.location)
+        raise ClosedError(
+            f"the cluster at {self.directory.location} is closed; open it again with streamlog.open(...)"
+        )
+
+    def check_may_write(self, what: str) -> None:  # type: ignore[override]
+        """Do nothing, since a guest may always write."""
+
+    def after_own_turn(self, call: Callable[[], None]) -> bool:
+        local = self.link.local
+        if local is not None:
+            return local.after_own_turn(call)
+        if not interrupts_lock_holder():
+            return False
+        call_in_thread(self.runtime, call)
+        return True
+
+    def check_may_wait(self, pending: Pending) -> None:
+        local = self.link.local
+        if local is not None:
+            local.check_may_wait(pending)
+
+    def watcher(self) -> GuestWatcher:
+        return GuestWatcher(self, self.watches)
+
+    # -- frames from the host --------------------------------------------------------------------------------
+
+    def hello(self) -> frames.Hello:
+        wanted = 0 if len(self._producer_ids) > PRODUCER_IDS // 2 else PRODUCER_IDS
+        visitor = frames.Visitor(self.incarnation, os.getpid(), self.terms, wanted)
+        return frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))
+
+    def on_frame(self, frame: Any) -> None:
+        kind = type(frame)
+        if kind is frames.Changed:
+            self.watches.on_changed(frame.log_ids)
+        elif kind is frames.GroupChanged:
+            self.watches.on_view(frame.view)
+        elif kind is frames.Status:
+            self._on_status(frame)
+        elif kind is frames.Welcome:
+            self._on_welcome(frame)
+        elif kind is frames.Relayed:
+            self.asks.spawn(partial(self._answer, frame))
+
+    def _on_welcome(self, welcome: frames.Welcome) -> None:
+        self._status = frames.Status(welcome.status.has_replicas, -1, -1)
+        self.welcome = welcome
+        self._producer_ids += welcome.producer_ids
+        if self.terms.adopts:
+            self.sync, self.given_config = welcome.terms.sync or "full", config_of(welcome.terms)
+            self.terms = frames.Terms(None, {}, None, adopts=True)
+        elif not self.link.admission.done:
+            self.presence.record_terms(self.sync, self.terms.options)
+            self.terms = msgspec.structs.replace(self.terms, brokers=None)  # `add_broker` may change it
+
+    def _on_status(self, status: frames.Status) -> None:
+        before, self._status = self._status, status
+        if status.leaders_version != before.leaders_version:
+            self.leaders_version += 1
+            self.heartbeats.leaders_changed()
+        if status.metadata_version != before.metadata_version and self._image_offset:
+            with suppress(StreamlogError):  # the next lookup raises it
+                self.image()  # producers compare their topics with the image, but never refresh it
+
+    def _answer(self, frame: frames.Relayed) -> None:
+        self.link.send(encode_answers(answers(frame.number, list(self._handlers), frame.request)))
+
+    # -- requests --------------------------------------------------------------------------------------------
+
+    @property
+    def has_replicas(self) -> bool:
+        local = self.link.local
+        return self._status.has_replicas if local is None else local.is_replicated
+
+    @property
+    def timeout_hint(self) -> str:
+        """The end of the message of a timeout, which names the process that was waited for."""
+        pid = read_owner(self.directory.location).pid
+        return f"; check that the owner of {self.directory.location}, process {pid}, is not stopped"
+
+    def timed_out(self, what: str, timeout_ms: int) -> StreamlogTimeoutError:
+        return StreamlogTimeoutError(
+            f"no response to {what} within {timeout_ms} ms{self.timeout_hint}",
+            timeout_ms=timeout_ms,
+            pid=read_owner(self.directory.location).pid,
+        )
+
+    def request(self, request: api.CoordinatorRequest, timeout_ms: int) -> Any:
+        """Send a request to its coordinator, and return the reply."""
+        self.check_usable()
+        leaders, clock = self.leaders_version, self.runtime.clock
+        deadline_ms = clock.monotonic_ms() + timeout_ms
+        pending = self.link.post(request)
+        silence_ms = self.given_config.broker_session_timeout_ms
+        while not self.link.wait(pending, min(silence_ms, deadline_ms - clock.monotonic_ms())):
+            if clock.monotonic_ms() >= deadline_ms:
+                self.link.cancel(pending)
+                raise self.timed_out(type(request.event).__name__, timeout_ms)
+            if self.has_replicas and leaders != self.leaders_version:
+                self.link.cancel(pending)
+                raise CoordinatorNotAvailableError(f"the coordinator of {request.name!r} is not responding")
+        return pending.result()
+
+    def call(self, name: str, *arguments: Any, returns: Any = Any, timeout_ms: int | None = None) -> Any:
+        """Have the owner execute one of `calls.CALLS`, and return the result."""
+        self.check_usable()
+        timeout_ms = REQUEST_WAIT_MS if timeout_ms is None else timeout_ms
+        pending = self.link.post(frames.Call(0, name, list(arguments)))
+        if not self.link.wait(pending, timeout_ms):
+            self.link.cancel(pending)
+            raise self.timed_out(name, timeout_ms)
+        return frames.decode_value(pending.result(), returns)
+
+    def _ask_watermarks(self, keys: list[tuple[str, int]]) -> list[tuple[int, int, int]]:
+        if self._watermarks_request is not None and not self._watermarks_request.done:
+            return []  # the owner is stopped, and reading continues with what is known
+        try:
+            pending = self.link.post(frames.Call(0, "high_watermarks", [keys]))
+            if not self.link.wait(pending, WATERMARK_WAIT_MS):
+                self._watermarks_request = pending
+                return []
+            found: list[tuple[int, int, int]] = frames.decode_value(
+                pending.result(), list[tuple[int, int, int]]
+            )
+            return found
+        except StreamlogError:
+            return []
+
+    # -- producing -------------------------------------------------------------------------------------------
+
+    def leader(self, topic: str, number: int) -> Link:
+        return self.link
+
+    def transaction_coordinator(self, transactional_id: str) -> Link:
+        return self.link
+
+    def wait(self, pending: Pending, timeout_ms: int | None = None) -> None:
+        """Wait for a producer's request, like `Dispatcher.wait`."""
+        begun_ms = self.runtime.clock.monotonic_ms()
+        self.advance()
+        if self.link.local is None:
+            self.link.receive_for(pending, REQUEST_WAIT_MS if timeout_ms is None else timeout_ms)
+        if not pending.done:
+            self.link.advance()
+            spent_ms = self.runtime.clock.monotonic_ms() - begun_ms
+            try:
+                self.dispatcher.wait(pending, None if timeout_ms is None else max(0, timeout_ms - spent_ms))
+            except StreamlogTimeoutError:
+                raise self.timed_out("Produce", timeout_ms or 0) from None
+
+    def new_producer_id(self) -> int:
+        """Return a producer id that has never been used."""
+        while True:
+            try:
+                producer_id = self._producer_ids.popleft()
+                break
+            except IndexError:
+                self._producer_ids += self.call("producer_ids", returns=list[int])
+        if len(self._producer_ids) < PRODUCER_IDS // 2 and (
+            self._ids_request is None or self._ids_request.done
+        ):
+            self._ids_request = self.link.post(frames.Call(0, "producer_ids", []), self._on_producer_ids)
+        return producer_id
+
+    def _on_producer_ids(self, pending: Pending) -> None:
+        reply, pending.reply = pending.reply, None  # callbacks may be repeated, but ids must not be
+        if reply is not None:
+            self._producer_ids += frames.decode_value(reply, list[int])
+
+    # -- topics ----------------------------------------------------------------------------------------------
+
+    def topic_for_client(self, name: str) -> TopicImage:
+        image = self.topics.get(name)
+        if image is None and self.config.auto_create_topics:
+            with suppress(TopicAlreadyExistsError):
+                self.create_topic(name, -1, -1, {})
+        return self.topic(name) if image is None else image
+
+    def create_topic(  # type: ignore[override]
+        self, name: str, partitions: int, replication_factor: int, config: dict[str, str]
+    ) -> None:
+        topic_id = f"{self.runtime.random.getrandbits(128):032x}"
+        self.change("create_topic", name, topic_id, partitions, replication_factor, config)
+
+    def delete_topic(self, name: str) -> None:  # type: ignore[override]
+        self.change("delete_topic", name, self.topic(name).topic_id)
+
+    def create_partitions(self, name: str, total: int) -> None:  # type: ignore[override]
+        self.change("create_partitions", name, self.topic(name).topic_id, total)
+
+    def alter_topic(self, name: str, changes: dict[str, str | None]) -> None:  # type: ignore[override]
+        self.change("alter_topic", name, self.topic(name).topic_id, changes)
+
+    def delete_records(self, topic: str, partition: int, before_offset: int) -> int:  # type: ignore[override]
+        topic_id = self.topic(topic).topic_id
+        start: int = self.call("delete_records", topic, topic_id, partition, before_offset, returns=int)
+        return start
+
+    def change(self, name: str, *arguments: Any) -> Any:
+        """Execute a call that changes the metadata, and make this process's producers see the change."""
+        result = self.call(name, *arguments)
+        self.image()
+        return result
+
+    def ensure_topic(self, kind: type[api.CoordinatorRequest]) -> None:
+        """Create the internal topic for a kind of coordinator, if it does not exist yet."""
+        if kind not in self._internal_topics:
+            if COORDINATORS[kind].topic not in self.topics:
+                self.change("ensure_topic", kind is api.GroupRequest)
+            self._internal_topics.add(kind)
+
+    # -- groups ----------------------------------------------------------------------------------------------
+
+    def ensure_offsets_topic(self) -> None:
+        self.ensure_topic(api.GroupRequest)
+
+    def post_group(  # type: ignore[override]
+        self, group_id: str, event: Any, on_done: Callable[[Pending], None] | None = None
+    ) -> Pending:
+        self.check_usable()
+        self.ensure_offsets_topic()
+        if type(event) is JoinGroup:
+            self.presence.claim_group(group_id)
+        return self.link.post(api.GroupRequest(group_id, event), on_done)
+
+    def call_group(self, group_id: str, event: Any, timeout_ms: int | None = None) -> Any:  # type: ignore[override]
+        self.ensure_offsets_topic()
+        return self.request(
+            api.GroupRequest(group_id, event), REQUEST_WAIT_MS if timeout_ms is None else timeout_ms
+        )

@@ -1,0 +1,98 @@
+"""A guest's lookups of consumer groups, which the owner's coordinators answer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from streamlog.broker.coordinators.offset_commits import check_stable
+from streamlog.cluster.readonly.groups import StoredGroups
+from streamlog.cluster.sharing import frames
+from streamlog.cluster.sharing.guest_watches import RemoteGroup
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
+from streamlog.core.group.group_state import GroupView
+from streamlog.core.kafka_types import is_storable
+from streamlog.errors import InvalidGroupIdError, StreamlogTimeoutError
+from streamlog.record import OffsetAndMetadata, TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.broker.turns.pending import Pending
+    from streamlog.cluster.sharing.guest import Guest
+
+ACCEPTANCE_MS_MAX: Final = 200
+"""The longest wait for a request to be accepted. A `poll(0)` must not block on a stopped owner."""
+LOOKUP_MS: Final = 1_000
+"""After this long without a response, committed offsets are read from the log, so that reading continues."""
+
+
+class GuestGroups:
+    """The counterpart of `GroupCoordinatorClient` in a guest."""
+
+    def __init__(self, guest: Guest) -> None:
+        self._guest = guest
+        self._stored = StoredGroups(guest)
+        self._known: dict[str, RemoteGroup] = {}
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the groups that have members or committed offsets."""
+        names: list[str] = self._guest.call("groups", returns=list[str]) if self._has_topic() else []
+        return names
+
+    def group(self, group_id: str) -> RemoteGroup | None:
+        """Return the group's current state, or None if it does not exist."""
+        view = self._guest.call("group", group_id, returns=GroupView | None) if self._has_topic() else None
+        return None if view is None else RemoteGroup(view)
+
+    def get_or_create(self, group_id: str) -> RemoteGroup:
+        """Return the object that a member watches. Its view is current from the member's first reply on."""
+        if not is_storable(group_id):
+            raise InvalidGroupIdError(f"invalid group id {group_id[:100]!r}", group_id=group_id)
+        known = self._known.get(group_id)
+        if known is None:
+            self._known = {name: one for name, one in self._known.copy().items() if one.watches}
+            known = self._known.setdefault(group_id, RemoteGroup.unknown(group_id))
+        return known
+
+    def committed(
+        self, group_id: str, partitions: Sequence[TopicPartition] | None
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the group's committed offsets. See `GroupCoordinator.committed`."""
+        guest = self._guest
+        if not self._has_topic():
+            return {}
+        has_replicas = guest.has_replicas  # then only the leader knows for sure what is committed
+        try:
+            found: dict[TopicPartition, OffsetAndMetadata] = guest.call(
+                "committed",
+                group_id,
+                None if partitions is None else list(partitions),
+                returns=dict[TopicPartition, OffsetAndMetadata],
+                timeout_ms=None if has_replicas else LOOKUP_MS,
+            )
+            return found
+        except StreamlogTimeoutError:
+            if has_replicas:
+                raise
+        stored = self._stored.group(group_id)
+        if stored is None:
+            return {}
+        offsets = stored.machine.all_committed()
+        if partitions is None:
+            return offsets
+        check_stable(stored.machine, partitions)
+        return {tp: offsets[tp] for tp in partitions if tp in offsets}
+
+    def wait_until_accepted(self, group_id: str, pending: Pending) -> bool:
+        """Wait until the coordinator has answered or parked a request, and return whether it is answered."""
+        link = self._guest.link
+        number = link.number_of(pending)
+        if number is not None and not pending.done:
+            probe = link.post(frames.AwaitAccepted(0, number))
+            if not link.wait(probe, ACCEPTANCE_MS_MAX):
+                link.cancel(probe)
+            elif probe.error is None and frames.decode_value(probe.reply, bool):
+                link.wait(pending, ACCEPTANCE_MS_MAX)
+        return pending.done
+
+    def _has_topic(self) -> bool:
+        return CONSUMER_OFFSETS_TOPIC in self._guest.topics

@@ -1,0 +1,129 @@
+"""The reading half of a guest: a `ClusterReader` that sees every acknowledged record.
+
+A leader stores its high watermark late, so the stored one is not enough for a replicated partition. If all
+replicas are in sync, their stores show what is replicated. Otherwise the owner is asked.
+
+LMDB allows one environment per file in a process, so the stores belong to the process's one reader of the
+directory, which all its guests and read-only clusters use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from streamlog.cluster.dynamic_config import effective
+from streamlog.cluster.readonly.high_watermark import replicated_end
+from streamlog.cluster.readonly.reader import ClusterReader
+from streamlog.errors import ClosedError, LeaderNotAvailableError
+
+if TYPE_CHECKING:
+    from streamlog.broker.partitions.partition import Partition
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.readonly.stores import Stores
+    from streamlog.config import ClusterConfig
+    from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.runtime import Runtime
+    from streamlog.storage.env import Snapshot
+
+ResultT = TypeVar("ResultT")
+
+
+class GuestReader(ClusterReader):
+    """The reads of a guest."""
+
+    def __init__(self, stores: ClusterReader, config: ClusterConfig, runtime: Runtime) -> None:
+        """Create the reader. `stores` is the process's reader of the directory."""
+        super().__init__(stores.directory.path, config, lambda: None, runtime.lock(), runtime)
+        self.directory.read_only = False
+        self._shared = stores
+        self._effective: tuple[int, ClusterConfig, ClusterConfig] = -1, config, config
+        self._watermarks: dict[int, tuple[int, int]] = {}
+        """By log id, a leader epoch and the highest high watermark that is known in it."""
+
+    @property
+    def has_replicas(self) -> bool:
+        raise NotImplementedError
+
+    def _ask_watermarks(self, keys: list[tuple[str, int]]) -> list[tuple[int, int, int]]:
+        """Return log ids, leader epochs and high watermarks from the owner, if it responds."""
+        raise NotImplementedError
+
+    def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
+        if self.closed:
+            self.raise_closed()
+        try:
+            return self._shared.with_stores(action)
+        except ClosedError as error:
+            self.check_usable()
+            raise LeaderNotAvailableError(f"a broker in this process is down: {error}") from error
+
+    def owner_here(self) -> BrokerCluster:
+        return self._shared.owner_here()
+
+    def owner_incarnation(self) -> str | None:
+        return self._shared.owner_incarnation()
+
+    @property
+    def config(self) -> ClusterConfig:
+        """The options that the cluster was opened with, and the changes by `alter_config`."""
+        image, given = self.image(), self.given_config
+        offset, base, config = self._effective
+        if offset != self._image_offset or base is not given:
+            offset = self._image_offset
+            config = effective(given, image.broker_configs)
+            self._effective = offset, given, config
+        return config
+
+    @property
+    def metadata_version(self) -> int:
+        self.image()
+        return self._image_offset
+
+    def topic(self, name: str) -> TopicImage:
+        return self.image().topic(name)
+
+    def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
+        if self.has_replicas:
+            self._update_watermarks([partition])
+        return super().open_view(partition)
+
+    def views(self, partitions: Sequence[Any]) -> list[ReplicaState | None]:
+        if self.has_replicas:
+            self._update_watermarks(partitions)
+        return super().views(partitions)
+
+    def _update_watermarks(self, partitions: Sequence[Partition]) -> None:
+        topics, degraded = self.topics, []
+        for partition in partitions:
+            topic = topics.get(partition.topic)
+            if topic is not None and topic.topic_id == partition.topic_id:
+                image = topic.partitions[partition.number]
+                if len(image.isr) < len(image.replicas):
+                    degraded.append((partition.topic, partition.number))
+        for log_id, epoch, mark in self._ask_watermarks(degraded) if degraded else ():
+            self._note_watermark(log_id, epoch, mark)
+
+    def _note_watermark(self, log_id: int, epoch: int, mark: int) -> None:
+        self._watermarks[log_id] = max(self._watermarks.get(log_id, (-1, -1)), (epoch, mark))
+
+    def _with_recovered_watermark(
+        self,
+        stores: Stores,
+        snapshot: Snapshot,
+        partition: Partition,
+        image: PartitionImage,
+        state: ReplicaState,
+    ) -> ReplicaState:
+        epoch, mark = self._watermarks.get(image.log_id, (-1, -1))
+        if epoch == image.leader_epoch and mark > state.high_watermark:
+            state = msgspec.structs.replace(state, high_watermark=min(mark, state.log_end_offset))
+        is_healthy = len(stores.audit(self.directory).good_replicas(image)) == len(image.replicas)
+        if state.high_watermark < state.log_end_offset and is_healthy:
+            mark = replicated_end(stores, snapshot, image, partition.leader_id, state, 1)
+            self._note_watermark(image.log_id, image.leader_epoch, mark)
+            state = msgspec.structs.replace(state, high_watermark=mark)
+        return state

@@ -1,0 +1,157 @@
+"""Wake a guest's consumers when the host reports a change of their partitions or groups.
+
+A consumer that is awake checks the stores itself, as in a read-only cluster, so it sees every acknowledged
+record without waiting for the host. Only sleeping consumers need to be notified.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.broker.turns.watching import Watch, Watched, Watcher
+from streamlog.cluster.readonly.partitions import PollingWatcher, ReaderPartition
+from streamlog.cluster.sharing import frames
+from streamlog.core.group.group_state import GroupState, GroupView
+
+if TYPE_CHECKING:
+    from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.runtime import Runtime
+
+SLEEP_MS_MAX: Final = 1_000
+"""A consumer checks the stores at least this often, as the owner may be stopped before it can report."""
+_LISTEN: Final = frames.encode(frames.Listen())
+
+
+class RemoteGroup(Watched):
+    """A group as the host last reported it. It stands in for the coordinator's `HostedGroup`."""
+
+    is_gone = False
+
+    def __init__(self, view: GroupView) -> None:
+        super().__init__()
+        self.view = view
+
+    @classmethod
+    def unknown(cls, group_id: str) -> RemoteGroup:
+        return cls(GroupView.of(group_id, GroupState()))
+
+
+class GuestWatches:
+    """The partitions and groups that a guest's consumers watch."""
+
+    def __init__(self, runtime: Runtime, send: Callable[[bytearray], None]) -> None:
+        self.lock = runtime.turn_lock()
+        self._send = send
+        self._sources: dict[int | str, list[Any]] = {}
+        """By log id or group id, with one entry for each watch."""
+        self._sleepers: dict[GuestWatcher, None] = {}
+        self._is_listening = False
+
+    def add(self, source: Any) -> None:
+        with self.lock:
+            key = _key(source)
+            known = self._sources.get(key, [])
+            self._sources[key] = [*known, source]
+            if source not in known:
+                self._send(frames.encode(_watch_frame(source)))
+
+    def remove(self, source: Any) -> None:
+        with self.lock:
+            key = _key(source)
+            left = list(self._sources.get(key, ()))
+            if source in left:
+                left.remove(source)
+            if left:
+                self._sources[key] = left
+            elif self._sources.pop(key, None) is not None:
+                frame = frames.UnwatchGroup(key) if isinstance(key, str) else frames.UnwatchPartition(key)
+                self._send(frames.encode(frame))
+
+    def subscriptions(self) -> list[frames.Frame]:
+        """Return the frames that repeat all watches on a new connection. The host marks them as changed."""
+        self._is_listening = True
+        return [*(_watch_frame(sources[0]) for sources in self._sources.copy().values()), frames.Listen()]
+
+    def sleep(self, watcher: GuestWatcher) -> None:
+        """Make sure that the host reports the next change."""
+        self._sleepers[watcher] = None
+        if not self._is_listening:
+            try:
+                self._is_listening = True
+                self._send(_LISTEN)
+            except BaseException:
+                self._is_listening = False
+                raise
+
+    def forget(self, watcher: GuestWatcher) -> None:
+        self._sleepers.pop(watcher, None)
+
+    def on_changed(self, log_ids: Iterable[int]) -> None:
+        self._is_listening = False
+        for log_id in log_ids:
+            for source in set(self._sources.get(log_id, ())):
+                for watch in source.watches:
+                    self._sleepers.pop(watch.watcher, None)
+                _notify(source)
+        if self._sleepers:
+            self._is_listening = True
+            self._send(_LISTEN)
+
+    def on_view(self, view: GroupView) -> None:
+        for group in set(self._sources.get(view.group_id, ())):
+            group.view = view
+            _notify(group)
+
+    def wake_all(self) -> None:
+        for sources in self._sources.copy().values():
+            for source in sources:
+                _notify(source)
+
+
+class GuestWatcher(PollingWatcher):
+    """A watcher that polls when it is queried, and otherwise sleeps until the host reports a change."""
+
+    __slots__ = ("_watches",)
+
+    def __init__(self, cluster: ClusterReader, watches: GuestWatches) -> None:
+        super().__init__(cluster, cluster.runtime, watches.lock)
+        self._watches = watches
+
+    def watch(self, source: Watched, subject: Any) -> Watch:
+        is_group = isinstance(source, RemoteGroup)
+        watch = Watcher.watch(self, source, subject) if is_group else super().watch(source, subject)
+        self._watches.add(source)
+        return watch
+
+    def unwatch(self, watch: Watch) -> None:
+        if watch in watch.source.watches:
+            super().unwatch(watch)
+            self._watches.remove(watch.source)
+        if not self._seen:
+            self._watches.forget(self)
+
+    def wait(self, timeout_ms: int | None) -> bool:
+        if self.ready:
+            return True
+        if self._seen:
+            self._watches.sleep(self)
+        return self.waiter.wait(SLEEP_MS_MAX if timeout_ms is None else min(timeout_ms, SLEEP_MS_MAX))
+
+
+def _notify(source: Watched) -> None:
+    """Notify the watchers like `Watched.notify`, which would make them poll in this thread."""
+    for watch in source.watches:
+        watch.watcher.mark(watch)
+        watch.watcher.wake()
+
+
+def _key(source: Any) -> int | str:
+    key: int | str = source.log_id if isinstance(source, ReaderPartition) else source.view.group_id
+    return key
+
+
+def _watch_frame(source: Any) -> frames.Frame:
+    if isinstance(source, ReaderPartition):
+        return frames.WatchPartition(source.log_id, source.topic, source.number)
+    return frames.WatchGroup(source.view.group_id)

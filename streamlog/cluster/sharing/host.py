@@ -1,0 +1,342 @@
+"""The owner's side of a shared directory: one thread reads the requests of all guests and runs their turn.
+
+    guests --frames--> inboxes of the brokers --one turn--> status, replies, changed groups and partitions
+
+Calls that may wait, such as creating a topic, run in threads of their own.
+
+Invariants:
+
+ 1. A guest has at most one session. A new one replaces the old one, whose unread requests are dropped.
+ 2. A reply to a group request follows a view of the group that is at least as new as the reply.
+ 3. A guest that does not read gets only the replies to what it has already sent.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.broker.requests import api
+from streamlog.cluster.sharing import calls, frames, routing
+from streamlog.cluster.sharing.departures import Departures, load_transactions
+from streamlog.cluster.sharing.handlers import Handler, Workers, answers
+from streamlog.cluster.sharing.host_watches import HostWatches
+from streamlog.cluster.sharing.server import Server, Session
+from streamlog.cluster.sharing.terms import check_brokers, check_terms, check_version, terms_of
+from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
+from streamlog.errors import InvalidRequestError, NetworkError, StreamlogError
+from streamlog.format.batch import parse_batch
+from streamlog.runtime.activity import PROCESS
+from streamlog.storage import guests
+
+if TYPE_CHECKING:
+    from streamlog.broker.turns.pending import Pending
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.sharing.transport import Listener, Transport
+
+CALLS_MAX: Final = 256
+REFRESH_MS: Final = 50
+RELAY_POLL_MS: Final = 20
+
+
+class _Guest:
+    """The host's state for an admitted session."""
+
+    def __init__(self, visitor: frames.Visitor, watches: HostWatches, status: frames.Status) -> None:
+        self.incarnation = visitor.incarnation
+        self.producer_name = None if visitor.pid == os.getpid() else f"{PROCESS}{visitor.pid}"
+        self.watches = watches
+        self.status = status
+        """The status that was sent last."""
+        self.group_requests: dict[int, Pending] = {}
+
+
+class Host(Server):
+    """The server of a shared directory."""
+
+    def __init__(
+        self,
+        brokers: BrokerCluster,
+        transport: Transport,
+        listener: Listener,
+        handlers: list[Handler],
+        plugin: Callable[[str], Handler],
+        hand_over: Callable[[], None] | None,
+    ) -> None:
+        """Create the host.
+
+        Args:
+            handlers: The handlers of this process, unless it is a guest of its own host.
+            plugin: Returns the handler that a module provides.
+            hand_over: For a command, a function that starts closing the brokers so that a program gets them.
+        """
+        super().__init__(brokers.runtime, transport, listener, brokers.directory.location, handlers)
+        self.workers = Workers(brokers.runtime, "streamlog-host-call")
+        self._brokers = brokers
+        self._terms = terms_of(brokers.sync, brokers.given_config)
+        self._plugin = plugin
+        self._hand_over = hand_over
+        self._guests: dict[str, Session] = {}
+        self._departures = Departures(brokers, self.workers.spawn)
+        self._status = self._current_status()
+        self._has_requests = False
+        self._refresh_ms: int | None = None
+        self._relay_numbers = count(1)
+        self._relayed: dict[int, Callable[[frames.Answers], None]] = {}
+
+    def start(self) -> None:
+        self._brokers.metadata.on_change = self.wake
+        if TRANSACTION_STATE_TOPIC in self._brokers.topics:
+            self.workers.spawn(partial(load_transactions, self._brokers))
+        super().start()
+
+    # -- the loop --------------------------------------------------------------------------------------------
+
+    def _timeout_ms(self) -> int | None:
+        timeout_ms = self._departures.timeout_ms()
+        if self._refresh_ms is None:
+            return timeout_ms
+        return REFRESH_MS if timeout_ms is None else min(timeout_ms, REFRESH_MS)
+
+    def _after_reading(self) -> None:
+        if self._has_requests:
+            self._has_requests = False
+            routing.advance(self._brokers)
+
+    def _current_status(self) -> frames.Status:
+        brokers = self._brokers
+        return frames.Status(brokers.is_replicated, brokers.leaders_version, brokers.metadata_version)
+
+    def _before_replying(self) -> None:
+        status = self._current_status()
+        if status != self._status:
+            self._status = status
+            for session in self._guests.values():
+                session.guest.watches.refresh()
+
+    def _after_replying(self) -> None:
+        is_due = self._refresh_ms is not None and self.runtime.clock.monotonic_ms() >= self._refresh_ms
+        if is_due:
+            self._refresh_ms = None
+        for session in self._guests.values():
+            watches = session.guest.watches
+            if is_due and watches.is_incomplete:
+                watches.refresh()
+            if not session.connection.is_blocked:
+                self._send_status(session)
+                watches.send_changes()
+            if self._refresh_ms is None and watches.is_incomplete:
+                self._refresh_ms = self.runtime.clock.monotonic_ms() + REFRESH_MS
+        self._departures.check()
+
+    def _send_status(self, session: Session) -> None:
+        if session.guest.status is not self._status:
+            session.guest.status = self._status
+            self.send(session, self._status)
+
+    def _drop(self, session: Session) -> None:
+        super()._drop(session)
+        guest = session.guest
+        if guest is not None and self._guests.get(guest.incarnation) is session:
+            del self._guests[guest.incarnation]
+            guest.watches.close()
+            self._departures.disconnected(guest.incarnation)
+
+    def _handle(self, session: Session, frame: frames.Frame) -> None:
+        if session.guest is None:
+            if type(frame) is frames.Hello:
+                self._greet(session, frame)
+            else:
+                super()._handle(session, frame)
+        elif type(frame) is frames.Produce:
+            self._produce(session, frame)
+        elif type(frame) is frames.Coordinate:
+            self._coordinate(session, frame)
+        elif type(frame) is frames.Call:
+            self._call(session, frame)
+        elif type(frame) is frames.AwaitAccepted:
+            self.later(partial(self._await_accepted, session, frame))  # after this round's turn
+        elif type(frame) is frames.Answers:
+            self._relayed.get(frame.number, bool)(frame)
+        else:
+            session.guest.watches.handle(frame)
+
+    # -- admitting guests ------------------------------------------------------------------------------------
+
+    def _greet(self, session: Session, hello: frames.Hello) -> None:
+        brokers, pid = self._brokers, os.getpid()
+        try:
+            check_version(self.location, pid, hello.protocol, hello.version)
+            visitor = frames.decode_value(hello.visitor, frames.Visitor)
+            check_brokers(self.location, visitor.terms, len(brokers.metadata.image.brokers))
+            if self._hand_over is not None and not visitor.terms.adopts:
+                self._hand_over()
+                raise EOFError  # the program tries again until it gets the lock
+            check_terms(self.location, pid, visitor.terms, self._terms)
+        except StreamlogError as error:
+            self.send(session, frames.Rejected(error))
+            session.connection.flush()
+            raise EOFError from None
+        if visitor.incarnation in self._guests:
+            self._drop(self._guests[visitor.incarnation])
+        producer_ids: list[int] = []
+        with suppress(StreamlogError):  # on a full disk, a guest must still be able to delete topics
+            producer_ids = calls.producer_ids(brokers, count=visitor.producer_ids_wanted)
+        watches = HostWatches(brokers, self.wake, partial(self.send, session))
+        session.guest = _Guest(visitor, watches, self._status)
+        session.connection.frame_bytes_max = frames.FRAME_BYTES_MAX
+        self._guests[visitor.incarnation] = session
+        self._departures.connected(visitor.incarnation)
+        self.send(session, frames.Welcome(pid, self._terms, self._status, producer_ids))
+
+    # -- requests --------------------------------------------------------------------------------------------
+
+    def _produce(self, session: Session, frame: frames.Produce) -> None:
+        try:
+            entries = [
+                (
+                    one.topic,
+                    one.partition,
+                    parse_batch(one.batch),
+                    one.transactional_id,
+                    one.joins_transaction,
+                )
+                for one in frame.entries
+            ]
+        except StreamlogError as error:
+            raise frames.MalformedFrameError(str(error)) from None
+
+        def on_results(results: list[api.Produced]) -> None:
+            self.later(partial(self._send_results, session, frame.number, entries, results))
+
+        self._has_requests = True
+        produces = routing.produce(self._brokers, entries, frame.acks, frame.timeout_ms, on_results)
+        if frame.end is not None:
+            on_reply = partial(self._reply_later, session, frame.end.number, None)
+            try:
+                routing.end_transaction(self._brokers, frames.request_of(frame.end), produces, on_reply)
+            except InvalidRequestError as error:
+                on_reply(None, error)
+
+    def _send_results(
+        self, session: Session, number: int, entries: list[routing.Entry], results: list[api.Produced]
+    ) -> None:
+        self._send_status(session)
+        self.send(session, frames.Results(number, results))
+        name = session.guest.producer_name
+        for entry, produced in zip(entries, results, strict=True):
+            if name is not None and produced.error is None:
+                self._brokers.metrics.produced.add(name, entry[0], entry[2].record_count)
+
+    def _coordinate(self, session: Session, frame: frames.Coordinate) -> None:
+        try:
+            request = frames.request_of(frame)
+        except InvalidRequestError as error:
+            return self._reply(session, frame.number, None, None, error)
+        if type(request.event) is api.InitProducerId:
+            self._brokers.metadata.transactional_ids[request.name] = session.guest.incarnation
+        group_id = request.name if type(request) is api.GroupRequest else None
+        self._has_requests = True
+        on_reply = partial(self._reply_later, session, frame.number, group_id)
+        pending = routing.coordinate(self._brokers, request, on_reply)
+        if pending is not None and group_id is not None:
+            session.guest.group_requests[frame.number] = pending
+        return None
+
+    def _call(self, session: Session, frame: frames.Call) -> None:
+        run = partial(
+            self._run_call, session, frame.number, None, partial(calls.execute, self._brokers, frame)
+        )
+        if calls.is_quick(self._brokers, frame):
+            run()
+        elif self.workers.count() < CALLS_MAX:
+            self.workers.spawn(run)
+        else:
+            error = NetworkError(f"the directory's owner is already executing {CALLS_MAX} calls")
+            self._reply(session, frame.number, None, None, error)
+
+    def _await_accepted(self, session: Session, frame: frames.AwaitAccepted) -> None:
+        pending: Any = session.guest.group_requests.get(frame.request_number)
+        if pending is None or self.workers.count() >= CALLS_MAX:
+            return self._reply(session, frame.number, None, pending is None, None)
+        group_id = pending.request.name
+
+        def wait() -> bool:
+            return self._brokers.coordinator.wait_until_accepted(group_id, pending)
+
+        return self.workers.spawn(partial(self._run_call, session, frame.number, group_id, wait))
+
+    def _run_call(self, session: Session, number: int, group_id: str | None, call: Callable[[], Any]) -> None:
+        try:
+            value = call()
+        except Exception as error:
+            self._reply_later(session, number, group_id, None, routing.for_guest(error))
+        else:
+            self._reply_later(session, number, group_id, value, None)
+
+    def _reply_later(
+        self, session: Session, number: int, group_id: str | None, value: Any, error: StreamlogError | None
+    ) -> None:
+        self.later(partial(self._reply, session, number, group_id, value, error))
+
+    def _reply(
+        self, session: Session, number: int, group_id: str | None, value: Any, error: StreamlogError | None
+    ) -> None:
+        self._send_status(session)
+        if group_id is not None:
+            session.guest.group_requests.pop(number, None)
+            session.guest.watches.send_view(group_id)
+        try:
+            self.send(session, frames.Reply(number, frames.encode_value(value), error))
+        except InvalidRequestError as failure:
+            self.send(session, frames.Reply(number, b"", failure))
+
+    # -- the thread of a relayed request ---------------------------------------------------------------------
+
+    def _collect(self, ask: frames.Ask) -> frames.Answers | None:
+        if ask.plugin is not None:
+            name = ask.plugin
+            return answers(0, [lambda request: self._plugin(name)(request)], ask.request)
+        deadline_ms = self.runtime.clock.monotonic_ms() + ask.timeout_ms
+        found = [answers(0, list(self._handlers), ask.request)]
+        for guest in guests.live_guests(self.location):
+            if guest.has_handlers:
+                answer = self._relay(guest, ask.request, deadline_ms)
+                if answer is None:
+                    return None
+                found.append(answer)
+        failed = [one for one in found if one.failure is not None]
+        return failed[0] if failed else frames.Answers(0, [value for one in found for value in one.values])
+
+    def _relay(
+        self, guest: guests.GuestFile, request: dict[str, Any], deadline_ms: int
+    ) -> frames.Answers | None:
+        """Ask one guest, again if it reconnects. Return None if the host closes first."""
+        number, waiter, asked = next(self._relay_numbers), self.runtime.waiter(), None
+        received: list[frames.Answers] = []
+
+        def on_answers(frame: frames.Answers) -> None:
+            received.append(frame)
+            waiter.set()
+
+        self._relayed[number] = on_answers
+        try:
+            while not received:
+                session = self._guests.get(guest.incarnation)
+                if self.closed:
+                    return None
+                if session is None and not guests.is_alive(self.location, guest.incarnation):
+                    return received[0] if received else frames.Answers(0, [])
+                if self.runtime.clock.monotonic_ms() >= deadline_ms:
+                    return frames.Answers(0, [], f"process {guest.pid} is not responding", is_timeout=True)
+                if session is not None and session is not asked and not session.connection.is_blocked:
+                    asked = session
+                    self.later(partial(self.send, session, frames.Relayed(number, request)))
+                waiter.wait(RELAY_POLL_MS)
+            return received[0]
+        finally:
+            del self._relayed[number]

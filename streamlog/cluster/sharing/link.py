@@ -1,0 +1,501 @@
+"""A guest's connection to the owner, which looks like one broker to the dispatcher.
+
+    put --> unsent --advance--> sent --reply--> done
+              ^                  |
+              +-- connection lost: find the next owner, or become it
+
+Invariants:
+
+ 1. A request is sent again, in order, until it is answered or its sender stops waiting. Every request is safe
+    to repeat: batches have sequence numbers, a first join has its member id, and `calls` recognizes repeats.
+ 2. One thread at a time receives. That is the link's thread or, to save a thread switch, a caller that is
+    waiting for a reply.
+ 3. If an exception, such as Ctrl-C, interrupts receiving, the connection is broken and invariant 1 applies.
+ 4. While the owner does not read, requests stay in `_unsent`, from which abandoned ones are removed.
+
+If this process runs the brokers, batches go straight into their inboxes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import msgspec
+
+from streamlog.broker.requests import api
+from streamlog.broker.turns.pending import Pending
+from streamlog.cluster.sharing import frames, routing
+from streamlog.errors import (
+    ClosedError,
+    GroupIdNotFoundError,
+    InvalidRequestError,
+    NetworkError,
+    ReentrantCallError,
+    StreamlogError,
+)
+from streamlog.errors.kept_errors import drop_frames, fresh_copy
+from streamlog.runtime import ERROR, Logger, Runtime, Task, interrupts_lock_holder
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.sharing.transport import Connection, Poller
+
+WAIT_POLL_MS: Final = 50
+"""The longest uninterrupted wait, in case an interrupt caused a lost wake-up."""
+TICK_MS: Final = 1_000
+SEARCH_MS: Final = 2
+SEARCH_MS_MAX: Final = 32
+FAILURES_MAX: Final = 3
+"""After this many failures in a row to reach or replace the owner, waiting requests fail with the cause."""
+FAILURE_PAUSE_MS: Final = 100
+
+
+class Client(Protocol):
+    """The guest, as its link sees it."""
+
+    def hello(self) -> frames.Hello: ...
+
+    def subscriptions(self) -> Iterable[frames.Frame]:
+        """Return the frames that must precede the requests on a new connection."""
+
+    def on_frame(self, frame: Any) -> None:
+        """Handle a frame that is not a reply."""
+
+    def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
+        """Return the final results of a request in which some batches failed."""
+
+
+class AttachedEnd(msgspec.Struct, frozen=True):
+    """An EndTxn that travels with a Produce. It fails when the connection is lost, as it cannot go alone."""
+
+    request: api.TransactionRequest
+
+
+class Link:
+    """The requests of one guest, and the thread that keeps it connected."""
+
+    def __init__(
+        self, runtime: Runtime, poller: Poller, client: Client, find_owner: Callable[[], Connection | None]
+    ) -> None:
+        """Create the link. `find_owner` makes one attempt to connect, taking over if there is no owner."""
+        self.closed = False
+        self.local: BrokerCluster | None = None
+        """The brokers, while this process runs them."""
+        self._runtime = runtime
+        self._clock = runtime.clock
+        self._poller = poller
+        self._client = client
+        self._find_owner = find_owner
+        self._decode = frames.decoder(frames.FromHost)
+        self._lock = runtime.turn_lock()
+        self._receiving = runtime.turn_lock()
+        self._numbers = count(1)
+        # A request's `token` counts its transmissions.
+        self._requests: dict[int, Pending] = {}
+        self._unsent: dict[int, Pending] = {}
+        self._ends: dict[int, tuple[int, api.TransactionRequest]] = {}
+        """The attached EndTxn of each unsent Produce that has one, with its number."""
+        self._connection: Connection | None = None
+        """The connection, once the host has admitted this guest."""
+        self._rejection: StreamlogError | None = None
+        self._borrower: int | None = None
+        self._lent_until_ms = 0
+        self._failures = 0
+        self._task: Task | None = None
+        self.admission = Pending(None)
+        """Done when the first host has admitted or rejected this guest."""
+
+    def start(self, connection: Connection | None) -> None:
+        self._task = self._runtime.spawn("streamlog-link", partial(self._run, connection))
+
+    def close(self) -> None:
+        """Disconnect, and fail the unanswered requests. Idempotent."""
+        self.closed = True
+        self._poller.wake()
+        if self._task is None or self._task.join():
+            self._poller.close()
+        self._fail_all(ClosedError("the cluster was closed before the directory's owner responded"))
+
+    # -- sending ---------------------------------------------------------------------------------------------
+
+    def admit(self) -> None:
+        """Raise ClosedError if the link is closed."""
+        if self.closed:
+            raise ClosedError("the cluster is closed; open it again with streamlog.open(...)")
+
+    def put(self, pending: Pending) -> None:
+        """Queue a request for the next `advance`."""
+        with self._lock:
+            number = next(self._numbers)
+            self._requests[number] = self._unsent[number] = pending
+            pending.taken = True
+
+    def post(self, request: object, on_done: Callable[[Pending], None] | None = None) -> Pending:
+        """Send a request without waiting for the reply."""
+        self.admit()
+        pending = Pending(request, 0, on_done)
+        self.put(pending)
+        self.advance()
+        return pending
+
+    def attach(self, produce: Pending, request: api.TransactionRequest) -> Pending | None:
+        """Add an EndTxn to a Produce that was put. Return None if that is too late or there is no owner."""
+        with self._lock:
+            carrier = next((number for number, one in self._unsent.items() if one is produce), None)
+            if carrier is None or carrier in self._ends or self._connection is None:
+                return None
+            number, pending = next(self._numbers), Pending(AttachedEnd(request))
+            self._requests[number] = pending
+            self._ends[carrier] = number, request
+            return pending
+
+    def number_of(self, pending: Pending) -> int | None:
+        """Return the number of an unanswered request."""
+        return next((number for number, one in self._requests.copy().items() if one is pending), None)
+
+    def cancel(self, pending: Pending) -> None:
+        """Stop sending a request for which its sender no longer waits."""
+        with self._lock:
+            self._forget(self.number_of(pending) or 0)
+
+    def send(self, data: bytearray) -> None:
+        """Send an encoded frame that has no reply. It is dropped if there is no connection."""
+        with self._lock:
+            connection = self._connection
+            if connection is not None:
+                connection.queue(data)
+                connection.flush()
+
+    def advance(self) -> None:
+        """Send the queued requests."""
+        if self._unsent:
+            with self._lock:
+                failed = self._send_unsent()
+            for number, error in failed:
+                self._complete(number, None, error)
+        local = self.local
+        if local is not None:
+            routing.advance(local)
+
+    def _send_unsent(self) -> list[tuple[int, StreamlogError]]:
+        connection, failed = self._connection, []
+        if connection is None or connection.is_blocked:
+            return []
+        for number, pending in list(self._unsent.items()):
+            if pending.done or (pending.sent_items is not None and _is_abandoned(pending)):
+                self._forget(number)
+                continue
+            pending.token += 1
+            try:
+                self._send_one(connection, number, pending)
+            except InvalidRequestError as error:
+                failed.append((number, error))
+                if number in self._ends:
+                    failed.append((self._ends[number][0], error))
+            self._ends.pop(number, None)
+            self._unsent.pop(number, None)
+        connection.flush()
+        return failed
+
+    def _send_one(self, connection: Connection, number: int, pending: Pending) -> None:
+        request: Any = pending.request
+        frame: frames.Frame
+        if type(request) is api.Produce:
+            entries, end, local = _entries(pending), self._ends.get(number), self.local
+            if local is not None:
+                return self._produce_locally(local, number, request, entries, end)
+            frame = frames.Produce(
+                number,
+                request.acks,
+                request.timeout_ms,
+                [frames.Entry(one[0], one[1], one[2].encode(), one[3], one[4]) for one in entries],
+                None if end is None else frames.coordinate(*end),
+            )
+        elif type(request) is frames.Call:
+            frame = frames.Call(number, request.name, request.arguments, pending.token > 1)
+        elif type(request) is frames.AwaitAccepted:
+            frame = frames.AwaitAccepted(number, request.request_number)
+        else:
+            frame = frames.coordinate(number, request)
+        return connection.queue(frames.encode(frame))
+
+    def _produce_locally(
+        self,
+        local: BrokerCluster,
+        number: int,
+        request: api.Produce,
+        entries: list[routing.Entry],
+        end: tuple[int, api.TransactionRequest] | None,
+    ) -> None:
+        def on_results(results: list[api.Produced]) -> None:
+            if self.local is local:  # otherwise the brokers are closing, and the request will be sent again
+                self._on_results(number, results)
+
+        produces = routing.produce(local, entries, request.acks, request.timeout_ms, on_results)
+        if end is not None:
+            routing.end_transaction(local, end[1], produces, partial(self._complete, end[0]))
+
+    def _forget(self, number: int) -> None:
+        self._requests.pop(number, None)
+        self._unsent.pop(number, None)
+        end = self._ends.pop(number, None)
+        if end is not None:
+            self._complete(end[0], None, NetworkError("the transaction's records were not sent in time"))
+
+    # -- waiting ---------------------------------------------------------------------------------------------
+
+    def wait(self, pending: Pending, timeout_ms: int) -> bool:
+        """Wait until a request is done, and return whether it is."""
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        self.receive_for(pending, timeout_ms)
+        if pending.done:
+            return True
+        waiter = pending.waiter = pending.waiter or self._runtime.waiter()
+        while not pending.done:
+            left_ms = deadline_ms - self._clock.monotonic_ms()
+            if left_ms <= 0:
+                return False
+            if not waiter.wait(min(left_ms, WAIT_POLL_MS)):
+                self.admit()
+                if interrupts_lock_holder():
+                    raise ReentrantCallError(
+                        "cannot wait for the directory's owner in a finalizer or signal handler that "
+                        "interrupted streamlog while it held a lock"
+                    )
+                self.advance()
+        waiter.set()  # another thread may be waiting for the same request
+        return True
+
+    def receive_for(self, pending: Pending, timeout_ms: int) -> None:
+        """Receive in this thread until `pending` is done, if no other caller does, but only briefly."""
+        connection, caller, now_ms = self._connection, self._runtime.caller(), self._clock.monotonic_ms()
+        if connection is None or pending.done or timeout_ms <= 0 or self._receiving._is_owned():
+            return
+        if self._borrower not in (None, caller):
+            return
+        try:
+            self._borrower = caller
+            self._lent_until_ms = until_ms = now_ms + min(timeout_ms, WAIT_POLL_MS)
+            if connection.lend(True):
+                self._receive_until(connection, pending, until_ms)
+        finally:
+            self._borrower = None
+            connection.lend(False)
+
+    def _receive_until(self, connection: Connection, pending: Pending, until_ms: int) -> None:
+        with self._receiving:
+            pass  # the link's thread may be delivering the reply right now
+        while not pending.done and not connection.is_broken:
+            left_ms = until_ms - self._clock.monotonic_ms()
+            if left_ms <= 0 or not connection.await_frames(left_ms):
+                return
+            with self._receiving:
+                self._receive(connection)
+
+    # -- receiving -------------------------------------------------------------------------------------------
+
+    def _receive(self, connection: Connection) -> None:
+        try:
+            self._deliver(connection, connection.receive(self._decode))
+        except (EOFError, frames.MalformedFrameError):
+            connection.abort()
+        except BaseException:
+            connection.abort()
+            raise
+
+    def _deliver(self, connection: Connection, received: list[Any]) -> None:
+        for frame in received:
+            kind = type(frame)
+            if kind is frames.Results:
+                self._on_results(frame.number, frame.results)
+            elif kind is frames.Reply:
+                self._on_reply(frame)
+            elif kind is frames.Rejected:
+                self._rejection = frame.error
+            elif kind is frames.Welcome:
+                self._on_welcome(connection, frame)
+            else:
+                self._client.on_frame(frame)
+
+    def _on_welcome(self, connection: Connection, welcome: frames.Welcome) -> None:
+        with self._lock:
+            self._client.on_frame(welcome)
+            for frame in self._client.subscriptions():
+                connection.queue(frames.encode(frame))
+            self._connection, self._failures = connection, 0
+            connection.flush()
+        self._client.on_frame(welcome.status)
+        _finish(self.admission, welcome, None)
+        self.advance()
+
+    def _on_results(self, number: int, results: list[api.Produced]) -> None:
+        pending = self._requests.get(number)
+        if pending is None:
+            return
+        for produced in results:
+            if produced.error is not None:
+                results = self._client.corrected(pending.request, results)  # type: ignore[arg-type]
+                if pending.token > 1:
+                    results = [_in_doubt(one) for one in results]
+                break
+        self._complete(number, results, None)
+
+    def _on_reply(self, reply: frames.Reply) -> None:
+        pending = self._requests.get(reply.number)
+        if pending is None:
+            return
+        request, error = pending.request, reply.error
+        if isinstance(request, AttachedEnd):
+            request = request.request
+        value: Any = reply.value
+        if isinstance(error, GroupIdNotFoundError) and pending.token > 1 and _deletes_group(request):
+            value, error = None, None  # the first transmission deleted it
+        elif error is None and isinstance(request, api.CoordinatorRequest):
+            value = frames.reply_to(request, value)
+        self._complete(reply.number, value if error is None else None, error)
+
+    def _complete(self, number: int, value: object, error: StreamlogError | None) -> None:
+        pending = self._requests.get(number)
+        if pending is not None:
+            _finish(pending, value, error)
+            self._requests.pop(number, None)  # last, so that an interrupt cannot lose the request
+
+    def _fail_all(self, error: StreamlogError) -> None:
+        drop_frames(error)
+        with self._lock:
+            requests = list(self._requests.items())
+            self._unsent.clear()
+            self._ends.clear()
+        for number, pending in requests:
+            self._complete(number, None, _indefinite(error) if pending.token else fresh_copy(error))
+        _finish(self.admission, None, error)
+
+    # -- the link's thread -----------------------------------------------------------------------------------
+
+    def _run(self, connection: Connection | None) -> None:
+        pause_ms = SEARCH_MS
+        while not self.closed or connection is not None:
+            try:
+                connection = connection or self._find_owner()
+                if connection is not None and self._use(connection):
+                    pause_ms = SEARCH_MS
+                    continue
+            except Exception as error:
+                if not isinstance(error, StreamlogError) and not self.closed:
+                    Logger().log(ERROR, "the connection to a directory's owner failed", exc_info=error)
+                self._on_failure(routing.for_guest(error) or NetworkError())
+                pause_ms = FAILURE_PAUSE_MS
+            finally:
+                connection = None
+            if not self.closed:
+                self._drop_abandoned()
+                self._poller.wait(pause_ms)
+                pause_ms = min(pause_ms + 1, SEARCH_MS_MAX)
+
+    def _on_failure(self, error: StreamlogError) -> None:
+        self._failures += 1
+        if self._failures >= FAILURES_MAX or not self.admission.done:
+            self._fail_all(error)
+        if self.admission.error is not None:
+            self.closed = True  # the opening has failed
+
+    def _use(self, connection: Connection) -> bool:
+        """Use a connection until it breaks, and return whether the host admitted this guest."""
+        try:
+            self._poller.add(connection)
+            connection.queue(frames.encode(self._client.hello()))
+            connection.flush()
+            while not (self.closed or connection.is_broken):
+                self._attend(connection)
+            rejection, self._rejection = self._rejection, None
+            if rejection is not None:
+                raise rejection
+            return self._connection is connection
+        finally:
+            self._disconnect(connection)
+
+    def _attend(self, connection: Connection) -> None:
+        is_ready = bool(self._poller.wait(TICK_MS))
+        if self._borrower is not None and self._clock.monotonic_ms() > self._lent_until_ms + TICK_MS:
+            self._borrower = None  # repeated interrupts kept the caller from returning the connection
+        if connection.is_blocked:
+            connection.flush()
+            self._drop_abandoned()
+        if self._borrower is None:
+            if not is_ready:
+                connection.lend(False)
+            with self._receiving:
+                if self._borrower is None:
+                    self._receive(connection)
+        elif is_ready:
+            self._runtime.give_way()
+        if self._unsent or not is_ready:
+            self.advance()
+
+    def _drop_abandoned(self) -> None:
+        with self._lock:
+            for number in [number for number, one in self._unsent.items() if _is_abandoned(one)]:
+                self._forget(number)
+
+    def _disconnect(self, connection: Connection) -> None:
+        connection.abort()
+        with self._receiving, self._lock:
+            self._connection = None
+            connection.close()
+            requests = self._requests.copy()
+            ends = [number for number, one in requests.items() if type(one.request) is AttachedEnd]
+            self._unsent = {number: one for number, one in requests.items() if number not in ends}
+            self._ends.clear()
+        for number in ends:
+            self._complete(number, None, NetworkError("the connection to the directory's owner was lost"))
+
+
+def _finish(pending: Pending, value: object, error: StreamlogError | None) -> None:
+    if not pending.done:
+        pending.reply, pending.error = value, error
+        pending.done = True
+    if pending.waiter is not None:
+        pending.waiter.set()
+    if pending.on_done is not None:
+        pending.on_done(pending)
+
+
+def _entries(pending: Pending) -> list[routing.Entry]:
+    """Return the batches of one of the dispatcher's requests, each with its transaction."""
+    entries: list[routing.Entry] = []
+    request: Any = pending.request
+    for (topic, number, batch), item in zip(request.entries, pending.sent_items, strict=True):
+        identity = item.delivery.produce.identity
+        if identity is not None and identity.is_transactional:
+            entries.append(
+                (topic, number, batch, identity.transactional_id, item.key not in identity.partitions)
+            )
+        else:
+            entries.append((topic, number, batch, None, False))
+    return entries
+
+
+def _is_abandoned(pending: Pending) -> bool:
+    """Return whether the dispatcher has timed a request out, and has failed or retried its batches."""
+    for item in pending.sent_items or ():
+        if item.request is pending:
+            return False
+    return pending.sent_items is not None
+
+
+def _deletes_group(request: object) -> bool:
+    return isinstance(request, api.GroupRequest) and type(request.event).__name__ == "DeleteGroup"
+
+
+def _in_doubt(produced: api.Produced) -> api.Produced:
+    """Mark the error of a repeated batch, whose first transmission may have been written."""
+    return produced if produced.error is None else api.Produced(-1, -1, -1, _indefinite(produced.error))
+
+
+def _indefinite(error: StreamlogError) -> StreamlogError:
+    copy = fresh_copy(error)
+    copy.indefinite = True  # type: ignore[misc]
+    return copy

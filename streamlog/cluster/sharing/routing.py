@@ -1,0 +1,120 @@
+"""Put a guest's requests into the inboxes of the brokers that handle them.
+
+Nothing is retried here. Errors go back to the guest, whose dispatcher keeps each producer's batches in order.
+Callbacks run in whichever thread ran the turn, and may be called more than once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import msgspec
+
+from streamlog.broker.requests import api
+from streamlog.broker.turns.pending import Pending
+from streamlog.cluster.coordinator_client import find_coordinator
+from streamlog.errors import ClosedError, NetworkError, StreamlogError, UnknownServerError
+
+if TYPE_CHECKING:
+    from streamlog.broker.broker import Broker
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.format.batch import Batch
+
+Entry: TypeAlias = tuple[str, int, "Batch", str | None, bool]
+"""The fields of `frames.Entry`, with the batch parsed."""
+OnReply: TypeAlias = Callable[[Any, StreamlogError | None], None]
+
+
+def produce(
+    brokers: BrokerCluster,
+    entries: Sequence[Entry],
+    acks: int,
+    timeout_ms: int,
+    on_results: Callable[[list[api.Produced]], None],
+) -> list[Pending]:
+    """Enqueue one Produce for each leader and transaction, and return them."""
+    results: list[Any] = [None] * len(entries)
+    shares: dict[tuple[Broker, str | None, bool], list[int]] = {}
+    for index, (topic, number, _, transactional_id, joins) in enumerate(entries):
+        try:
+            if joins and brokers.is_replicated:
+                raise NetworkError("the cluster has replicas now, so the partition must be added first")
+            shares.setdefault((brokers.leader(topic, number), transactional_id, joins), []).append(index)
+        except StreamlogError as error:
+            results[index] = api.Produced(-1, -1, -1, error)
+
+    def answered(indexes: list[int], pending: Pending) -> None:
+        error = for_guest(pending.error)
+        for position, index in enumerate(indexes):
+            results[index] = pending.reply[position] if error is None else api.Produced(-1, -1, -1, error)
+        if None not in results:
+            on_results(results)
+
+    requests = []
+    for (leader, transactional_id, joins), indexes in shares.items():
+        batches, cost_bytes = [], 0
+        for index in indexes:
+            batches.append(entries[index][:3])
+            cost_bytes += entries[index][2].size_bytes
+        request = api.Produce(batches, acks, timeout_ms, None, transactional_id, joins_transaction=joins)
+        requests.append(Pending(request, cost_bytes, partial(answered, indexes)))
+        _put(leader, requests[-1])
+    if not shares:
+        on_results(results)
+    return requests
+
+
+def end_transaction(
+    brokers: BrokerCluster, request: api.CoordinatorRequest, produces: list[Pending], on_reply: OnReply
+) -> None:
+    """Enqueue an EndTxn that commits in the same turn as its transaction's requests among `produces`."""
+    after = tuple(one for one in produces if one.request.transactional_id == request.name)  # type: ignore[attr-defined]
+    if brokers.is_replicated or type(request.event) is not api.EndTxn or not after:
+        on_reply(None, NetworkError("the transaction cannot end together with its records"))
+    else:
+        event = msgspec.structs.replace(request.event, after=after)
+        coordinate(brokers, api.TransactionRequest(request.name, event), on_reply)
+
+
+def coordinate(brokers: BrokerCluster, request: api.CoordinatorRequest, on_reply: OnReply) -> Pending | None:
+    """Enqueue a request at its coordinator and return it. If there is no coordinator, reply with an error."""
+    try:
+        broker = find_coordinator(brokers, type(request), request.name)
+    except StreamlogError as error:
+        on_reply(None, for_guest(error))
+        return None
+    pending = Pending(request, 0, lambda done: on_reply(done.reply, for_guest(done.error)))
+    _put(broker, pending)
+    return pending
+
+
+def advance(brokers: BrokerCluster) -> None:
+    """Run the turns for the enqueued requests, and the fetches that replicate their records."""
+    if not brokers.is_replicated:
+        brokers.broker.advance()
+    elif brokers.runtime.may_help():
+        brokers.peers.fetch_scheduler.fetch_until(partial(_advance_each, brokers), bool)
+    else:
+        _advance_each(brokers)
+
+
+def for_guest(error: BaseException | None) -> StreamlogError | None:
+    """Translate a broker's error. A guest's cluster stays open when a broker or the owner closes."""
+    if isinstance(error, ClosedError):
+        return NetworkError("the broker went down")
+    if error is None or isinstance(error, StreamlogError):
+        return error
+    return UnknownServerError(f"the directory's owner failed with {error!r}")
+
+
+def _advance_each(brokers: BrokerCluster) -> None:
+    for broker in brokers.brokers:
+        broker.advance()
+
+
+def _put(broker: Broker, pending: Pending) -> None:
+    broker.put(pending)
+    if broker.closed:
+        broker.advance()  # this rejects the request; `advance` above skips a stopped broker

@@ -1,0 +1,222 @@
+"""The thread that serves the socket of a directory's owner. By itself, it only answers relayed requests.
+
+    poll --> accept, or read all waiting frames --> `_after_reading` --> tasks from other threads --> send
+
+An exclusive owner runs a plain `Server` while it has handlers. A shared owner runs a `Host`.
+
+Invariants:
+
+ 1. Only the server's thread touches sessions. Other threads, in which Ctrl-C may strike, use `later`.
+ 2. The thread never waits for a peer. While a peer does not read, nothing is read from it either.
+ 3. A malformed frame closes only its own connection.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from streamlog.cluster.sharing import frames
+from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
+from streamlog.cluster.sharing.terms import check_version
+from streamlog.cluster.sharing.transport import Connection, Listener, Transport
+from streamlog.errors import UnsupportedVersionError
+from streamlog.runtime import ERROR, WARNING, Logger, Runtime, Task
+
+FAILURE_PAUSE_MS: Final = 100
+ASKS_MAX: Final = 64
+ANSWER_MS_MAX: Final = 5_000
+"""The time for which an asker may leave its answer unread."""
+
+
+class Session:
+    """One connection to the server."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.is_open = True
+        self.guest: Any = None
+        """The host's state for this session, once it has been admitted."""
+
+
+class Server:
+    """A listener, its connections and their thread."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        transport: Transport,
+        listener: Listener,
+        location: str,
+        handlers: list[Handler],
+    ) -> None:
+        """Create the server. `handlers` is this process's list, which may change at any time."""
+        self.runtime = runtime
+        self.location = location
+        self.closed = False
+        self.asks = Workers(runtime, "streamlog-relay")
+        self._transport = transport
+        self._listener = listener
+        self._handlers = handlers
+        self._poller = transport.poller()
+        self._poller.add(listener)
+        self._sessions: dict[Connection, Session] = {}
+        self._unflushed: dict[Session, None] = {}
+        self._tasks: deque[Callable[[], object]] = deque()
+        self._is_woken = False
+        self._thread: int | None = None
+        self._task: Task | None = None
+        self._decode = frames.decoder(frames.ToHost)
+
+    def start(self) -> None:
+        self._task = self.runtime.spawn("streamlog-host", self._run)
+
+    def close(self) -> None:
+        """Stop the thread and close the socket. Relayed requests in progress still get their answers."""
+        self.closed = True
+        self._poller.wake()
+        if self._task is not None:
+            self._task.join()
+        self._listener.close()
+        for session in list(self._sessions.values()):
+            self._drop(session)
+        self._poller.close()
+
+    # -- any thread ------------------------------------------------------------------------------------------
+
+    def later(self, task: Callable[[], object]) -> None:
+        """Run a task in the server's thread."""
+        self._tasks.append(task)
+        self.wake()
+
+    def wake(self) -> None:
+        if self.runtime.caller() == self._thread:
+            self._is_woken = True
+        else:
+            self._poller.wake()
+
+    # -- the server's thread ---------------------------------------------------------------------------------
+
+    def send(self, session: Session, frame: frames.Frame) -> None:
+        if session.is_open:
+            session.connection.queue(frames.encode(frame))
+            self._unflushed[session] = None
+
+    def _run(self) -> None:
+        self._thread = self.runtime.caller()
+        while not self.closed:
+            try:
+                self._step()
+            except Exception as error:  # all guests depend on this thread
+                Logger().log(ERROR, "serving %s failed and will be retried", self.location, exc_info=error)
+                self._is_woken = True
+                self.runtime.waiter().wait(FAILURE_PAUSE_MS)
+
+    def _step(self) -> None:
+        for source in self._poller.wait(0 if self._is_woken else self._timeout_ms()):
+            if source is self._listener:
+                self._accept()
+            elif source in self._sessions:
+                self._read(self._sessions[source])
+        self._after_reading()
+        self._is_woken = False
+        tasks = self._tasks
+        count = len(tasks)
+        self._before_replying()
+        for _ in range(count):
+            tasks.popleft()()
+        self._flush()
+        self._after_replying()
+        self._flush()
+        if tasks:
+            self._is_woken = True
+
+    def _flush(self) -> None:
+        while self._unflushed:
+            session, _ = self._unflushed.popitem()
+            if session.is_open:
+                session.connection.flush()
+
+    def _accept(self) -> None:
+        while (connection := self._listener.accept()) is not None:
+            connection.frame_bytes_max, connection.pauses_when_blocked = frames.FIRST_FRAME_BYTES_MAX, True
+            self._sessions[connection] = Session(connection)
+            self._poller.add(connection)
+
+    def _read(self, session: Session) -> None:
+        connection = session.connection
+        try:
+            if connection.is_blocked:
+                connection.flush()
+            for frame in () if connection.is_blocked else connection.receive(self._decode):
+                if session.is_open:
+                    self._handle(session, frame)
+        except EOFError:
+            self._drop(session)
+        except frames.MalformedFrameError as error:
+            Logger().log(
+                WARNING, "closing a connection to %s after a malformed frame: %s", self.location, error
+            )
+            self._drop(session)
+        except Exception:
+            self._drop(session)
+            raise
+
+    def _drop(self, session: Session) -> None:
+        session.is_open = False
+        self._sessions.pop(session.connection, None)
+        session.connection.close()
+
+    # -- hooks for the host ----------------------------------------------------------------------------------
+
+    def _timeout_ms(self) -> int | None:
+        return None
+
+    def _after_reading(self) -> None:
+        """Process the requests that were read."""
+
+    def _before_replying(self) -> None:
+        """Send the frames that must precede the replies."""
+
+    def _after_replying(self) -> None:
+        """Send the frames that are less urgent than the replies."""
+
+    def _handle(self, session: Session, frame: frames.Frame) -> None:
+        if type(frame) is frames.Hello:
+            raise EOFError  # the sender will find that the directory is locked exclusively
+        if type(frame) is not frames.Ask:
+            raise frames.MalformedFrameError(f"unexpected {type(frame).__name__}")
+        if self.asks.count() >= ASKS_MAX:
+            raise EOFError
+        # The connection moves to the new thread, so that the answer arrives even if it stops this server.
+        session.is_open = False
+        del self._sessions[session.connection]
+        self._poller.remove(session.connection)
+        self.asks.spawn(partial(self._answer, session.connection, frame))
+
+    def _collect(self, ask: frames.Ask) -> frames.Answers | None:
+        """Return the answers, or None if the asker should ask the next owner. Runs in its own thread."""
+        return answers(0, [] if ask.plugin else list(self._handlers), ask.request)
+
+    # -- the thread of a relayed request ---------------------------------------------------------------------
+
+    def _answer(self, connection: Connection, ask: frames.Ask) -> None:
+        poller = self._transport.poller()
+        try:
+            try:
+                check_version(self.location, os.getpid(), ask.protocol, ask.version)
+                answer = self._collect(ask)
+            except UnsupportedVersionError as error:
+                answer = frames.Answers(0, [], str(error))
+            if answer is not None:
+                poller.add(connection)
+                connection.queue(encode_answers(answer))
+                connection.flush()
+                while connection.is_blocked and poller.wait(ANSWER_MS_MAX):
+                    connection.flush()
+        finally:
+            connection.close()
+            poller.close()

@@ -1,0 +1,371 @@
+"""The transport between processes: the Unix socket `OWNER` in the cluster directory.
+
+Invariants:
+
+ 1. The socket is created while the directory's lock is held, so an existing one is stale and is replaced.
+ 2. Other users cannot connect: the mode is 0600 before the socket starts listening.
+ 3. A frame is never torn. If an exception, such as Ctrl-C, interrupts a transfer, the connection is broken.
+ 4. A forked child closes its copies of all descriptors. Otherwise no process would notice the parent's death.
+
+Source: unix(7).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
+from streamlog.runtime import Runtime, new_reentrant_lock
+from streamlog.storage.directory import OWNER_SOCKET
+from streamlog.storage.file_locks import give_to_owner_of
+from streamlog.storage.filesystem import FILE_MODE, failed
+
+if TYPE_CHECKING:
+    from socket import socket as Socket
+
+ADDRESS_BYTES_MAX: Final = 100
+"""The longest socket path that is used directly. The limit is 108 bytes on Linux and 104 on macOS."""
+PROC_DESCRIPTORS: Final = "/proc/self/fd"
+RECEIVE_BYTES: Final = 256 * 1024
+SEND_BUFFER_BYTES: Final = 4 * 1024 * 1024
+FRAMES_PER_SEND_MAX: Final = 64
+BACKLOG: Final = 512
+HAS_EPOLL: Final = hasattr(select, "epoll")
+"""Only epoll lets one thread change what another waits for, which `lend` needs."""
+_NO_HOST: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENOTSOCK, errno.ECONNREFUSED, errno.EAGAIN})
+
+_open: weakref.WeakSet[SocketConnection | SocketListener | SocketPoller] = weakref.WeakSet()
+_creating: Final = new_reentrant_lock()
+"""Held from creating a descriptor until it is in `_open`, and during a fork."""
+
+
+class SocketTransport:
+    """The `Transport` over Unix sockets."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    def listen(self, location: str) -> SocketListener:
+        try:
+            return SocketListener(location, self._runtime)
+        except OSError as error:
+            raise failed(f"create the socket {OWNER_SOCKET} in {location}", location, error) from error
+
+    def connect(self, location: str) -> SocketConnection | None:
+        import socket
+
+        if not os.path.exists(os.path.join(location, OWNER_SOCKET)):
+            return None
+        with _creating:
+            connection = SocketConnection(socket.socket(socket.AF_UNIX), self._runtime)
+        try:
+            with _address(location) as address:
+                connection.socket.connect(address)
+        except BaseException as error:
+            connection.close()
+            if not isinstance(error, OSError):
+                raise
+            if error.errno in _NO_HOST:
+                return None
+            raise failed(f"connect to the socket {OWNER_SOCKET} in {location}", location, error) from error
+        return connection
+
+    def poller(self) -> SocketPoller:
+        with _creating:
+            return SocketPoller()
+
+
+class SocketListener:
+    """A listening socket."""
+
+    def __init__(self, location: str, runtime: Runtime) -> None:
+        import socket
+
+        self._runtime = runtime
+        self._path = os.path.join(location, OWNER_SOCKET)
+        self.poller: SocketPoller | None = None
+        with _creating:
+            self.socket = socket.socket(socket.AF_UNIX)
+            _open.add(self)
+        try:
+            with suppress(FileNotFoundError):
+                os.unlink(self._path)
+            with _address(location) as address:
+                self.socket.bind(address)
+            os.chmod(self._path, FILE_MODE)
+            give_to_owner_of(location, self._path)
+            self._file = os.stat(self._path)
+            self.socket.listen(BACKLOG)
+            self.socket.setblocking(False)
+        except BaseException:
+            self.socket.close()
+            raise
+
+    def accept(self) -> SocketConnection | None:
+        with _creating:
+            try:
+                return SocketConnection(self.socket.accept()[0], self._runtime)
+            except (BlockingIOError, ConnectionError):
+                return None
+
+    def close(self) -> None:
+        if self.socket.fileno() >= 0:
+            with suppress(OSError):
+                if os.path.samestat(os.stat(self._path), self._file):  # otherwise it is a newer owner's
+                    os.unlink(self._path)
+            self.socket.close()
+
+    def close_in_child(self) -> None:
+        self.socket.close()
+
+
+class SocketConnection:
+    """The `Connection` over a non-blocking socket."""
+
+    def __init__(self, connected: Socket, runtime: Runtime) -> None:
+        import socket
+
+        self.socket = connected
+        self.poller: SocketPoller | None = None
+        self.is_broken = self.is_blocked = self.pauses_when_blocked = False
+        self.frame_bytes_max = FRAME_BYTES_MAX
+        self._unsent: deque[bytearray | memoryview] = deque()
+        self._partial = bytearray()
+        self._lock = runtime.turn_lock()
+        self._is_sending = self._is_lent = False
+        self._flags: int = getattr(socket, "MSG_NOSIGNAL", 0)  # a program may have restored SIGPIPE
+        self._both_directions = socket.SHUT_RDWR
+        _open.add(self)
+        connected.setblocking(False)
+        with suppress(OSError):
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+
+    def queue(self, data: bytearray) -> None:
+        self._unsent.append(data)
+
+    def flush(self) -> None:
+        with self._lock:
+            if self._is_sending:  # a finalizer or signal handler has interrupted this method
+                self._set_blocked(True)
+                return
+            try:
+                self._is_sending = True
+                self._send_queued()
+            except ConnectionError:
+                self._unsent.clear()  # `receive` reports it, after the frames that have already arrived
+            except BaseException:
+                self.abort()
+                raise
+            finally:
+                self._is_sending = False
+            if self.is_blocked != bool(self._unsent):
+                self._set_blocked(not self.is_blocked)
+
+    def _send_queued(self) -> None:
+        unsent = self._unsent
+        while unsent and not self.is_broken:
+            try:
+                sent = self.socket.sendmsg(list(islice(unsent, FRAMES_PER_SEND_MAX)), (), self._flags)
+            except BlockingIOError:
+                return
+            while sent:
+                first = unsent[0]
+                if sent < len(first):
+                    unsent[0] = memoryview(first)[sent:]
+                    return
+                sent -= len(first)
+                unsent.popleft()
+
+    def _set_blocked(self, is_blocked: bool) -> None:
+        self.is_blocked = is_blocked
+        self._update_poller()
+
+    def _update_poller(self) -> None:
+        """Tell the poller what to wait for. Called with the lock held."""
+        if self.poller is not None:
+            is_muted = self._is_lent or (self.is_blocked and self.pauses_when_blocked)
+            self.poller.modify(
+                self, (0 if is_muted else select.POLLIN) | (self.is_blocked and select.POLLOUT)
+            )
+
+    def receive(self, decode: Callable[[Any], Any]) -> list[Any]:
+        poller = self.poller
+        if self.is_broken or poller is None:
+            raise EOFError
+        try:
+            count = self.socket.recv_into(poller.buffer)
+        except BlockingIOError:
+            return []
+        except ConnectionError:
+            count = 0
+        if not count:
+            raise EOFError
+        received, partial = poller.buffer[:count], self._partial
+        if not partial:
+            frames, used = split(received, decode, self.frame_bytes_max)
+            if used < count:
+                partial += received[used:]
+            return frames
+        partial += received
+        with memoryview(partial) as view:
+            frames, used = split(view, decode, self.frame_bytes_max)
+        del partial[:used]
+        return frames
+
+    def lend(self, is_lent: bool) -> bool:
+        if HAS_EPOLL:
+            with self._lock:
+                self._is_lent = is_lent
+                self._update_poller()
+        return HAS_EPOLL
+
+    def await_frames(self, timeout_ms: int) -> bool:
+        descriptor = self.socket.fileno()
+        if descriptor < 0:
+            return False
+        poll = select.poll()  # a new one, because a signal handler may call this method again
+        poll.register(descriptor, select.POLLIN)
+        return bool(poll.poll(timeout_ms))
+
+    def abort(self) -> None:
+        self.is_broken = True
+        with self._lock, suppress(OSError):
+            self.socket.shutdown(self._both_directions)
+
+    def close(self) -> None:
+        self.abort()  # also ends the connection for a subprocess that is starting and shares the descriptor
+        with self._lock:
+            if self.poller is not None:
+                self.poller.remove(self)
+            self.socket.close()
+
+    def close_in_child(self) -> None:
+        self.is_broken, self.poller = True, None
+        self.socket.close()
+
+
+class SocketPoller:
+    """The `Poller` over epoll or, where that is missing, poll."""
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(RECEIVE_BYTES))
+        """Scratch space for the one thread that is receiving."""
+        self._poll: Any = select.epoll() if HAS_EPOLL else select.poll()
+        self._unit_ms = 1000 if HAS_EPOLL else 1
+        self._sources: dict[int, Any] = {}
+        self._bell: _Bell | None = _Bell()
+        self._poll.register(self._bell.heard, select.POLLIN)
+        _open.add(self)
+
+    def add(self, source: SocketConnection | SocketListener) -> None:
+        source.poller = self
+        self._sources[source.socket.fileno()] = source
+        self._poll.register(source.socket.fileno(), select.POLLIN)
+
+    def remove(self, source: SocketConnection | SocketListener) -> None:
+        source.poller = None
+        if self._sources.pop(source.socket.fileno(), None) is not None:
+            self._poll.unregister(source.socket.fileno())
+
+    def modify(self, source: SocketConnection, events: int) -> None:
+        self._poll.modify(source.socket.fileno(), events)
+        if not HAS_EPOLL:
+            self.wake()
+
+    def wait(self, timeout_ms: int | None) -> list[Any]:
+        ready = []
+        for descriptor, _ in self._poll.poll(
+            None if timeout_ms is None else timeout_ms / self._unit_ms, *_MAX
+        ):
+            source = self._sources.get(descriptor)
+            if source is not None:
+                ready.append(source)
+            elif self._bell is not None:
+                self._bell.clear()
+        return ready
+
+    def wake(self) -> None:
+        bell = self._bell
+        if bell is not None:
+            bell.ring()
+
+    def close(self) -> None:
+        self._bell = None
+        self._sources.clear()
+        if HAS_EPOLL:
+            self._poll.close()
+
+    close_in_child = close
+
+
+_MAX: Final = (256,) if HAS_EPOLL else ()
+"""The most events that one call of epoll returns. The default allocates space for 1,023 each time."""
+
+
+class _Bell:
+    """A pipe that wakes a poller. It closes with its last reference, so no thread rings a reused descriptor."""
+
+    heard = _rung = -1
+
+    def __init__(self) -> None:
+        self.heard, self._rung = os.pipe()
+        os.set_blocking(self.heard, False)
+        os.set_blocking(self._rung, False)
+
+    def __del__(self, close: Callable[[int], None] = os.close) -> None:
+        if self.heard >= 0:
+            close(self.heard)
+            close(self._rung)
+
+    def ring(self) -> None:
+        try:
+            os.write(self._rung, b"x")
+        except BlockingIOError:
+            pass  # the pipe is full, so the poller will wake up
+
+    def clear(self) -> None:
+        try:
+            os.read(self.heard, 4096)
+        except BlockingIOError:
+            pass
+
+
+@contextmanager
+def _address(location: str) -> Iterator[str]:
+    """Yield the socket's path, or a shorter equivalent if it is too long for a socket address."""
+    path = os.path.join(location, OWNER_SOCKET)
+    if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
+        yield path
+    elif os.path.isdir(PROC_DESCRIPTORS):
+        descriptor = os.open(location, os.O_RDONLY)
+        try:
+            yield f"{PROC_DESCRIPTORS}/{descriptor}/{OWNER_SOCKET}"
+        finally:
+            os.close(descriptor)
+    else:
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory(dir="/tmp") as folder:  # the default one may have a long path itself
+            link = os.path.join(folder, "d")
+            os.symlink(os.path.abspath(location), link)
+            yield os.path.join(link, OWNER_SOCKET)
+
+
+def _close_in_child() -> None:
+    _creating._at_fork_reinit()
+    for one in list(_open):
+        one.close_in_child()
+    _open.clear()
+
+
+os.register_at_fork(
+    before=_creating.acquire, after_in_parent=_creating.release, after_in_child=_close_in_child
+)
