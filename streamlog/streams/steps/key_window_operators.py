@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import compress
-from operator import itemgetter, sub
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.rows import Rows, running_max
@@ -48,15 +47,14 @@ class AggregateByKey:
 
     def __call__(self, singles: Sequence[Single]) -> Rows | None:
         store = self._store
-        times = running_max([one.timestamp for one in singles], store.next_now_ms)
+        timestamps = [one.timestamp for one in singles]
+        times = running_max(timestamps, store.next_now_ms)
         if times[-1] > (limit_ms := max(store.limit_ms, store.next_now_ms)):
             times = [time if time < limit_ms else limit_ms for time in times]
         late = [
-            single.read or (single.key, None, single.timestamp)
-            for single, now_ms in self._add_in_bulk(singles, times)
-            if not self._add(single, now_ms)
+            one.read or (one.key, None, one.timestamp) for one in self._add_all(singles, timestamps, times)
         ]
-        store.observe(max([one.timestamp for one in singles]))
+        store.observe(max(timestamps))
         self._finish()
         self._store.write()
         if late:
@@ -70,12 +68,8 @@ class AggregateByKey:
         before = results(olds) if self._wants_olds else None
         return Rows(list(map(span_key, keys, spans)), results(states), None, timestamps, order, before)
 
-    def _add_in_bulk(self, singles: Sequence[Single], times: list[int]) -> Iterable[tuple[Single, int]]:
-        """Add the records that need no individual handling. Return the others, each with its stream time."""
-        return zip(singles, times, strict=True)
-
-    def _add(self, single: Single, now_ms: int) -> bool:
-        """Add a record at the given stream time. Return False if it is too late for all of its windows."""
+    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
+        """Add records, given the stream time at each. Return those that are too late for all their windows."""
         raise NotImplementedError
 
     def _finish(self) -> None:
@@ -85,11 +79,12 @@ class AggregateByKey:
 class AggregateSessions(AggregateByKey):
     """The operator for sessions. When sessions merge or grow, the old ones are deleted from the table.
 
-    A record within the grace period is never late, and finds no closed session within its gap. If all records
-    of a key in a batch are like that, they are divided into runs, and each run is added to the store once.
+    Unless every update is needed, records are added in runs. A run is a sequence of one key's records in which
+    each later one falls within the open session that the earlier ones form, or extends its end. Only the first
+    can therefore be late or be near a closed session, and adding the run equals adding its records in turn.
 
-    The other records are added one at a time. Adding to a state such as a list copies it, so unless every update
-    is needed, such a state is updated once for all consecutive records that extend the same session.
+    Adding to a state such as a list copies it, so such a state is updated once for all consecutive runs that
+    extend the same session.
     """
 
     def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
@@ -98,49 +93,67 @@ class AggregateSessions(AggregateByKey):
         self._deferred: dict[bytes, tuple[Entry, list[Any], int]] = {}
         """By key: a stored session, the partials that its state still lacks, and the last one's position."""
 
-    def _add_in_bulk(self, singles: Sequence[Single], times: list[int]) -> Iterable[tuple[Single, int]]:
+    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
         if self._emits_each or len(singles) == 1:
-            return zip(singles, times, strict=True)
-        keys, timestamps = [one.key for one in singles], [one.timestamp for one in singles]
-        bounds, delay_ms = times, self._windows.grace_ms
-        if not self._aggregates.commutes:  # the order of arrival matters, so it must be that of time
-            bounds, delay_ms = running_max(timestamps, max(self._store.newest_ms, times[0])), 0
-        if max(map(sub, bounds, timestamps)) <= delay_ms:
-            self._add_runs(singles, keys, timestamps)
-            return ()
-        tardy = set(compress(keys, [delay > delay_ms for delay in map(sub, bounds, timestamps)]))
-        chosen = [key not in tardy for key in keys]
-        if any(chosen):
-            self._add_runs(*(list(compress(column, chosen)) for column in (singles, keys, timestamps)))
-        return [pair for pair in zip(singles, times, strict=True) if pair[0].key in tardy]
-
-    def _add_runs(self, singles: Sequence[Any], keys: list[Any], timestamps: list[Any]) -> None:
-        store, aggregates, gap_ms = self._store, self._aggregates, self._windows.size_ms
-        groups, runs = _session_runs(keys, timestamps, gap_ms)
+            pairs = zip(singles, times, strict=True)
+            return [one for one, now_ms in pairs if not self._add(one, one.timestamp, now_ms)]
+        aggregates, late = self._aggregates, []
+        groups, runs = self._divide([one.key for one in singles], timestamps, times)
         added = aggregates.as_columns([one.added for one in singles])
         partials = aggregates.as_rows(aggregates.combined(groups, len(runs), added))
-        last_rows = dict(zip(groups, singles, strict=True))
-        for number, ((key, start, end), partial) in enumerate(zip(runs, partials, strict=True)):
-            olds = store.between(key, start - gap_ms, end + gap_ms, beyond=1)
-            if olds and olds[-1][0] > end + gap_ms:
-                del olds[-1]
-            merged = session.joined(olds, start, end, partial, aggregates)
-            self._replace(key, olds, merged, last_rows[number].order)
+        for (_, start_ms, end_ms, first, last), partial in zip(runs, partials, strict=True):
+            one = singles[first]
+            if not self._add(
+                Single(one.key, start_ms, singles[last].order, (), partial), end_ms, times[first]
+            ):
+                late.append(one)
+        return late
 
-    def _add(self, single: Single, now_ms: int) -> bool:
-        store, windows, key = self._store, self._windows, single.key
-        # Open sessions are more than a gap apart, so a record connects to at most two of them.
-        first_end_ms = max(single.timestamp, now_ms - windows.grace_ms) - windows.size_ms
-        nearest = store.between(key, first_end_ms, first_end_ms - 1, beyond=2)
-        olds = [old for old in nearest if old[0] <= single.timestamp + windows.size_ms]
+    def _divide(
+        self, keys: list[bytes], timestamps: list[int], times: list[int]
+    ) -> tuple[list[int], list[list[int]]]:
+        """Return the number of each record's run, and each run as `[number, start, end, first, last index]`."""
+        gap_ms, open_ms = self._windows.size_ms, self._windows.size_ms + self._windows.grace_ms
+        # If order matters, a run must not reach a later session, so only the newest record can extend it.
+        newest = None if self._aggregates.commutes else running_max(timestamps, self._store.newest_ms)
+        groups: list[int] = []
+        runs: list[list[int]] = []
+        latest: dict[bytes, list[int]] = {}
+        for index, run in enumerate(map(latest.get, keys)):
+            timestamp = timestamps[index]
+            if (
+                run is None
+                or not run[1] <= timestamp <= (end_ms := run[2]) + gap_ms
+                or end_ms + open_ms < times[index]
+                or (newest is not None and end_ms < timestamp < newest[index])
+            ):
+                run = latest[keys[index]] = [len(runs), timestamp, timestamp, index, index]
+                runs.append(run)
+            else:
+                run[4] = index
+                if timestamp > end_ms:
+                    run[2] = timestamp
+            groups.append(run[0])
+        return groups, runs
+
+    def _add(self, single: Single, end_ms: int, now_ms: int) -> bool:
+        """Add a run that starts at the record's timestamp. Return False if it is late."""
+        store, windows, key, start_ms = self._store, self._windows, single.key, single.timestamp
+        gap_ms = windows.size_ms
+        # Open sessions do not overlap, so only one of those that end later can start early enough.
+        olds = store.between(
+            key, max(start_ms, now_ms - windows.grace_ms) - gap_ms, end_ms + gap_ms, beyond=1
+        )
+        if olds and olds[-1][0] > end_ms + gap_ms:
+            del olds[-1]
         if key in self._deferred and [old[:2] for old in olds] != [self._deferred[key][0][:2]]:
             self._apply(key)
-            return self._add(single, now_ms)
-        partial = None if self._defers else single.added
-        added = windows.add(olds, single.timestamp, partial, self._aggregates, now_ms)
-        if added is None:
+            return self._add(single, end_ms, now_ms)
+        if not olds and windows.closes_ms(start_ms) <= now_ms:
             return False
-        [merged] = added
+        merged = session.joined(
+            olds, start_ms, end_ms, None if self._defers else single.added, self._aggregates
+        )
         self._replace(key, olds, merged, single.order)
         if self._defers:
             partials = self._deferred[key][1] if key in self._deferred else []
@@ -187,7 +200,11 @@ class AggregateSliding(AggregateByKey):
         self._positions: dict[bytes, int] = {}
         """The position of the last record of each key in `_deferred`."""
 
+    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
+        return [one for one, now_ms in zip(singles, times, strict=True) if not self._add(one, now_ms)]
+
     def _add(self, single: Single, now_ms: int) -> bool:
+        """Add a record at the given stream time. Return False if it is too late for all of its windows."""
         windows, key, timestamp = self._windows, single.key, single.timestamp
         has_closed_window = windows.closes_ms(timestamp) <= now_ms
         old = self._deferred[key].get(timestamp) if key in self._deferred else None
@@ -226,24 +243,6 @@ class AggregateSliding(AggregateByKey):
                 self._updates.append(
                     (key, span, state, olds[span][0] if span in olds else None, newest_ms, position)
                 )
-
-
-def _session_runs(keys: list[bytes], timestamps: list[int], gap_ms: int) -> tuple[list[int], list[list[Any]]]:
-    """Divide records into sessions. Return each record's number, and the key, start and end of each session."""
-    groups = [0] * len(keys)
-    runs: list[list[Any]] = []
-    latest: dict[bytes, int] = {}
-    find = latest.get
-    for index in sorted(range(len(keys)), key=timestamps.__getitem__):
-        key, timestamp = keys[index], timestamps[index]
-        number = find(key)
-        if number is None or timestamp - (run := runs[number])[2] > gap_ms:
-            number = latest[key] = len(runs)
-            runs.append([key, timestamp, timestamp])
-        else:
-            run[2] = timestamp
-        groups[index] = number
-    return groups, runs
 
 
 def _runs(times: list[int], gap_ms: int) -> Iterator[list[int]]:

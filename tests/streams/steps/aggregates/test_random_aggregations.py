@@ -204,12 +204,12 @@ def test_sessions_of_records_within_the_grace_period(way, partitions):
 @pytest.mark.parametrize("seed", range(3))
 def test_sessions_with_late_records_do_not_depend_on_batches(seed):
     def build(app):
-        group = app.stream("in", value="json").group_by(col.g).window(session("9ms", grace="8ms"))
+        group = app.stream("in", value="json").group_by(col.g).window(session("9ms", grace_ms=seed % 3 * 8))
         aggregated(group).to("out")
         group.aggregate("lists", collect(col.small)).to("lists")
         return "out", "lists"
 
-    script = random_stream(seed, 50, delays=(0, 0, 0, 0, 0, 7, 12, 30))
+    script = random_stream(seed, 50, delays=(0, 0, 0, 2, 7, 12, 20, 30))
     expected = drive(build, script, store="memory")
     for way in ("random steps", "all at once"):
         found = drive(build, script, way, seed=seed)
