@@ -194,7 +194,7 @@ class FrameFunction(Function):
             if start > pivot:
                 pivot, covered, rest = end, end, None
                 earlier = reversed(singles[start:end])
-                tails = list(accumulate(earlier, lambda tail, one: self._merged(one, tail), initial=None))
+                tails = [None, *accumulate(earlier, lambda tail, one: self._merged(one, tail))]
             for one in singles[covered:end]:
                 rest = self._merged(rest, one)
             covered = end

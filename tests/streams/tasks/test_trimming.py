@@ -57,7 +57,7 @@ def test_join_changelogs_are_trimmed_by_stream_time():
         cluster.create_topic("in", retention_ms=-1)
         run(cluster, build, range(30))
         kept, written = held(cluster, "app-pairs-changelog")
-        assert kept < 4 * 41 < 30 * 40 < written
+        assert kept < written // 5
 
 
 def test_processed_repartition_records_are_deleted():

@@ -1,0 +1,115 @@
+"""The store of a stream-stream join is restored exactly, and removes its expired records."""
+
+from __future__ import annotations
+
+import pytest
+
+from streamlog.streams.rows.formats import format_of
+from streamlog.streams.tasks.deadlines import FOREVER
+from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, JoinBuffer, Unmatched
+from streamlog.streams.tasks.store import joined_changes
+
+KEEP_MS = 10_000
+KEY = b"k@#"
+
+
+def new_buffer():
+    return JoinBuffer([format_of("str", "value", "nonce")] * 2, KEEP_MS, (KEEP_MS, KEEP_MS))
+
+
+def values(buffer, side, key=KEY):
+    buffer.begin([], [])
+    return buffer.values(side, buffer.sides[side].get(key, []))
+
+
+def overdue(buffer):
+    buffer.begin([], [])
+    return [buffer.values(one.side, [record])[0] for record, one in buffer.overdue()]
+
+
+def add(buffer, side, key, timestamp, value="", expires_ms=None, is_unmatched=False):
+    """Process a batch of one record, and return its changelog records."""
+    buffer.observe(timestamp)
+    (record,) = buffer.begin([timestamp], [value])
+    buffer.sides[side].setdefault(key, []).append(record)
+    if is_unmatched:
+        buffer.await_match(record, Unmatched(side, key, ()))
+    buffer.keep(side, [key], [record], [timestamp + KEEP_MS if expires_ms is None else expires_ms])
+    return finish(buffer)
+
+
+def finish(buffer):
+    buffer.end()
+    changes = joined_changes(buffer.changes())
+    buffer.commit()
+    return list(zip(*changes[:3], strict=True))
+
+
+def restored(changelog, size=1000, limit_ms=None):
+    buffer = new_buffer()
+    buffer.limit_ms = limit_ms or buffer.limit_ms
+    for start in range(0, len(changelog), size):
+        buffer.restore(*zip(*changelog[start : start + size], strict=True))
+    return buffer
+
+
+def checkpoint(buffer):
+    return list(zip(*joined_changes(buffer.records(7))[:3], strict=True))
+
+
+def compacted(changelog):
+    last = {key: index for index, (key, _, _) in enumerate(changelog)}
+    return [one for index, one in enumerate(changelog) if last[one[0]] == index and one[1] is not None]
+
+
+@pytest.mark.parametrize("size", [1, 3, 100])
+def test_changelog_of_an_earlier_release_is_restored_in_any_number_of_parts(size):
+    changelog = [
+        (b"k@#@7#0L", b"?second", 7),
+        (b"k@#@5#0L", b"?first", 5),
+        *((b"k@#@6#%dR" % number, b"=%d" % number, 6) for number in range(12)),
+        (b"other@99000#0R", b"=much later", 99_000),
+        (b"k@#@5#0L", b"=first", 5),
+    ]
+    first = restored(changelog, size, limit_ms=7)
+    for buffer in (first, restored(checkpoint(first), limit_ms=7)):
+        assert len(buffer) == 15
+        assert values(buffer, LEFT) == ["first", "second"]
+        assert values(buffer, RIGHT) == [str(number) for number in range(12)]
+        buffer.catch_up()
+        assert overdue(buffer) == ["second"]
+
+
+def test_record_of_an_earlier_release_stays_settled():
+    changelog = [(b"k@#@5#0L", b"?first", 5), (b"k@#@5#1L", b"?second", 5)]
+    buffer = restored(changelog)
+    buffer.begin([], [])
+    buffer.settle(buffer.sides[LEFT][KEY][0])
+    changelog += finish(buffer) + add(buffer, LEFT, KEY, 5, "third", is_unmatched=True)
+    buffer = restored(changelog)
+    buffer.observe(99_000)
+    assert overdue(buffer) == ["second", "third"]
+
+
+def test_expired_records_are_removed_from_memory_and_from_the_changelog():
+    buffer = new_buffer()
+    changelog = add(buffer, RIGHT, KEY, 0, "kept", FOREVER)
+    for second in range(100):
+        changelog += add(buffer, LEFT, b"hot", second * 1000) + add(
+            buffer, RIGHT, b"%d" % second, second * 1000
+        )
+    for one in (buffer, restored(changelog, 3), restored(compacted(changelog)), restored(checkpoint(buffer))):
+        assert len(one) == 2 * 11 + 1
+        assert len(one.sides[RIGHT]) == 12
+        assert values(one, RIGHT) == ["kept"]
+    assert len(compacted(changelog)) == 2 * 11 + 1
+
+
+def test_batch_is_written_as_few_records_and_rows_without_a_deadline_do_not_keep_others():
+    buffer, count = new_buffer(), 2_500
+    records = buffer.begin([5] * count, ["value"] * count)
+    buffer.sides[LEFT][KEY] = list(records)
+    buffer.keep(LEFT, [KEY] * count, records, [FOREVER if number % 100 else 10 for number in range(count)])
+    assert len(finish(buffer)) == 4
+    add(buffer, RIGHT, KEY, 11)
+    assert len(values(buffer, LEFT)) == count - count // 100
