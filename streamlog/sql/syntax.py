@@ -392,6 +392,8 @@ class Describe(Node, frozen=True):
 class Explain(Node, frozen=True):
     query: Query | None
     name: str | None = None
+    kind: str | None = None
+    """STREAM or TABLE, if the query is that of a CREATE statement."""
 
 
 class Print(Node, frozen=True):

@@ -333,11 +333,12 @@ class _Parser(QueryParser):
         if not self._is("SELECT", "WITH", "CREATE", "INSERT"):
             return Explain(None, self._topic_name("SELECT, or a query's name"), at=word.at, width=word.width)
         statement = self._statement()
+        kind = statement.kind if isinstance(statement, CreateAs) else None
         if isinstance(statement, (CreateAs, InsertQuery)):
             statement = statement.query
         if not isinstance(statement, Query):
             raise error_at(self._text, begin.at, begin.width, "this statement has no query to explain")
-        return Explain(statement, at=word.at, width=word.width)
+        return Explain(statement, kind=kind, at=word.at, width=word.width)
 
     def _print(self, word: Word) -> Statement:
         topic = self._string() if self._word.kind == "text" else self._topic_name("a topic")

@@ -170,10 +170,22 @@ class QueryFaults(Faults):
                     f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
                 )
 
+    def _stops(self, error: Exception) -> bool:
+        return self._policy.on_error == "raise" or (self._policy == Policy() and _is_from_function(error))
+
+    def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
+        """Apply the policy to a result that a watermark released. It has no record, and so no dead letter."""
+        if self._stops(error):
+            message = f"a result of partition {partition} failed in {step}: {type(error).__name__}: {error}"
+            raise StreamProcessingError(message, partition=partition, step=step) from error
+        self.skipped += 1
+        problem = Problem(1, summary(error), None)
+        self._skipped = combined(self._skipped, {DROPPED: problem})
+
     def judge(
         self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
     ) -> None:
-        if self._policy.on_error == "raise" or (self._policy == Policy() and _is_from_function(error)):
+        if self._stops(error):
             message = f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
             if self._entry is not None:
                 resume = f"RESUME {self._entry.name} WITH (on_error='skip')"

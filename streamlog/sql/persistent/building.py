@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -35,8 +35,8 @@ from streamlog.sql.persistent.relations import (
     Scan,
     Union,
     Windows,
+    is_processing_time,
     names_in,
-    relations_in,
     signature,
     volatile_call,
 )
@@ -45,6 +45,9 @@ from streamlog.streams.rows.topology import Source
 
 if TYPE_CHECKING:
     from streamlog.streams.app import Streams
+
+CLOCK_GRACE_MS: Final = 5_000
+"""The default grace period of processing time. It allows for clocks that differ or are adjusted."""
 
 
 class Builder:
@@ -79,7 +82,7 @@ class Builder:
         Raises:
             SqlError: The relation cannot be computed continuously.
         """
-        self._signatures = {id(one): signature(one) for one in relations_in(relation)}
+        signature(relation, self._signatures)
         self._require(relation, set(names))
         return self._flow(relation)
 
@@ -177,8 +180,10 @@ class Builder:
                 "or add EMIT FINAL so that earlier windows are emitted only once"
             )
             raise step.error(windows.window, message)
-        scope = step.expressions(flow.shape)
-        known = range_of(windows.time, flow, scope)
+        if is_processing_time(windows.inputs[0], windows.time) and isinstance(windows.time, syntax.Name):
+            grace_ms = CLOCK_GRACE_MS if self._grace_ms is None else self._grace_ms
+            return row_steps.in_processing_time(step, flow, windows.time, grace_ms), (0, 0)
+        known = range_of(windows.time, flow, step.expressions(flow.shape))
         if known is None and (step.is_final or windows.window.kind == "SESSION"):
             message = (
                 f"{'EMIT FINAL' if step.is_final else 'SESSION'} requires windows of event time. Declare the column "
@@ -207,7 +212,7 @@ class Builder:
             flow, known = self._timed(windows)
             if known is not None:
                 timed = row_steps.retimed(self._step, flow, windows.time, known, 0)
-                if timed is flow:
+                if timed is self._input(windows, ()):
                     self.windowed.add(key)
                 return grouped_by_window(self._named("groups"), relation, windows, timed, names)
         flow = self._input(relation, relation.expressions)

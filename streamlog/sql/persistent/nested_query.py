@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.sql.persistent.declarations import Declared
 
+PARTS_MAX: Final = 50
+"""The limit on SELECTs and joins, counting each use of a WITH query. Steps are planned recursively."""
 _EXACT_KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 """The types whose values have only one spelling as a key."""
 
@@ -67,6 +69,11 @@ class NestedQuery:
             isinstance(part, (syntax.Window, syntax.Over)) for part in parts_of(query)
         ):
             raise step.error(query, "EMIT FINAL needs a WINDOW clause, a window table function or OVER")
+        if sum(isinstance(part, (syntax.Query, syntax.Join)) for part in parts_of(query)) > PARTS_MAX:
+            message = (
+                f"a persistent or push query can have {PARTS_MAX} subqueries and joins; split it into several"
+            )
+            raise step.error(query, message)
         nesting = Nesting(text, parameters, side_of)
         rows = nesting.statement(query)
         self.expansions, self._partition_by = nesting.expansions, nesting.partition_by
@@ -112,7 +119,7 @@ class NestedQuery:
         relation = self._relation
         while isinstance(relation, (Project, Filter)):
             relation = relation.inputs[0]
-        return None if isinstance(relation, Scan) else signature(relation)
+        return None if isinstance(relation, Scan) else signature(relation, {})
 
     def key_layout(self, is_table: bool) -> tuple[list[str], str | None]:
         """Return the columns to declare as the key of the result, or else the value column that equals the key.

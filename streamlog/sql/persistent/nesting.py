@@ -41,8 +41,8 @@ from streamlog.sql.persistent.relations import (
     Union,
     Windows,
     filtered,
+    is_processing_time,
     renamed,
-    volatile_call,
 )
 from streamlog.sql.persistent.stars import Expansions, expansions_of
 
@@ -481,7 +481,7 @@ def _has_one_row(relation: Relation) -> bool:
 def _is_now(relation: Relation, time: syntax.Expression) -> bool:
     """Return whether an expression is the event time of a relation's rows, or the time of their processing."""
     if not isinstance(time, syntax.Name):
-        return volatile_call(time) is time
+        return is_processing_time(relation, time)
     if isinstance(relation, Project):
         return time.name in relation.values and _is_now(relation.inputs[0], relation.values[time.name])
     if isinstance(relation, Scan):

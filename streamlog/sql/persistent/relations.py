@@ -196,14 +196,21 @@ class Union(Relation, eq=False):
     """The rows of all inputs, which have the same columns."""
 
 
-def signature(relation: Relation) -> Any:
-    """Return a value that is equal for relations that have the same rows and column names."""
+def signature(relation: Relation, known: dict[int, Any]) -> Any:
+    """Return a value that is equal for relations that have the same rows and column names.
+
+    Args:
+        relation: The relation.
+        known: Receives the signatures of the relation and of all that it is computed from, by `id()`.
+    """
 
     def exactly(node: syntax.Node) -> syntax.Node | None:  # `shape` would ignore the case of names.
         return syntax.Literal(("column", node.name)) if isinstance(node, syntax.Name) else None
 
     expressions = shape(changed(tuple(relation.expressions), exactly))
-    return type(relation).__name__, relation.details, expressions, *map(signature, relation.inputs)
+    inputs = [signature(one, known) for one in relation.inputs]
+    known[id(relation)] = type(relation).__name__, relation.details, expressions, *inputs
+    return known[id(relation)]
 
 
 def relations_in(relation: Relation) -> Iterator[Relation]:
@@ -235,6 +242,15 @@ def volatile_call(*expressions: syntax.Expression) -> syntax.Call | None:
     return next(
         (one for one in calls if not one.arguments and SYNONYMS.get(one.name, one.name) in _VOLATILE), None
     )
+
+
+def is_processing_time(relation: Relation, time: syntax.Expression) -> bool:
+    """Return whether an expression is the current time, with no stateful step since it was computed."""
+    if not isinstance(time, syntax.Name):
+        return isinstance(time, syntax.Call) and SYNONYMS.get(time.name, time.name) in ("NOW", "PROCTIME")
+    if isinstance(relation, Project):
+        return is_processing_time(relation.inputs[0], relation.values[time.name])
+    return isinstance(relation, Filter) and is_processing_time(relation.inputs[0], time)
 
 
 def filtered(relation: Relation, conditions: Sequence[syntax.Expression]) -> Relation:

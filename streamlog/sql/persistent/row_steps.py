@@ -26,7 +26,7 @@ from streamlog.sql.persistent.row_expressions import Compute, Computed, Shape
 from streamlog.sql.persistent.time_ranges import Range, is_bound, range_of
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.rows import Rows, has_none
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.rows.topology import CLOCK, EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.computing import computed
 
 if TYPE_CHECKING:
@@ -219,6 +219,13 @@ def retimed(step: Step, flow: Flow, time: syntax.Expression, known: Range, shift
     if isinstance(time, syntax.Name):
         times[time.name] = shift_ms, shift_ms
     return replace(flow, of=stream, times=times, grace_ms=flow.grace_ms + max(high, 0) - min(low, 0))
+
+
+def in_processing_time(step: Step, flow: Flow, time: syntax.Name, grace_ms: int) -> Flow:
+    """Make a column that holds the current time the timestamp of each record."""
+    of, node = flow.of, _timed_step(step, flow, CLOCK, time, Rows.with_timestamps)
+    stream = of.program.stream(node, of.key_format, of.value_format, of.is_moved)
+    return replace(flow, of=stream, times={time.name: (0, 0)}, grace_ms=grace_ms, bounds=frozenset())
 
 
 def with_windows(

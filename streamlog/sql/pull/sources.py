@@ -159,7 +159,7 @@ class _Statement:
             query, names, [topic or one for topic, (one, _) in zip(topics, tables, strict=True)]
         )
         times: tuple[syntax.Expression, ...] = tuple(
-            syntax.Name("rowtime", name, at=source.at, width=source.width)
+            syntax.Name("rowtime", name if query.joins else None, at=source.at, width=source.width)
             for name, source, (table, is_table) in zip(names, sources, tables, strict=True)
             if not is_table and "rowtime" in map(str.lower, table.columns)
         )

@@ -114,7 +114,7 @@ def explain(context: Context, text: str, part: Part, parameters: Sequence[Any]) 
     if statement.query is None:
         app = context.planner.application(find_query(context, text, statement, statement.name or ""))
     else:
-        persistent = context.planner.persistent_query(text, statement.query, parameters)
+        persistent = context.planner.persistent_query(text, statement.query, parameters, kind=statement.kind)
         kind = "TABLE" if persistent.is_table else "STREAM"
         target = declared_in(create_text(kind, "result", persistent.columns, [], "result"))
         app = persistent.application(context.cluster, "explain", target)
