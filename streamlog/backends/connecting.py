@@ -52,6 +52,12 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
         )
     if url.startswith(KAFKA):
         return connect_kafka(url, {name: value for name, value in options.items() if name != "shared"})
+    check_location(url)
+    return open_cluster(url.removeprefix(DIRECTORY), **options)
+
+
+def check_location(url: str) -> None:
+    """Raise ConfigError if a location that is not a Kafka URL does not look like a directory either."""
     host, _, port = url.rpartition(":")
     if port.isdecimal() and host and not host.startswith(":") and "/" not in host:
         raise ConfigError(
@@ -62,13 +68,10 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
             allowed="a path, streamlog:///path, ':memory:', kafka://host:port",
             suggestion=KAFKA + url,
         )
-    if url.startswith(DIRECTORY):
-        url = url[len(DIRECTORY) :]
-    elif "://" in url or url.startswith("kafka:"):
+    if not url.startswith(DIRECTORY) and ("://" in url or url.startswith("kafka:")):
         raise ConfigError(
             f"invalid url={url!r} for connect(): expected a path, streamlog:///path, ':memory:' or kafka://host:port",
             option="url",
             value=url,
             allowed="a path, streamlog:///path, ':memory:', kafka://host:port",
         )
-    return open_cluster(url, **options)

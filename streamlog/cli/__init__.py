@@ -6,8 +6,9 @@ Every command except `mirror` takes the data directory from `--dir`, which defau
 Topics, groups and files are positional arguments. Each command has a module with an `add_parser` function,
 listed in a table in `arguments`. The function that runs a command returns its exit code.
 
-Exit codes: 0 success; 1 failure; 2 usage error; 3 another process owns the directory; 4 corruption or an
-inconsistency was found (`verify`, `demo`); 130 Ctrl-C; 141 broken pipe on stdout; 143 SIGTERM.
+Exit codes: 0 success; 1 failure; 2 usage error; 3 another process has locked the directory or runs the
+connector; 4 corruption or an inconsistency was found (`verify`, `demo`); 130 Ctrl-C; 141 broken pipe on
+stdout; 143 SIGTERM.
 
 Invariants:
 1. Results go to stdout. Everything else (progress, notes, warnings, errors) goes to stderr.

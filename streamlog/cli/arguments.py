@@ -57,8 +57,8 @@ Getting started:
   streamlog consume logs --group billing             read from the group's committed offsets
   streamlog sql "SELECT COUNT(*) FROM logs"          query a topic with SQL
 
-Exit codes: 0 success, 1 failure, 2 usage error, 3 directory owned by another process,
-4 corruption found, 130 Ctrl-C, 141 broken pipe, 143 terminated.
+Exit codes: 0 success, 1 failure, 2 usage error, 3 directory or connector locked by another
+process, 4 corruption found, 130 Ctrl-C, 141 broken pipe, 143 terminated.
 """
 
 _INVALID_COMMAND: Final = re.compile(
@@ -314,7 +314,7 @@ def add_sync(parser: Parser) -> None:
         choices=SYNC_MODES,
         default="full",
         help="durability: full (default) survives a power loss; normal may lose the last commits in a power "
-        "loss; off survives only a process crash",
+        "loss; off survives only a process crash. In a directory that is in use, the default is the mode in effect",
     )
 
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from streamlog import errors
 from streamlog.runtime.address_space import address_space_hint
+from streamlog.storage.ownership import live_owner
 
 OK: Final = 0
 FAILED: Final = 1
@@ -138,11 +139,18 @@ def _locked(error: errors.ClusterLockedError) -> str:
     owner = f"process {error.pid or '(unknown)'}" + (f" ({process})" if process else "")
     if host and host != os.uname().nodename:
         owner += f" on {host}"
+    current = live_owner(error.path)
+    if current is not None and current.shared:
+        return (
+            f"{error.path} is open in {owner}, and this command must be its owner. Stop that process, start "
+            "this command, and then start the process again"
+        )
     text = (
-        f"{error.path} is open in {owner}, and a directory can have only one owner at a time. Stop that process "
-        f"and try again; until then, only the read-only commands work: {READ_ONLY_COMMANDS}"
+        f"{error.path} is open in {owner}, which does not share it, and a directory can have only one owner at "
+        "a time. Stop that process, or make it open the directory with shared=True; until then, only the "
+        f"read-only commands work: {READ_ONLY_COMMANDS}"
     )
     listener = getattr(error, "listener", "")
     if listener:
-        return f"{text}. Any Kafka client can also write through its listener at {listener}"
-    return f"{text}. To share the directory, run `streamlog serve` on it and write with any Kafka client"
+        return f"{text}. To write through its listener, use --dir kafka://{listener}"
+    return text

@@ -1,6 +1,7 @@
-"""Open a command's directory, either read-only or as its owner (the one process that may write to it).
+"""Open the cluster that `--dir` names: a directory, or a Kafka cluster for the commands that support one.
 
-Read-only commands never take the owner's lock or create anything, so they never block an application.
+Read-only commands never take the directory's lock or create anything. Commands that write share the
+directory with each other and with programs that open it with `shared=True`.
 """
 
 from __future__ import annotations
@@ -9,18 +10,19 @@ import argparse
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import streamlog
-from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.local.opening import discard_if_unused, open_as_owner, open_for_command
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.topic import Topic
 from streamlog.config import TopicConfig
-from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, ClusterImage
+from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS
 from streamlog.errors import (
+    ClusterLockedError,
     ConfigError,
     StreamlogError,
     TopicAlreadyExistsError,
@@ -34,6 +36,8 @@ from streamlog.storage.filesystem import is_new
 RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
 URL_COMMANDS: Final = "topics, produce, consume, groups, sql, streams, connect and mirror"
+
+Ownership = Literal["no", "if possible", "required"]
 
 
 def is_url(location: str) -> bool:
@@ -53,13 +57,22 @@ def reading(arguments: argparse.Namespace) -> Iterator[Any]:
 
 
 @contextmanager
-def writing(arguments: argparse.Namespace, *, create: bool = False) -> Iterator[Any]:
-    """Open the cluster for writing. If `create` is true, create a missing directory."""
+def writing(arguments: argparse.Namespace, *, create: bool = False, owner: Ownership = "no") -> Iterator[Any]:
+    """Open the cluster for writing.
+
+    Args:
+        arguments: The command's arguments.
+        create: Create a missing directory.
+        owner: Whether the brokers have to run in this process. With "no", they run here only while no
+            program has the directory open.
+    """
     connected = _connect(arguments)
     if connected is None and not create:
         require_directory(arguments.dir)
     with (
-        made(arguments.dir, lambda: _open_directory(arguments)) if connected is None else connected as cluster
+        made(arguments.dir, lambda: _open_directory(arguments, owner))
+        if connected is None
+        else connected as cluster
     ):
         yield cluster
 
@@ -107,19 +120,13 @@ def made(path: str, open_it: Callable[[], Any]) -> Iterator[Any]:
             try:
                 yield cluster
             except BaseException:
-                backend = brokers_of(cluster)
-                backend.directory.discard(lambda: _is_unused(backend.metadata.image))
+                discard_if_unused(cluster)
                 raise
     except BaseException:
         for directory in missing:
             with suppress(OSError):  # not empty, or never created
                 directory.rmdir()
         raise
-
-
-def _is_unused(image: ClusterImage) -> bool:
-    kept = (image.topics, image.broker_configs, image.acls, image.client_quotas, image.scram_credentials)
-    return not any(kept)
 
 
 @contextmanager
@@ -144,7 +151,7 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
         raise
 
 
-def _open_directory(arguments: argparse.Namespace) -> Any:
+def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
     _reject_url(arguments.dir, "--dir")
     # None means as many as the directory has, or 1 if it is new.
     brokers = getattr(arguments, "brokers", None)
@@ -155,13 +162,16 @@ def _open_directory(arguments: argparse.Namespace) -> Any:
             f"--replication-factor {replicas} requires at least {replicas} brokers; add --brokers {replicas} to create "
             f"{arguments.dir} with that many"
         )
+    sync, config = getattr(arguments, "given_sync", None), dict(getattr(arguments, "cluster_config", ()))
     try:
-        return streamlog.open(
-            arguments.dir,
-            brokers=brokers,
-            sync=getattr(arguments, "sync", "full"),
-            config=dict(getattr(arguments, "cluster_config", ())),
-        )
+        if owner != "no":
+            sync = sync or "full"
+            try:
+                return open_as_owner(arguments.dir, brokers=brokers, sync=sync, config=config)
+            except (ClusterLockedError, ConfigError):
+                if owner == "required":
+                    raise
+        return open_for_command(arguments.dir, brokers=brokers, sync=sync, config=config)
     except ConfigError as error:
         if error.option != "brokers" or error.allowed is None:
             raise

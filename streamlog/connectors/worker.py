@@ -7,8 +7,9 @@ Its operations correspond to those of the Kafka Connect REST API.
         worker.sink("report", connectors.sql("sqlite:///report.db"), ["lines"])
         worker.run()
 
-Several workers can run the same sink. They form a consumer group and share the partitions. The same applies
-to a partitioned source. Any other source runs on one worker, and a newer worker fences the older one.
+In a shared directory, one worker runs each connector, and the others that have it stand by. Elsewhere,
+workers that run the same sink form a consumer group and share the partitions. The same applies to a
+partitioned source. Any other source runs on one worker, and a newer worker fences the older one.
 """
 
 from __future__ import annotations
@@ -22,18 +23,19 @@ import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.flow_registry import publish
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import is_shared, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
-from streamlog.connectors.running.requests import handle_requests
+from streamlog.connectors.running.requests import ask_workers, handle_requests
 from streamlog.connectors.running.resending import resend
 from streamlog.connectors.running.sink_connector import Sink, SinkConnector
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
+from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger
 
@@ -51,7 +53,8 @@ class Status(msgspec.Struct, frozen=True):
     Attributes:
         name: The connector's name.
         kind: `"source"` or `"sink"`.
-        state: `"RUNNING"`, `"PAUSED"`, `"RETRYING"`, `"FAILED"`, `"STOPPED"` or `"FINISHED"`.
+        state: `"RUNNING"`, `"PAUSED"`, `"RETRYING"`, `"FAILED"`, `"STOPPED"` or `"FINISHED"`, or
+            `"STANDBY"` while another worker of a shared directory runs the connector.
         records: The number of records processed since the connector was added.
         refused: The number of records rejected since the connector was added.
         error: The error that caused the current retry or failure, if any.
@@ -75,6 +78,9 @@ class Worker:
 
     A connector starts when it is added and stops when the `with` block exits. Other processes can control
     connectors with `cluster.connectors`, `streamlog connect pause` and related commands.
+
+    If several processes of a shared directory add a connector with the same name, one runs it, and another
+    takes over when it ends or its process dies.
 
     Args:
         cluster: A cluster returned by `streamlog.open` or `streamlog.connect`.
@@ -182,15 +188,24 @@ class Worker:
     def pause(self, name: str) -> None:
         """Pause a connector until `resume` is called.
 
-        The paused state persists across restarts. A paused sink keeps its partition assignment.
+        The paused state persists across restarts. A paused sink keeps its partition assignment. In a shared
+        directory, the connector is paused in every process.
         """
-        self._named(name).pause()
-        keep_paused(self._cluster, name, True)
+        self._set_paused(self._named(name), True)
+        self._notify_others("pause", name)
 
     def resume(self, name: str) -> None:
         """Resume a paused connector."""
-        self._named(name).resume()
-        keep_paused(self._cluster, name, False)
+        self._set_paused(self._named(name), False)
+        self._notify_others("resume", name)
+
+    def _set_paused(self, connector: Connector, is_paused: bool) -> None:
+        connector.pause() if is_paused else connector.resume()
+        keep_paused(self._cluster, connector.name, is_paused)
+
+    def _notify_others(self, verb: str, name: str) -> None:
+        if is_shared(self._cluster):
+            ask_workers(self._cluster, {"verb": verb, "name": name, "is_notification": True})
 
     def stop(self, name: str) -> None:
         """Stop a connector after its current batch."""
@@ -216,14 +231,23 @@ class Worker:
                 beginning.
 
         Raises:
-            IllegalStateError: The connector is still running, or is a mirror.
+            IllegalStateError: The connector is still running, here or in another process, or is a mirror.
         """
         connector = self._named(name)
         if not connector.has_ended:
             raise IllegalStateError(
                 f"connector {name!r} is running; call stop({name!r}) before altering its offsets"
             )
-        connector.alter_offsets(offsets)
+        if connector.standby is not None and not connector.standby.lock.acquire():
+            raise IllegalStateError(
+                f"connector {name!r} is running in {runner_of(self._cluster, name) or 'another process'}; call "
+                f"cluster.connectors.stop({name!r}) before altering its offsets"
+            )
+        try:
+            connector.alter_offsets(offsets)
+        finally:
+            if connector.standby is not None:
+                connector.standby.lock.release()
 
     # -- running ---------------------------------------------------------------------------------------------
 
@@ -231,7 +255,8 @@ class Worker:
         """Block until Ctrl-C is pressed or all connectors have ended, then close the worker.
 
         Args:
-            stop_at_end: Stop once all available data has been copied.
+            stop_at_end: Stop once all available data has been copied. A standby first waits for the process
+                that runs the connector, and fails if that process runs it indefinitely.
 
         Raises:
             ConnectorError: A connector failed. This is raised after the others have ended.
@@ -338,6 +363,8 @@ class Worker:
             )
 
     def _add(self, connector: Any) -> None:
+        if is_shared(self._cluster):
+            connector.standby = Standby(self._cluster, connector.name)
         self._connectors[connector.name] = connector
         if connector.name in paused_connectors(self._cluster):
             connector.is_paused = True
@@ -371,8 +398,12 @@ class Worker:
             return resend(self._cluster, request["topic"], request["to"], skip=request["skip"])
         if connector is None:
             return None
+        if verb == "runs_indefinitely":
+            return connector.standby is not None and connector.standby.lock.is_held and not self._is_ending
+        if request.get("is_notification"):
+            return connector.pause() if verb == "pause" else connector.resume()
         if verb in ("pause", "resume"):
-            getattr(self, verb)(connector.name)
+            self._set_paused(connector, verb == "pause")
             before, waiter = (RUNNING if verb == "pause" else PAUSED), runtime_of(self._cluster).waiter()
             for _ in range(SETTLE_POLLS):
                 if connector.state != before or waiter.wait(POLL_MS):

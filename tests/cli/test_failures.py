@@ -68,7 +68,7 @@ def test_locked_directory_message_names_the_owner() -> None:
     ):
         assert word in text
     error.listener = ""
-    assert "streamlog serve" in explain(error)[1]
+    assert "shared=True" in explain(error)[1]
 
 
 def test_exit_codes_are_documented() -> None:

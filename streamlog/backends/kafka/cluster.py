@@ -41,13 +41,11 @@ class KafkaCluster(Cluster):
     end of the block.
     """
 
-    def __init__(self, connection: Connection, state_path: str | None = None) -> None:
+    def __init__(self, connection: Connection) -> None:
         """Wrap a connection. Applications call `streamlog.connect` instead."""
         close_all_at_exit()
         super().__init__(
-            registry.add(
-                connection, KafkaAdmin(connection, state_path), KafkaClients(connection), object(), {}
-            )
+            registry.add(connection, KafkaAdmin(connection), KafkaClients(connection), object(), {})
         )
 
     def __repr__(self) -> str:
@@ -80,7 +78,6 @@ class KafkaClients:
 
 def connect_kafka(
     url: str,
-    state_path: str | None = None,
     /,
     *,
     timeout: float | None = None,
@@ -92,8 +89,6 @@ def connect_kafka(
 
     Args:
         url: The bootstrap servers, as `kafka://host:port[,host:port]`.
-        state_path: The directory for state stores, if the server is a streamlog process that serves a local
-            data directory (see `backends.remote`).
         timeout: Maximum time to wait for a broker to respond, in seconds. Defaults to 10.
         request_timeout_ms: The timeout of each later request by the cluster, its topics and its groups.
         config: librdkafka connection options, such as `{"security.protocol": "SASL_SSL"}`. They apply to
@@ -123,4 +118,4 @@ def connect_kafka(
     parsed = connection_options(options, config)
     request_ms = ConsumerConfig.from_options({"request_timeout_ms": request_timeout_ms}).request_timeout_ms
     timeout_ms = milliseconds("connect", timeout, CONNECT_MS)
-    return KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)), state_path)
+    return KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)))

@@ -86,16 +86,13 @@ class KafkaBrokers(list[KafkaBroker]):
 class KafkaAdmin:
     """Administers a Kafka cluster through a `Connection`."""
 
-    def __init__(self, connection: Connection, state_path: str | None) -> None:
+    def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._state_path = state_path
 
     def summary(self) -> str:
         return plural(sum(not topic.is_hidden for topic in self._connection.topics.values()), "topic")
 
     def streams_path(self) -> str:
-        if self._state_path is not None:
-            return self._state_path
         raise ConfigError(
             "a Kafka cluster cannot hold state stores; pass a local directory: state_store(name, directory=...)",
             option="directory",

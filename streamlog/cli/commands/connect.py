@@ -13,9 +13,9 @@ import msgspec
 
 from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
 from streamlog.cli.commands.connect_control import add_parsers
-from streamlog.cli.failures import CommandError, Terminated, UsageError
+from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
-from streamlog.cli.opening import writing
+from streamlog.cli.opening import is_url, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ConfigError
@@ -55,6 +55,8 @@ Managing connectors, including those that run in another process:
   streamlog connect resend TOPIC                        replay a dead-letter topic
 
 If the command is stopped or killed, run it again to resume where it left off.
+If another process runs the same connector, the exit code is 3. With --follow, the command stands by
+and takes over when that process exits.
 Unreadable files and oversized lines are named and skipped, and the exit code is then 1."""
 
 FILE_DESCRIPTION: Final = """\
@@ -166,6 +168,8 @@ def _copy(
                 step._replace(name=endpoints.name_in(cluster, str(step.source), step.target))
                 for step in steps
             ]
+        if not arguments.follow and not is_url(arguments.dir):
+            _reject_running(cluster, steps)
         retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}
         with _without_secrets():
             ends = [
@@ -192,6 +196,19 @@ def _copy(
         _report_skipped(ends, terminal, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
+
+
+def _reject_running(cluster: Any, steps: list[Step]) -> None:
+    """Fail if another process runs one of the connectors, as when two runs of a cron job overlap."""
+    from streamlog.connectors.running.standby import runner_of
+
+    for step in steps:
+        if (runner := runner_of(cluster, step.name)) is not None:
+            raise CommandError(
+                f"connector {step.name!r} is already running in {runner}, so nothing was copied; try again when "
+                "it has finished, or add --follow to stand by and take over",
+                LOCKED,
+            )
 
 
 def _report_skipped(ends: list[Any], terminal: Terminal, is_fatal: bool) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.backends.connecting import DIRECTORY
+from streamlog.backends.connecting import DIRECTORY, check_location
+from streamlog.backends.local.opening import open_for_command
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync
 from streamlog.cli.failures import CommandError, UsageError
@@ -74,19 +75,15 @@ def add_parser(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Copy records until the end or a signal, then copy the committed offsets."""
-    from streamlog.connectors.mirror.mirror_run import Mirror, open_source, open_target
+    from streamlog.connectors.mirror.mirror_run import Mirror, open_source
 
     _check(arguments)
     source_options = connection_options(arguments.source, arguments.source_config, "--source-config")
     target_options = connection_options(arguments.target, arguments.target_config, "--target-config")
-    if not arguments.target.startswith(KAFKA) and not arguments.dry_run:
-        target_options["sync"] = arguments.sync
     groups = [] if arguments.no_groups else arguments.groups
     with (
         open_source(arguments.source, **source_options) as source,
-        _opened_target(
-            arguments, lambda: open_target(arguments.target, dry_run=arguments.dry_run, **target_options)
-        ) as target,
+        _opened_target(arguments, target_options) as target,
         Interrupts() as interrupts,
         Mirror(source, target, arguments.topics, groups=groups, follow=arguments.follow) as mirror,
     ):
@@ -100,12 +97,14 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         return interrupts.exit_code
 
 
-def _opened_target(
-    arguments: argparse.Namespace, open_it: Callable[[], Cluster]
-) -> AbstractContextManager[Cluster]:
+def _opened_target(arguments: argparse.Namespace, options: dict[str, Any]) -> AbstractContextManager[Cluster]:
+    from streamlog.connectors.mirror.mirror_run import open_target
+
+    path = arguments.target.removeprefix(DIRECTORY)
     if arguments.dry_run or arguments.target.startswith(KAFKA):
-        return open_it()
-    return made(arguments.target.removeprefix(DIRECTORY), open_it)
+        return open_target(arguments.target, dry_run=arguments.dry_run, **options)
+    check_location(arguments.target)
+    return made(path, lambda: open_for_command(path, sync=getattr(arguments, "given_sync", None)))
 
 
 def _check(arguments: argparse.Namespace) -> None:

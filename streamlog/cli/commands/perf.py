@@ -196,7 +196,7 @@ def run_produce(arguments: argparse.Namespace, terminal: Terminal) -> int:
     }
     reject_internal(arguments.topic)
     with (
-        writing(arguments, create=True) as cluster,
+        writing(arguments, create=True, owner="if possible") as cluster,
         topic_to_write(cluster, arguments, create=True),
         Interrupts() as interrupts,
     ):
@@ -415,7 +415,7 @@ def _format_timestamp(timestamp_ms: int) -> str:
 def run_e2e(arguments: argparse.Namespace, terminal: Terminal) -> int:
     reject_internal(arguments.topic)
     with (
-        writing(arguments, create=True) as cluster,
+        writing(arguments, create=True, owner="if possible") as cluster,
         topic_to_write(cluster, arguments, create=True),
         Interrupts() as interrupts,
     ):

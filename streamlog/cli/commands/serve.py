@@ -18,8 +18,8 @@ Prints a bootstrap address that any Kafka client can use, such as confluent-kafk
 kafka-python, kafkajs, the Java client or kcat. The first broker listens on PORT, and any others on
 the following ports. Press Ctrl-C to stop; all acknowledged records are stored.
 
-This process owns the directory while it runs. Other programs can read the directory with mode="r",
-and can write through the bootstrap address."""
+This process owns the directory while it runs. Other commands, and programs that open the directory
+with shared=True or mode="r", can use it at the same time."""
 
 
 def add_parser(commands: Commands) -> None:
@@ -115,7 +115,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         "insecure": arguments.insecure,
     }
     with (
-        writing(arguments, create=True) as cluster,
+        writing(arguments, create=True, owner="required") as cluster,
         cluster.listen(arguments.host, arguments.port, **options) as listener,
     ):
         if terminal.json:

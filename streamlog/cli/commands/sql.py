@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 from math import isfinite
 from pathlib import Path
@@ -16,7 +16,7 @@ from streamlog.cli.commands.sql_output import write
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
-from streamlog.errors import StreamlogError
+from streamlog.errors import ClusterLockedError, ReadOnlyError, StreamlogError
 
 COMPLETION_SOURCES_MAX: Final = 8
 WRITING: Final = ("CREATE", "ALTER", "DROP", "INSERT", "PAUSE", "RESUME", "TERMINATE")
@@ -142,18 +142,22 @@ def names_for(line: str, cluster: Any) -> list[str]:
 def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
     """Open the cluster in the mode that the statements need.
 
-    Statements that only read use read-only mode, which works while another process owns the directory. If
-    there are persistent queries and no owner, open the cluster for writing to update their tables first.
+    Statements that only read use read-only mode, unless there are persistent queries, whose tables must be
+    updated first. If that is not possible, read-only mode adds a warning to results that are out of date.
     """
     if _writes(text) or is_url(arguments.dir):
         with writing(arguments, create=True) as cluster:
             yield cluster
         return
     with reading(arguments) as cluster:
-        if cluster.owner is not None or not cluster.sql.has_queries:
+        if not cluster.sql.has_queries:
             yield cluster
             return
-    with writing(arguments) as cluster:
+    with ExitStack() as stack:
+        try:
+            cluster = stack.enter_context(writing(arguments))
+        except (ClusterLockedError, ReadOnlyError, PermissionError):
+            cluster = stack.enter_context(reading(arguments))
         yield cluster
 
 

@@ -23,8 +23,8 @@ Lists both running and finished applications, based on their consumer groups and
 A stateless application is an ordinary consumer group and appears in `streamlog groups list`."""
 RUN = """\
 PROGRAM is a Python file. Every top-level Streams object in it runs until Ctrl-C or SIGTERM, and
-work in progress is committed before exiting. With --workers, this process owns the directory and
-serves it to the workers on 127.0.0.1.
+work in progress is committed before exiting. The program's directory is opened as with shared=True,
+so workers and other commands can use it at the same time.
 
 Examples:
   streamlog streams run app.py --workers 4
@@ -48,7 +48,7 @@ def add_parser(commands: Commands) -> None:
         "--workers",
         type=whole(1),
         metavar="N",
-        help="run in N worker processes (requires the 'kafka' extra)",
+        help="run in N worker processes",
     )
     running.add_argument(
         "--stop-at-end", action="store_true", help="exit after processing all existing records"

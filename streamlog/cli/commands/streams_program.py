@@ -9,6 +9,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
+from streamlog.backends.local.opening import share_by_default
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import is_url
 from streamlog.client.cluster.internals import backend_of
@@ -24,7 +25,20 @@ def applications(path: str, location: str) -> Iterator[list[Streams]]:
     """Yield the applications of a program, and close their clusters afterwards.
 
     The program chooses its cluster. If `location`, the value of `--dir`, is a URL, it must be the same one.
+    Directories are shared, even if the program opens them without `shared=True`.
     """
+    with share_by_default():
+        found = _find_applications(path)
+        try:
+            for app in found:
+                _check_url(app, path, location)
+            yield found
+        finally:
+            for app in found:
+                app.cluster.close()
+
+
+def _find_applications(path: str) -> list[Streams]:
     file = Path(path)
     if not file.is_file():
         raise CommandError(f"no such file: {path}; specify a Python file that creates a Streams object")
@@ -41,13 +55,7 @@ def applications(path: str, location: str) -> Iterator[list[Streams]]:
                 f"the cluster of application {app.name!r} is closed at the end of {path}; pass the "
                 "directory to Streams(...), or open the cluster without `with`"
             )
-    try:
-        for app in found:
-            _check_url(app, path, location)
-        yield found
-    finally:
-        for app in found:
-            app.cluster.close()
+    return found
 
 
 def _check_url(app: Streams, path: str, url: str) -> None:

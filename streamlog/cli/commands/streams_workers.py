@@ -1,7 +1,7 @@
 """`streamlog streams run --workers`: run a program's applications in several processes.
 
-This process owns the directory and serves it on 127.0.0.1. Each worker runs the program, redirected to that
-address. A worker that dies is restarted. Workers exit when their stdin pipe closes, so they stop even if
+Each worker runs the program, and shares its directory with this process, which opened it first and only runs
+the brokers. A worker that dies is restarted. Workers exit when their stdin pipe closes, so they stop even if
 this process is killed.
 """
 
@@ -11,17 +11,13 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import ExitStack
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 import streamlog
-from streamlog.backends.remote import KAFKA, served
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.registry import MEMORY
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams import Streams
 
@@ -76,36 +72,27 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
 
     Return the number of processes started, including restarts.
     """
-    if find_spec("confluent_kafka") is None:
-        raise CommandError("--workers requires the 'kafka' extra: pip install 'streamlog-embedded[kafka]'")
-    with ExitStack() as stack:
-        addresses: dict[str, str] = {}
-        for cluster in {backend_of(app.cluster): app.cluster for app in found}.values():
-            location = backend_of(cluster).directory.location
-            if location.startswith(MEMORY):
-                raise CommandError(
-                    "--workers requires a data directory: an in-memory cluster cannot be shared between processes"
-                )
-            if not location.startswith(KAFKA):
-                addresses[location] = stack.enter_context(cluster.listen()).bootstrap_servers
-        package_parent = str(Path(streamlog.__file__).resolve().parent.parent)
-        environment = {
-            **os.environ,
-            **served(addresses),
-            "PYTHONPATH": os.pathsep.join(filter(None, [package_parent, os.environ.get("PYTHONPATH", "")])),
-        }
-        command = [sys.executable, "-m", "streamlog", *arguments]
-        workers = [Worker(number, command, environment, terminal) for number in range(1, count + 1)]
-        runtime = ThreadedRuntime()
-        supervisors = [runtime.spawn("streamlog-worker", worker.supervise) for worker in workers]
-        try:
-            for supervisor in supervisors:
-                supervisor.join()
-        except (KeyboardInterrupt, Terminated):
-            pass  # the normal way to stop
-        finally:
-            for worker in workers:
-                worker.stop()
-            for supervisor in supervisors:
-                supervisor.join()
+    if any(backend_of(app.cluster).directory.in_memory for app in found):
+        raise CommandError(
+            "--workers requires a data directory: an in-memory cluster cannot be shared between processes"
+        )
+    package_parent = str(Path(streamlog.__file__).resolve().parent.parent)
+    environment = {
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join(filter(None, [package_parent, os.environ.get("PYTHONPATH", "")])),
+    }
+    command = [sys.executable, "-m", "streamlog", *arguments]
+    workers = [Worker(number, command, environment, terminal) for number in range(1, count + 1)]
+    runtime = ThreadedRuntime()
+    supervisors = [runtime.spawn("streamlog-worker", worker.supervise) for worker in workers]
+    try:
+        for supervisor in supervisors:
+            supervisor.join()
+    except (KeyboardInterrupt, Terminated):
+        pass  # the normal way to stop
+    finally:
+        for worker in workers:
+            worker.stop()
+        for supervisor in supervisors:
+            supervisor.join()
     return sum(worker.starts for worker in workers)

@@ -7,6 +7,6 @@ options                          validation of topic options
 derived_topics                   creation of topics for streams, SQL and connectors
 arrow                            export of a topic to an Arrow table
 listening, sql                   the methods of `Cluster` for the Kafka listener and for SQL
-control_socket                   a Unix socket through which other processes query and control this one
+connectors                       the interface of `cluster.connectors`
 internals                        access to a cluster's private state for the rest of the package
 """

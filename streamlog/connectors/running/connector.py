@@ -1,5 +1,7 @@
 """The base class of source and sink connectors: thread, state and retries with exponential backoff.
 
+              STANDBY                    another process runs it; see `standby.py`
+                 v
     start --> RUNNING <--> PAUSED        pause, resume
                  | ^
     retriable error: RETRYING, after 0.3 s, 0.6 s, ... (indefinitely by default)
@@ -7,8 +9,8 @@
                  v
               STOPPED, or FINISHED: all requested data has been copied
 
-The states follow Kafka Connect's WorkerTask and the backoff follows KIP-298. RETRYING and FINISHED are
-specific to streamlog.
+The states follow Kafka Connect's WorkerTask and the backoff follows KIP-298. STANDBY, RETRYING and FINISHED
+are specific to streamlog.
 """
 
 from __future__ import annotations
@@ -39,9 +41,10 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.connectors.running.options import Options
+    from streamlog.connectors.running.standby import Standby
     from streamlog.runtime import Task as ThreadTask
 
-RUNNING, PAUSED, RETRYING = "RUNNING", "PAUSED", "RETRYING"
+RUNNING, PAUSED, RETRYING, STANDBY = "RUNNING", "PAUSED", "RETRYING", "STANDBY"
 FAILED, STOPPED, FINISHED = "FAILED", "STOPPED", "FINISHED"
 
 TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", default=())
@@ -99,6 +102,8 @@ class Connector:
         """Whether the connector failed because another worker took it over."""
         self.is_ending = False
         """Whether the connector should finish once it has copied all available data."""
+        self.standby: Standby | None = None
+        """Set in a shared directory, where only one worker runs the connector."""
         self.refusals = Refusals(name, options)
         self.dead_letters = options.errors_deadletterqueue_topic_name
         self.cluster = cluster
@@ -147,7 +152,8 @@ class Connector:
         self.is_stopping = False
         self.error = self.failure = None
         self._retry_ms = 0
-        self.state = PAUSED if self.is_paused else RUNNING
+        is_runner = self.standby is None or self.standby.lock.acquire()
+        self.state = STANDBY if not is_runner else PAUSED if self.is_paused else RUNNING
         self._thread = self._runtime.spawn(f"streamlog-connect-{self.name}", self._live)
 
     def pause(self) -> None:
@@ -179,16 +185,33 @@ class Connector:
     def _live(self) -> None:
         IS_STOPPING.set(lambda: self.is_stopping)
         try:
-            while not self.is_stopping:
-                try:
-                    self._work()
-                    break
-                except Exception as error:
-                    if not self.is_stopping:
-                        self._sleep(self._pause_after(error))
+            if self.state != STANDBY or self._stand_by():
+                self._work_with_retries()
             self.state = STOPPED if self.is_stopping else PAUSED if self.is_paused else FINISHED
         except BaseException as error:
             self._fail(error)
+        finally:
+            if self.standby is not None:
+                self.standby.lock.release()
+
+    def _stand_by(self) -> bool:
+        """Wait until no other worker runs the connector, and return whether this one should run it."""
+        assert self.standby is not None
+        is_runner = self.standby.wait(
+            lambda: self.is_stopping or (self.is_ending and self.is_paused), lambda: self.is_ending
+        )
+        if is_runner:
+            self.state = PAUSED if self.is_paused else RUNNING
+        return is_runner
+
+    def _work_with_retries(self) -> None:
+        while not self.is_stopping:
+            try:
+                self._work()
+                return
+            except Exception as error:
+                if not self.is_stopping:
+                    self._sleep(self._pause_after(error))
 
     def should_continue(self) -> bool:
         """Return whether to continue copying. Block while paused, unless asked to stop or finish."""

@@ -13,10 +13,10 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from streamlog.backends.local.relay import NoListenerError, answering, ask
 from streamlog.backends.remote import KAFKA
-from streamlog.client.cluster.control_socket import NoListenerError, answering, ask
 from streamlog.client.cluster.internals import backend_of
-from streamlog.errors import IllegalStateError, StreamlogTimeoutError
+from streamlog.errors import IllegalStateError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -69,11 +69,6 @@ def ask_workers(cluster: Cluster, request: dict[str, Any], ms_max: int = REPLY_M
             responses += ask(location, {"connectors": request, "answered": list(local)}, ms_max)
         except NoListenerError:
             pass
-        except TimeoutError as error:
-            raise StreamlogTimeoutError(
-                f"a process that uses {location} did not respond within {ms_max / 1000:g} s; check that it "
-                "has not been suspended"
-            ) from error
         except RuntimeError as error:
             raise IllegalStateError(str(error)) from error
     return [response for response in responses if response is not None]

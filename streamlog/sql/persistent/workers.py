@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.internals import backend_of, is_shared, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.sql.execution import is_read_only
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 SLEEP_MS: Final = 500
 """Python handles a signal that arrives just before a wait only when that wait ends."""
 RETRY_MS: Final = 1_000
+STANDBY_MS: Final = 200
+"""The interval at which a standby checks that another process of its directory still runs the query."""
 
 
 def is_runnable(entry: Entry | None) -> bool:
@@ -56,9 +58,9 @@ class Run:
 
 
 class Supervisor:
-    """A thread that calls `reconcile` whenever the catalogue changes, and at least every few seconds."""
+    """A thread that calls `reconcile` whenever the catalogue changes, and after the delay that it returns."""
 
-    def __init__(self, cluster: Cluster, catalogue: Catalogue, reconcile: Callable[[], None]) -> None:
+    def __init__(self, cluster: Cluster, catalogue: Catalogue, reconcile: Callable[[], int]) -> None:
         self._cluster, self._catalogue, self._reconcile = cluster, catalogue, reconcile
         self._is_stopping = False
         self._consumer: Consumer | None = None
@@ -82,8 +84,7 @@ class Supervisor:
         consumer.assign([(TOPIC, 0)])
         consumer.seek((TOPIC, 0), self._catalogue.end)
         while not self._is_stopping:
-            self._reconcile()
-            consumer.poll(PUBLISH_MS / 1000)
+            consumer.poll(self._reconcile() / 1000)
 
     def wake(self) -> None:
         if self._consumer is not None:
@@ -218,6 +219,8 @@ class Workers:
         """Run queries in this process whenever no other process does."""
         with self._lock:
             self._keep(list(entries), True)
+            if self._supervisor is not None:
+                self._supervisor.wake()
 
     def _keep(self, entries: list[Entry], is_standby: bool) -> None:
         if self._is_closed or self.is_read_only or not entries:
@@ -253,7 +256,7 @@ class Workers:
         entry, revision = self._catalogue.versioned(key)
         if entry is None or not is_runnable(entry):
             return None
-        if is_claimed(entry.name, self._cluster) or (key in self._workers and self._workers[key].is_running):
+        if is_claimed(entry.name, self._cluster) or self._runs_here(key):
             return None
         app = self._application(entry)
         if self._catalogue.revision(key) != revision:  # A migration or another client has changed the entry.
@@ -281,11 +284,11 @@ class Workers:
                 self._supervisor.wake()
         return worker
 
-    def _reconcile(self) -> None:
-        """Apply the changes that any client has made to the catalogue."""
+    def _reconcile(self) -> int:
+        """Apply the changes that any client has made to the catalogue. Return the time until the next check."""
         with self._lock:
             if self._supervisor is None:
-                return
+                return PUBLISH_MS
             entries = self._catalogue.entries()
             if self._run is not None:
                 self._kept |= {key: False for key, entry in entries.items() if entry.query}
@@ -300,6 +303,13 @@ class Workers:
                 elif worker.is_running:
                     worker.check_requests()
                     worker.publish_if_due()
+            has_standby = any(
+                is_standby and not self._runs_here(key) for key, is_standby in self._kept.items()
+            )
+        return STANDBY_MS if has_standby and is_shared(self._cluster) else PUBLISH_MS
+
+    def _runs_here(self, key: str) -> bool:
+        return key in self._workers and self._workers[key].is_running
 
     def _restart(self, key: str) -> None:
         revision = self._catalogue.revision(key)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from contextlib import contextmanager
@@ -39,6 +40,9 @@ SLEEP_SECONDS: Final = 60.0
 
 _running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
 """The applications that are running in this process, by cluster and name."""
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_running.clear)  # a child inherits no running threads
 
 
 def topics_read(program: Program) -> set[str]:

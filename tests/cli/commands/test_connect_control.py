@@ -35,7 +35,7 @@ class Log:
 
 @pytest.fixture
 def worker(store: str):
-    """A worker in this process. Commands reach it through the control socket, as from any other process."""
+    """A worker in this process. Commands reach it through its socket, as from any other process."""
     with streamlog.open(store) as cluster, connectors.Worker(cluster) as worker:
         worker.source("ticks", ticks, to="numbers")
         worker.sink("log", Log(), "numbers")
@@ -151,8 +151,8 @@ def test_topics_can_be_named_like_subcommands(
     assert cli("connect", "topic:status", "./b").text == "copied 1 record from topic:status to ./b\n"
 
 
-def test_dead_letters_are_resent(cli: Any, process: Any, store: str, tmp_path: Path) -> None:
-    """They are resent by the command itself, or by the process that owns the directory."""
+def test_dead_letters_are_resent(cli: Any, run_process: Any, store: str) -> None:
+    """They are resent by the command itself, or by a worker of an exclusive owner."""
     with streamlog.open(store) as cluster:
         cluster.create_topic("t")
         cluster.create_topic("letters")
@@ -163,10 +163,8 @@ def test_dead_letters_are_resent(cli: Any, process: Any, store: str, tmp_path: P
     cli("connect", "resend", "letter").failed(1, "did you mean 'letters'?")
     with streamlog.open(store) as cluster, cluster.producer() as producer:
         producer.send("letters", b"2")
-    (tmp_path / "a.log").write_text("x\n")
-    running = process("connect", str(tmp_path / "a.log"), "lines", "--follow")
-    assert b"waiting for new data" in running.stderr.readline()  # the control socket is ready by then
-    cli("connect", "resend", "letters").failed(1, "letters-0@1 has no original topic")
-    assert cli("connect", "resend", "letters", "--to", "t").text == "sent 1 record to t\n"
-    running.terminate()
-    assert running.wait(30) == 143
+    with streamlog.open(store) as cluster, connectors.Worker(cluster) as worker:
+        run_process("connect", "resend", "letters").failed(3, "does not share it")
+        worker.source("ticks", ticks, to="numbers")
+        run_process("connect", "resend", "letters").failed(1, "letters-0@1 has no original topic")
+        assert run_process("connect", "resend", "letters", "--to", "t").text == "sent 1 record to t\n"

@@ -90,10 +90,9 @@ def test_unrunnable_program_is_reported(cli, program, text, words):
     cli("streams", "run", program, "--stop-at-end").failed(1, words)
 
 
-@pytest.mark.long
+@pytest.mark.storm
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
 def test_workers_share_the_work_and_are_restarted(program, signum):
-    pytest.importorskip("confluent_kafka", reason="requires the 'kafka' extra")
     with streamlog.open("data") as cluster:
         cluster.create_topic("lines", partitions=3)
         send(cluster, range(700))
@@ -135,9 +134,8 @@ def test_report_is_printed_as_text_or_json(cli, program):
     )
 
 
-@pytest.mark.long
+@pytest.mark.storm
 def test_report_combines_the_workers(cli, program):
-    pytest.importorskip("confluent_kafka", reason="requires the 'kafka' extra")
     with streamlog.open("data") as cluster:
         cluster.create_topic("lines", partitions=3)
         send(cluster, range(700))

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 import streamlog
+from streamlog.backends.local.opening import open_guest
 from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessingError
 from streamlog.sql.functions.functions import FUNCTIONS
 from streamlog.sql.persistent.query_group import QueryGroup
@@ -23,10 +24,12 @@ CLICKS = "CREATE STREAM clicks (id STRING KEY, page STRING, ms INT) WITH (partit
 SECONDS = 60
 
 
-def open_clients(stack, path, is_remote):
-    owner = stack.enter_context(streamlog.open(path, sync="off"))
+def open_clients(stack, path, kind):
+    owner = stack.enter_context(streamlog.open(path, sync="off", shared=kind == "guests"))
     owner.sql(CLICKS)
-    if is_remote:
+    if kind == "guests":
+        service, other = [stack.enter_context(open_guest(path)) for _ in "ab"]
+    elif kind == "kafka":
         pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
         url = f"kafka://{stack.enter_context(owner.listen()).bootstrap_servers}"
         service, other = [stack.enter_context(streamlog.connect(url, client_id=name)) for name in "ab"]
@@ -36,16 +39,16 @@ def open_clients(stack, path, is_remote):
     return SimpleNamespace(owner=owner, service=service, other=other, reader=reader)
 
 
-@pytest.fixture(params=["directory", "kafka"])
+@pytest.fixture(params=["directory", "guests", "kafka"])
 def clients(request, tmp_path):
     with ExitStack() as stack:
-        yield open_clients(stack, tmp_path, request.param == "kafka")
+        yield open_clients(stack, tmp_path, request.param)
 
 
 @pytest.fixture
 def local(tmp_path):
     with ExitStack() as stack:
-        yield open_clients(stack, tmp_path, False)
+        yield open_clients(stack, tmp_path, "directory")
 
 
 def rows(cluster, query):
