@@ -103,7 +103,11 @@ class TaskTime:
         """Set the watermarks for the next batch. `inputs` describes each input topic after that batch."""
         for tracked in self._tracked.values():
             lineage = tracked.lineage
-            own = [inputs[topic] for topic in lineage.topics if topic in inputs]
+            own = [
+                inputs[topic]._replace(ceiling_ms=-1) if topic in lineage.held else inputs[topic]
+                for topic in lineage.topics
+                if topic in inputs
+            ]
             if own:
                 tracked.prepare(own, wall_ms, timeouts)
                 if tracked.closers and not self._awaits_windows(tracked, is_committed=True):
