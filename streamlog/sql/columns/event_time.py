@@ -17,7 +17,7 @@ from streamlog.errors import InvalidTimestampError
 from streamlog.sql.functions.date_patterns import java_parse
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.streams.rows.event_time import LAST_MS, EventTimes, TimeRule
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.rows import has_none, types_in
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -41,7 +41,7 @@ def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]
     found: list[Any] | None = None if _epoch_ms is None or pattern is not None else _epoch_ms(column)
     if found is not None:
         return found
-    kinds = set(map(type, column))
+    kinds = types_in(column)
     if kinds == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
         return list(column)
     if kinds == {datetime}:

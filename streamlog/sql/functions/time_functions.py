@@ -27,6 +27,7 @@ from streamlog.sql.functions.timestamps import (
     between,
     in_utc,
     moved,
+    of_ms,
     part_of,
     to_ms,
     to_timestamp,
@@ -199,7 +200,7 @@ FUNCTIONS: Final[Definitions] = {
     "DATEADD": (_day_added(1), DATE), "DATESUB": (_day_added(-1), DATE),
     "TIMEADD": (_time_added(1), TIME), "TIMESUB": (_time_added(-1), TIME),
     # Functions from other SQL dialects.
-    "NOW": (lambda: to_timestamp(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: _day(_wall_ms()), DATE),
+    "NOW": (lambda: of_ms(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: _day(_wall_ms()), DATE),
     "DATE": (_day, DATE), "DATE_TRUNC": (truncated, _trunc_type), "TIME_BUCKET": (_bucket, TIMESTAMP),
     "DATE_DIFF": (between, BIGINT), "LAST_DAY": (_last_day, DATE),
     "EXTRACT": (part_of, lambda types: UNKNOWN), "EPOCH": (_part("epoch"), DOUBLE), "EPOCH_MS": (to_ms, BIGINT),

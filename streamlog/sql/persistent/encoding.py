@@ -25,6 +25,7 @@ from streamlog.sql.columns.decoding import can_be_field
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
 from streamlog.streams.rows.formats import json_column
+from streamlog.streams.rows.rows import types_in
 
 Encode = Callable[[Sequence[Sequence[Any]], int], list[bytes | None]]
 """Takes the value columns and the number of rows, and returns a record value per row."""
@@ -89,7 +90,7 @@ def _encodable(
 
 
 def _converted_column(column: Sequence[Any], as_numbers: bool) -> Sequence[Any]:
-    if not as_numbers and set(map(type, column)) == {Decimal}:
+    if not as_numbers and types_in(column) == {Decimal}:
         strings = list(map(str, column))
         if "E" not in "".join(strings).upper():  # `str` uses an exponent for very large and small numbers.
             return strings

@@ -30,6 +30,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.writing import written
 from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.streams.rows.expressions import Expression
+from streamlog.streams.rows.rows import types_in
 
 Compute = Callable[[list[Any]], list[Any]]
 _PYTHON: Final = {
@@ -205,7 +206,7 @@ def _fitted(column: list[Any], to: SqlType) -> list[Any]:
 
     Values that cannot be converted are kept.
     """
-    if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(map(type, column)):
+    if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(types_in(column)):
         return column
     same = [unified(one) for one in storable(column)]
     if to.name not in _PYTHON:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError, InvalidTimestampError
 from streamlog.streams.rows.awaiting import resolved
+from streamlog.streams.rows.rows import types_in
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -54,7 +55,7 @@ class TimeRule:
         if self._column is not None:
             times = self._select(self._column, columns.values or [], errors)
         last_ms = LAST_MS if self._max_ahead_ms is None else wall_ms + self._max_ahead_ms
-        if set(map(type, times)) != {int} or min(times) < 0 or max(times) > last_ms:
+        if types_in(times) != {int} or min(times) < 0 or max(times) > last_ms:
             for index, time in enumerate(times):
                 try:
                     times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), wall_ms)

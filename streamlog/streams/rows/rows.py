@@ -37,6 +37,7 @@ Later: TypeAlias = T | Callable[[], T]
 
 _has_none = getattr(speedups, "has_none", None)
 _running_max = getattr(speedups, "running_max", None)
+_types_in = getattr(speedups, "types_in", None)
 
 
 class Rows:
@@ -195,6 +196,12 @@ def has_none(column: Sequence[Any]) -> bool:
     found = None if _has_none is None else _has_none(column)
     # Most columns have no false element at all, and `all` confirms that in half the time of `in`.
     return not all(column) and None in column if found is None else bool(found)
+
+
+def types_in(column: Sequence[Any]) -> set[type]:
+    """Return the exact types of the elements."""
+    found: set[type] | None = None if _types_in is None else _types_in(column)
+    return set(map(type, column)) if found is None else found
 
 
 def joined(parts: Sequence[Rows]) -> Rows:

@@ -29,6 +29,7 @@ from streamlog.streams.rows.faults import Faults
 from streamlog.streams.rows.timing import Timing
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.batch_size import BatchSize
+from streamlog.streams.running.collecting import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.metrics import Traffic
 from streamlog.streams.running.reader import Reader
@@ -336,7 +337,12 @@ class Engine:
                 self.pause(STALL_MS)
             self._is_consistent = True
             return int(has_advanced)
-        return self._process(taken, wall_ms)
+        if sum([len(some.order) for some in taken.values()]) < LARGE_RECORDS:
+            return self._process(taken, wall_ms)
+        with rare_collections():
+            count = self._process(taken, wall_ms)
+            taken.clear()  # before the next collection
+        return count
 
     def _process(self, taken: dict[TopicPartition, Taken], wall_ms: int) -> int:
         self.faults.start_batch()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, cycle, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog._native import speedups
@@ -67,7 +67,7 @@ class Origin:
         for columns, order, *_ in self._parts if places else ():
             start = bisect_left(order, places[0])
             if order[start : start + len(places)] == places:
-                return Located([columns] * len(places), range(start, start + len(places)))
+                return Located([columns], range(start, start + len(places)))
         if not self._records:
             for part in self._parts:
                 self._records |= {place: (part.columns, index) for index, place in enumerate(part.order)}
@@ -79,16 +79,17 @@ class Located:
     """The input record of each of some rows, as its columns and its index in them."""
 
     def __init__(self, columns: list[Columns], indexes: Sequence[int]) -> None:
+        """Wrap the records. If `indexes` is a range, `columns` has a single element for all of them."""
         self._columns, self._indexes = columns, indexes
 
     def __len__(self) -> int:
         return len(self._indexes)
 
     def __getitem__(self, row: int) -> tuple[Columns, int]:
-        return self._columns[row], self._indexes[row]
+        return self._columns[row % len(self._columns)], self._indexes[row]
 
     def __iter__(self) -> Iterator[tuple[Columns, int]]:
-        return zip(self._columns, self._indexes, strict=True)
+        return zip(cycle(self._columns), self._indexes)
 
     def positions(self) -> Columns:
         """Return the offsets and headers of the records, with the topic and partition of the first one."""

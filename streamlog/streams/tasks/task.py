@@ -8,9 +8,7 @@ discarded.
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -39,8 +37,6 @@ if TYPE_CHECKING:
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
 """Changes with fewer records are concatenated, which is faster than sending each one."""
-YOUNG_OBJECTS: Final = 50_000
-"""The garbage collector's threshold during a large batch, most of whose new objects are still in use."""
 
 
 class Send(NamedTuple):
@@ -279,8 +275,7 @@ class Task:
         if self.last_order < 2 * CHUNK_RECORDS:
             self._run(range(len(self._steps)), results)
         else:
-            with _rare_collections():
-                self._run_in_chunks(results)
+            self._run_in_chunks(results)
         for number, send in self._moves:
             if results[number] is not None and len(results[number]):
                 send(results[number])
@@ -336,7 +331,7 @@ class Task:
         return True in due or self.time.is_due
 
     def commit(self) -> None:
-        self.sends, self.committed_ms = [], self.stream_ms
+        self.sends, self.origin, self.committed_ms = [], Origin(()), self.stream_ms
         for store in self.stores.values():
             store.commit()
         for timer in self.timers:
@@ -347,17 +342,3 @@ class Task:
         """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""
         partition, offset = self.origin(place)
         self.faults.judge(partition, offset, error, str(step))
-
-
-@contextmanager
-def _rare_collections() -> Iterator[None]:
-    """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
-    young, *older = gc.get_threshold()
-    is_raised_here = 0 < young < YOUNG_OBJECTS
-    if is_raised_here:
-        gc.set_threshold(YOUNG_OBJECTS, *older)
-    try:
-        yield
-    finally:
-        if is_raised_here:
-            gc.set_threshold(young, *older)

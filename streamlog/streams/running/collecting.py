@@ -1,0 +1,30 @@
+"""Postpones garbage collection until a large batch has been committed.
+
+Most objects of a batch are in use until then, and are freed by reference counting afterwards. A collection
+during the batch would traverse them all and find nothing.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+LARGE_RECORDS: Final = 2_000
+YOUNG_OBJECTS: Final = 500_000
+"""The collector's threshold during a large batch. It limits the cyclic garbage that user functions can leave."""
+
+
+@contextmanager
+def rare_collections() -> Iterator[None]:
+    """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
+    young, *older = gc.get_threshold()
+    is_raised_here = 0 < young < YOUNG_OBJECTS
+    if is_raised_here:
+        gc.set_threshold(YOUNG_OBJECTS, *older)
+    try:
+        yield
+    finally:
+        if is_raised_here:
+            gc.set_threshold(young, *older)
