@@ -50,7 +50,7 @@ class Origin:
     """Maps the positions in a task's batch to the input records."""
 
     def __init__(self, parts: Sequence[Taken]) -> None:
-        self._parts = parts
+        self._parts, self.has_records = parts, bool(parts)
         self._records: dict[int, tuple[Columns, int]] = {}
 
     def __call__(self, place: int) -> tuple[TopicPartition, int]:

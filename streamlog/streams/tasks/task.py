@@ -340,5 +340,8 @@ class Task:
 
     def judge(self, place: int, error: Exception, step: object) -> None:
         """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""
+        if not self.origin.has_records:  # a watermark released the row
+            self.faults.judge_tick(self.partition, self.stream_ms, error, str(step))
+            return
         partition, offset = self.origin(place)
         self.faults.judge(partition, offset, error, str(step))
