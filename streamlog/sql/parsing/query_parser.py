@@ -245,7 +245,7 @@ class QueryParser(ExpressionParser):
             self._name("a window name")  # ksqlDB accepts a name and never uses it.
         kind = self._need("TUMBLING", "HOPPING", "SESSION")
         self._need("(")
-        found: dict[str, int] = {}
+        found: dict[str, Any] = {}
         if kind == "SESSION":
             found["size_ms"] = self._duration_ms()
             if not self._take(","):

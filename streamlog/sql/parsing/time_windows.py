@@ -137,11 +137,11 @@ def watermark(parser: QueryParser) -> tuple[str, int]:
     word, expression = parser._word, parser._expression()
     delay_ms = 0
     if isinstance(expression, Binary) and expression.operator == "-":
-        expression, delay = expression.left, expression.right
-        is_number = isinstance(delay, Literal) and type(delay.value) is int and delay.value >= 0
-        delay_ms = (
-            delay.value if isinstance(delay, Literal) and is_number else _interval_ms(parser._text, delay)
-        )
+        delay, expression = expression.right, expression.left
+        if isinstance(delay, Literal) and type(delay.value) is int and delay.value >= 0:
+            delay_ms = delay.value
+        else:
+            delay_ms = _interval_ms(parser._text, delay)
     if shape(expression) != shape(Name(name)):
         message = f"a watermark must be the column minus a delay, such as {name} - INTERVAL '5' SECOND"
         raise error_at(parser._text, word.at, word.width, message)

@@ -76,7 +76,7 @@ class Pushdown:
 
         def move(some: Conditions, may_move: Callable[[int], bool]) -> list[syntax.Expression]:
             """Move conditions to the inputs that allow it, and return the others."""
-            rest = []
+            rest: list[syntax.Expression] = []
             for one in some:
                 names = names_in(one)
                 sides = [

@@ -244,10 +244,18 @@ def volatile_call(*expressions: syntax.Expression) -> syntax.Call | None:
     )
 
 
+def is_clock(expression: syntax.Expression) -> bool:
+    """Return whether an expression is a call of NOW or one of its synonyms."""
+    return isinstance(expression, syntax.Call) and SYNONYMS.get(expression.name, expression.name) in (
+        "NOW",
+        "PROCTIME",
+    )
+
+
 def is_processing_time(relation: Relation, time: syntax.Expression) -> bool:
     """Return whether an expression is the current time, with no stateful step since it was computed."""
     if not isinstance(time, syntax.Name):
-        return isinstance(time, syntax.Call) and SYNONYMS.get(time.name, time.name) in ("NOW", "PROCTIME")
+        return is_clock(time)
     if isinstance(relation, Project):
         return is_processing_time(relation.inputs[0], relation.values[time.name])
     return isinstance(relation, Filter) and is_processing_time(relation.inputs[0], time)

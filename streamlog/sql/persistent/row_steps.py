@@ -21,7 +21,7 @@ from streamlog.sql.functions.types import SqlType
 from streamlog.sql.parsing.writing import written
 from streamlog.sql.persistent.explode import Exploded, regrouped
 from streamlog.sql.persistent.flows import Flow, Step, shape_of, updating
-from streamlog.sql.persistent.relations import WINDOW, WINDOW_TYPES, names_in
+from streamlog.sql.persistent.relations import WINDOW, WINDOW_TYPES, is_clock, names_in
 from streamlog.sql.persistent.row_expressions import Compute, Computed, Shape
 from streamlog.sql.persistent.time_ranges import Range, is_bound, range_of
 from streamlog.streams.rows.expressions import Column
@@ -100,6 +100,8 @@ def _computes(
     def compiled(name: str, type: SqlType) -> Compute:
         value = values[name]
         compute = rows.compute(value)
+        if is_clock(value):  # The rows of a batch are processed at the same time.
+            return lambda some: compute(some[:1]) * len(some)
         is_name = isinstance(value, syntax.Name)
         is_other = isinstance(value, syntax.Name) and source.columns[value.name] != type
         if name not in shape.unsure and (
