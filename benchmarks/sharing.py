@@ -1,0 +1,336 @@
+"""Shared directories, next to an exclusive cluster and to SQLite with the same number of writer processes.
+
+    python -m benchmarks.sharing [throughput overhead reading transactions latency takeover] [--slices 9]
+
+SQLite runs in WAL mode, with synchronous=FULL for sync="full" and OFF for "off", and commits each INSERT or
+each list. Records have 100 bytes, and lists 1,000 records. The routes alternate in short slices of time, and
+medians are reported. CPU time includes the owner's.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sqlite3
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from importlib.util import find_spec
+
+import streamlog
+from streamlog.backends.local.admin import brokers_of
+
+VALUE, LIST_RECORDS = b"x" * 100, 1_000
+SLICE_SECONDS = 0.08
+
+
+# -- the processes -------------------------------------------------------------------------------------------
+
+
+def report(*values):
+    print(json.dumps(values), flush=True)
+
+
+def open_route(route, place, sync):
+    if route == "kafka":
+        return streamlog.connect(place)
+    return streamlog.open(place, sync=sync, shared=route != "exclusive")
+
+
+def open_database(place, sync):
+    connection = sqlite3.connect(place + ".db", timeout=60, isolation_level=None)
+    connection.execute(f"PRAGMA synchronous={sync}")
+    return connection
+
+
+def owner(route, place, sync):
+    """Create the topic or table, and report the CPU time and the number of commits for each line of input."""
+    if route == "sqlite":
+        connection = open_database(place, sync)
+        connection.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)")
+    else:
+        cluster = open_route("exclusive" if route == "kafka" else route, place, sync)
+        cluster.create_topic("t", exist_ok=True)
+        place = "kafka://" + cluster.listen().bootstrap_servers if route == "kafka" else place
+    report(place)
+    for _ in sys.stdin:
+        commits = 0 if route == "sqlite" else brokers_of(cluster).broker.environment.last_transaction_id()
+        report(time.process_time(), commits)
+
+
+def sender(route, place, sync, kind):
+    """Return a function that sends and waits once."""
+    if route == "sqlite":
+        connection, rows = open_database(place, sync), [(VALUE,)] * LIST_RECORDS
+
+        def insert_many():
+            connection.execute("BEGIN IMMEDIATE")
+            connection.executemany("INSERT INTO t (value) VALUES (?)", rows)
+            connection.execute("COMMIT")
+
+        def insert(value=VALUE):
+            connection.execute("INSERT INTO t (value) VALUES (?)", (value,))
+
+        return insert_many if kind == "list" else insert
+    cluster, pairs = open_route(route, place, sync), [(None, VALUE)] * LIST_RECORDS
+    cluster.create_topic("t", exist_ok=True)
+    if route == "successor":
+        report()
+        while not cluster.is_owner:
+            time.sleep(0.01)
+    producer = cluster.producer(transactional_id=f"w{os.getpid()}" if kind == "transaction" else None)
+
+    def transaction():
+        with producer.transaction():
+            producer.send("t", VALUE)
+
+    if kind == "list":
+        return lambda: producer.send_many("t", pairs).result()
+    return transaction if kind == "transaction" else lambda value=VALUE: producer.send("t", value).result()
+
+
+def writer(route, place, sync, kind):
+    """Send for one slice of time for each line of input."""
+    send = sender(route, place, sync, kind)
+    for _ in range(3):
+        send()
+    report()
+    for _ in sys.stdin:
+        waits, cpu, begun = [], time.process_time(), time.monotonic()
+        while (now := time.monotonic()) < begun + SLICE_SECONDS:
+            send()
+            waits.append(time.monotonic() - now)
+        records = len(waits) * (LIST_RECORDS if kind == "list" else 1)
+        report(records, now - begun, time.process_time() - cpu, max(waits))
+
+
+def pinger(route, place, sync, count):
+    send = sender(route, place, sync, "single")
+    for _ in range(count):
+        time.sleep(0.0071)
+        send(b"%d" % time.monotonic_ns())
+    sys.stdin.read()
+
+
+def follower(route, place, sync, count):
+    """Report the median time from a send until this process has the record."""
+    delays = []
+    if route == "sqlite":  # a queue on SQLite has to poll
+        connection, last = open_database(place, sync), 0
+        report()
+        while len(delays) < count:
+            time.sleep(0.001)
+            rows = connection.execute("SELECT id, value FROM t WHERE id > ?", (last,)).fetchall()
+            delays += [time.monotonic_ns() - int(value) for _, value in rows]
+            last = rows[-1][0] if rows else last
+    else:
+        consumer = open_route(route, place, sync).consumer()
+        consumer.assign([("t", 0)])
+        consumer.poll(0.3)
+        report()
+        while len(delays) < count:
+            delays += [time.monotonic_ns() - int(record.value) for record in consumer.poll(1)]
+    report(statistics.median(delays[5:]) / 1e6)
+
+
+def reader(route, place, sync, count):
+    """Read the topic with a new consumer for each line of input, and report the CPU time."""
+    cluster = open_route(route, place, sync)
+    report()
+    for _ in sys.stdin:
+        cpu, left = time.process_time(), count
+        with cluster.consumer() as consumer:
+            consumer.assign([("t", 0)])
+            while left:
+                left -= len(consumer.poll(1))
+        report(time.process_time() - cpu)
+
+
+def survivor(route, place, sync):
+    """Send one more record after a line of input, and report when it was acknowledged."""
+    send = sender(route, place, sync, "single")
+    send()
+    report()
+    input()
+    send()
+    report(time.monotonic())
+    sys.stdin.read()
+
+
+# -- the measurements ----------------------------------------------------------------------------------------
+
+
+class Run:
+    """The processes of one measurement, and their directory."""
+
+    def __enter__(self):
+        self.folder, self.processes = tempfile.TemporaryDirectory(), []
+        self.place = os.path.join(self.folder.name, "data")
+        return self
+
+    def start(self, *call):
+        command = [sys.executable, "-m", "benchmarks.sharing", "--call", json.dumps(call)]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.processes.append(subprocess.Popen(command, text=True, bufsize=1, **pipes))
+        return self.processes[-1]
+
+    def __exit__(self, *_):
+        for process in reversed(self.processes):
+            process.kill()
+            process.communicate()
+        self.folder.cleanup()
+
+
+def receive(process):
+    return json.loads(process.stdout.readline())
+
+
+def request(process):
+    process.stdin.write("\n")
+    return receive(process)
+
+
+class Writers:
+    """The writers on one route, and their owner."""
+
+    def __init__(self, run, route, sync, kind, count):
+        self.owner, place = None, run.place
+        if route not in ("exclusive", "first"):
+            self.owner = run.start("owner", route, place, sync)
+            [place] = receive(self.owner)
+        self.writers = [run.start("writer", route, place, sync, kind) for _ in range(count)]
+        if route == "successor":
+            receive(self.writers[0])
+            self.owner = self.owner.kill()
+        for process in self.writers:
+            receive(process)
+
+    def write_slice(self):
+        before = request(self.owner) if self.owner else (0, 0)
+        for process in self.writers:
+            process.stdin.write("\n")
+        records, seconds, cpu, longest = zip(*map(receive, self.writers), strict=True)
+        after = request(self.owner) if self.owner else (0, 0)
+        return {
+            "rate": sum(count / took for count, took in zip(records, seconds, strict=True)),
+            "cpu_us": (sum(cpu) + after[0] - before[0]) / sum(records) * 1e6,
+            "longest_ms": max(longest) * 1e3,
+            "commits": (after[1] - before[1]) / sum(records),
+        }
+
+
+def alternate(slices, sync, kind, *cases):
+    """Return the median figures for each (route, writers)."""
+    with ExitStack() as stack:
+        everyone = [Writers(stack.enter_context(Run()), route, sync, kind, count) for route, count in cases]
+        rounds = [[writers.write_slice() for writers in everyone] for _ in range(slices)]
+    return {
+        case: {name: statistics.median(one[name] for one in figures) for name in figures[0]}
+        for case, figures in zip(cases, zip(*rounds, strict=True), strict=True)
+    }
+
+
+def show(label, text, goal=""):
+    print(f"{label:<44}{text}{f'   (goal: {goal})' if goal else ''}", flush=True)
+
+
+def throughput(options):
+    counts = options.writers
+    for kind, sync, goal in (("single", "full", "0.7"), ("list", "full", "0.6"), ("single", "off", "")):
+        cases = [(route, count) for route in ("guest", "sqlite") for count in counts]
+        found = alternate(options.slices, sync, kind, ("exclusive", 1), *cases)
+        print(f"{kind} records, sync={sync}, records/s with {'/'.join(map(str, counts))} writers")
+        show("  exclusive", f"{found['exclusive', 1]['rate']:,.0f}")
+        for route in ("guest", "sqlite"):
+            rates = " / ".join(f"{found[route, count]['rate']:,.0f}" for count in counts)
+            show(f"  {route}", f"{rates}; longest wait {found[route, counts[-1]]['longest_ms']:.1f} ms")
+        ratio = found["guest", counts[0]]["rate"] / found["exclusive", 1]["rate"]
+        show("  one guest / exclusive", f"{ratio:.2f}", goal and f"at least {goal}")
+
+
+def overhead(options):
+    found = alternate(3 * options.slices, "off", "single", ("exclusive", 1), ("first", 1), ("successor", 1))
+    exclusive = found["exclusive", 1]["cpu_us"]
+    for route, label in (("first", "first opener"), ("successor", "successor's new producer")):
+        cpu_us = found[route, 1]["cpu_us"]
+        show(f"{label} / exclusive, CPU", f"{cpu_us / exclusive:.2f} ({cpu_us:.1f} us a send)", "at most 1.03")
+
+
+def transactions(options):
+    found = alternate(options.slices, "full", "transaction", ("exclusive", 1), ("guest", 1))
+    show("commits for a guest's small transaction", f"{found['guest', 1]['commits']:.2f}", "1")
+    show("transactions/s, guest and exclusive", f"{found['guest', 1]['rate']:,.0f} and {found['exclusive', 1]['rate']:,.0f}")
+
+
+def reading(options, count=200_000):
+    with ExitStack() as stack:
+        readers = {}
+        for route in ("exclusive", "guest"):
+            run = stack.enter_context(Run())
+            with streamlog.open(run.place, sync="off") as cluster, cluster.producer() as producer:
+                cluster.create_topic("t")
+                for _ in range(count // LIST_RECORDS):
+                    producer.send_many("t", [(None, VALUE)] * LIST_RECORDS)
+            if route == "guest":
+                receive(host := run.start("owner", route, run.place, "off"))
+            readers[route] = run.start("reader", route, run.place, "off", count)
+            receive(readers[route])
+        ratios = []
+        for _ in range(options.slices):
+            before, cpu = request(host)[0], request(readers["guest"])[0]
+            ratios.append((cpu + request(host)[0] - before) / request(readers["exclusive"])[0])
+    show("guest's reading / exclusive, CPU", f"{statistics.median(ratios):.2f}", "at most 1.5")
+
+
+def latency(options):
+    count = 10 + 10 * options.slices
+    for route in ("guest", "sqlite", *(["kafka"] if find_spec("confluent_kafka") else [])):
+        with Run() as run:
+            [place] = receive(run.start("owner", route, run.place, "full"))
+            receive(following := run.start("follower", route, place, "full", count))
+            run.start("pinger", route, place, "full", count)
+            goal = "below kafka" if route == "guest" else ""
+            show(f"send to receive, {route}", f"{receive(following)[0]:.2f} ms", goal)
+
+
+def takeover(options):
+    for count in (1, 4):
+        with Run() as run:
+            receive(host := run.start("owner", "guest", run.place, "full"))
+            guests = [run.start("survivor", "guest", run.place, "full") for _ in range(count)]
+            for guest in guests:
+                receive(guest)
+            killed = time.monotonic()
+            host.kill()
+            host.wait()
+            for guest in guests:
+                guest.stdin.write("\n")
+            took_ms = (max(receive(guest)[0] for guest in guests) - killed) * 1e3
+            show(f"kill until all of {count} guests have written", f"{took_ms:.0f} ms", "at most 100")
+
+
+MEASUREMENTS = {one.__name__: one for one in (throughput, overhead, reading, transactions, latency, takeover)}
+PROCESSES = {one.__name__: one for one in (owner, writer, pinger, follower, reader, survivor)}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("measurements", nargs="*", help=f"any of {', '.join(MEASUREMENTS)}; all by default")
+    parser.add_argument("--slices", type=int, default=9, help="how often each route is measured")
+    parser.add_argument("--writers", type=int, nargs="+", default=[1, 2, 4])
+    parser.add_argument("--call", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.call:
+        name, *arguments = json.loads(options.call)
+        PROCESSES[name](*arguments)
+        os._exit(0)
+    for name in options.measurements or MEASUREMENTS:
+        MEASUREMENTS[name](options)
+
+
+if __name__ == "__main__":
+    main()
