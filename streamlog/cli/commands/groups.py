@@ -148,7 +148,7 @@ def _require_group(cluster: Any, name: str, directory: str) -> str:
         if suggestion
         else f"available groups: {', '.join(names[:8])}"
         if names
-        else "there are no groups yet"
+        else "the cluster has no groups yet"
     )
     raise CommandError(f"no consumer group {name!r} in {directory}; {hint}")
 

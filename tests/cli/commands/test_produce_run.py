@@ -265,7 +265,7 @@ def test_records_written_to_other_brokers_after_a_failure_are_counted(
     """One broker's disk is full, while the other has stored its lines from the same group of records."""
 
     def run(self: Production, *arguments: Any) -> None:
-        self._cluster._backend.brokers[1].disk_is_full = True
+        self._cluster._backend.local.brokers[1].disk_is_full = True
         producing(self, *arguments)
 
     producing = Production.run
