@@ -153,8 +153,8 @@ class VersionAction(argparse.Action):
         parser.exit()
 
 
-def build_parser() -> Parser:
-    """Build the parser for all commands."""
+def build_parser(words: Sequence[str] = ()) -> Parser:
+    """Build the parser for all commands, or only for the one that `words` runs, which saves imports."""
     parser = Parser(
         prog="streamlog",
         description="An embedded Kafka: durable, ordered event logs in a local directory, with no server.",
@@ -163,9 +163,21 @@ def build_parser() -> Parser:
     parser.add_argument("--version", action=VersionAction, nargs=0, help="show the version and exit")
     _add_shared(parser, first=True)
     commands = parser.add_subparsers(metavar="COMMAND", dest="command", title="commands", parser_class=Parser)
-    for module in COMMANDS.values():
+    for module in _modules_for(words):
         import_module(f"streamlog.cli.{module}").add_parser(commands)
     return parser
+
+
+def _modules_for(words: Sequence[str]) -> list[str]:
+    """Return the module of the command in `words`, or all modules if help or an error may list them."""
+    at = _next_word(words, 0)
+    name = words[at] if at < len(words) else ""
+    module = COMMANDS.get("connect" if name.startswith("connect ") else name)
+    if module is None or any(
+        word.startswith("-") and word.partition("=")[0] not in _SHARED for word in words[:at]
+    ):
+        return list(COMMANDS.values())
+    return [module]
 
 
 def with_joined_names(words: Sequence[str]) -> list[str]:

@@ -18,8 +18,9 @@ def run(argv: Sequence[str] | None) -> int:
     _open_closed_streams()
     try:
         try:
-            parser = build_parser()
-            arguments = parser.parse_args(with_joined_names(sys.argv[1:] if argv is None else argv))
+            words = with_joined_names(sys.argv[1:] if argv is None else argv)
+            parser = build_parser(words)
+            arguments = parser.parse_args(words)
         except SystemExit as exit_request:  # --help and --version
             sys.stdout.flush()
             return int(exit_request.code or 0)
