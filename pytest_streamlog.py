@@ -19,6 +19,7 @@ import pytest
 if TYPE_CHECKING:
     from streamlog import Cluster, Topic, aio
     from streamlog.testing import Faults, MovingClock
+    from streamlog.testing.fixtures import SharedCluster
 
 MARKER = (
     "streamlog(**options): cluster options for the `streamlog_cluster` fixture, such as brokers=3 or num_partitions=4; "
@@ -150,6 +151,36 @@ def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) 
         return
     with streamlog_cluster.listen() as listener:
         yield listener.bootstrap_servers
+
+
+@pytest.fixture
+def schema_registry_url(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[str]:
+    """Provide the URL of the schema registry of `streamlog_cluster`, for any client of Confluent's REST API."""
+    from streamlog.testing.fixtures import served_registry
+
+    with served_registry(streamlog_cluster, _kafka_servers(request) is not None) as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def streamlog_module(request: pytest.FixtureRequest) -> Iterator[SharedCluster]:
+    """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to all tests of a module.
+
+    The cluster gets the options of `pytestmark = pytest.mark.streamlog(...)`.
+    """
+    from streamlog.testing.fixtures import shared_cluster
+
+    with shared_cluster(request.node, request.config.option.streamlog_seed) as shared:
+        yield shared
+
+
+@pytest.fixture(scope="session")
+def streamlog_session(request: pytest.FixtureRequest) -> Iterator[SharedCluster]:
+    """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to the whole test run."""
+    from streamlog.testing.fixtures import shared_cluster
+
+    with shared_cluster(request.node, request.config.option.streamlog_seed) as shared:
+        yield shared
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import SPACE_POLL_MS
 from streamlog.client.producing.producer import Producer as BlockingProducer
-from streamlog.client.producing.producer import backend_of
+from streamlog.client.producing.producer import backend_of, record_serializer_of
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
@@ -89,6 +89,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         self._backend: LoopBackend = backend
         self._workers = workers
         self._blocking = blocking
+        self._serializer = record_serializer_of(blocking)
         self._on_close = on_close
         self._on_failure = on_failure
         self._deferred: deque[DeferredSend | SendingMany] = deque()
@@ -178,7 +179,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
         record = (topic, value, key, headers, partition, timestamp)
-        if not self._deferred and not self._backend.needs_topic(topic) and not self._backend.is_full:
+        if not self._deferred and not self._needs_look_up(topic) and not self._backend.is_full:
             return self._blocking.send(*record)
         self._backend.check_sending()
         deferred = DeferredSend(record)
@@ -204,7 +205,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         """
         blocking, backend = self._blocking, self._backend
         listed = items if isinstance(items, list) else list(items)
-        must_wait = bool(self._deferred) or backend.needs_topic(topic) or backend.is_full
+        must_wait = bool(self._deferred) or self._needs_look_up(topic) or backend.is_full
         if not must_wait and len(portion_of(listed)) == len(listed):
             sending = SendingMany(topic, listed)
             sending.batched(blocking.send_many(topic, listed))
@@ -387,6 +388,13 @@ class Producer(NeedsAsyncWith, SuggestsNames):
 
     # -- deferred records ----------------------------------------------------------------------------------
 
+    def _needs_look_up(self, topic: str) -> bool:
+        """Return whether sending to a topic would block, to create it or to register its schemas."""
+        serializer = self._serializer
+        return self._backend.needs_topic(topic) or (
+            serializer is not None and not serializer.is_prepared(topic)
+        )
+
     async def _finish(self, finish: Callable[[float | None], None], timeout: float | None) -> None:
         try:
             await self._wait_until_batched()
@@ -435,6 +443,10 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             try:
                 if self._backend.needs_topic(deferred.topic):
                     await self._workers.call(self._backend.look_up, deferred.topic)
+                serializer = None if isinstance(deferred, SendingColumns) else self._serializer
+                if serializer is not None and not serializer.is_prepared(deferred.topic):
+                    self._backend.buffer_of(deferred.topic)  # a missing topic must not get a subject
+                    await self._workers.call(serializer.prepare, deferred.topic)
                 await deferred.add_to_batches(self)
             except Exception as error:
                 self._failed_deferred.append(deferred)

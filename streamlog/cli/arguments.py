@@ -32,6 +32,7 @@ COMMANDS: Final = {
     "produce": "commands.produce",
     "consume": "commands.consume",
     "sql": "commands.sql",
+    "schemas": "commands.schemas",
     "groups": "commands.groups",
     "streams": "commands.streams",
     "serve": "commands.serve",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
 from streamlog.errors import AuthorizationError
 from streamlog.runtime import WARNING, Logger
@@ -37,7 +38,7 @@ class EmbeddedRegistry(Registry):
 
     @property
     def may_have_schemas(self) -> bool:
-        return self.log.is_on_kafka or self.log.exists
+        return may_have_schemas(self.cluster)
 
     def find(self, ids: list[int | str]) -> list[RegisteredSchema | None]:
         try:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from streamlog import errors
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.schemas import TOPIC
 from streamlog.errors.schemas import SchemaRegistryError, SchemaRegistryUnavailableError
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-TOPIC: Final = "_schemas"
 OTHER_REGISTRY: Final = "schema-registry"
 """The group in which the instances of Confluent's registry and Karapace elect their writer."""
 CLIENT_ID: Final = "streamlog-schemas"

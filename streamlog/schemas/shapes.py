@@ -145,6 +145,7 @@ _PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
     **{(kind, "boolean"): bool for kind in ("int", "long", "ulong")},
     **{("boolean", kind): int for kind in ("int", "long", "ulong")},
     ("string", "bytes"): str.encode,
+    ("local", "timestamp"): lambda value: value.replace(tzinfo=timezone.utc),
 }
 
 

@@ -10,14 +10,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streamlog.backends.connecting import connect
+from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import Column, Expression
-from streamlog.streams.rows.formats import Format, format_of
-from streamlog.streams.rows.topology import Node, StoreSpec, Topology, changelog_topic
+from streamlog.streams.rows.formats import Format, format_of, uses_registry
+from streamlog.streams.rows.topology import Node, Source, StoreSpec, Topology, changelog_topic
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
     from streamlog.streams.rows.faults import Faults
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
@@ -81,6 +83,8 @@ class Program:
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
         if dead_letters is not None:
             self.outputs[dead_letters] = None
+        self.id_headers: dict[str, set[str]] = {}
+        """The headers of each input topic that may hold schema ids; see `self_contained`."""
         self.global_tables: list[GlobalTable] = []
         self.aggregates: dict[str, Aggregates] = {}
         """The aggregates of each store that holds any."""
@@ -120,7 +124,20 @@ class Program:
     def add(self, node: Node) -> Node:
         """Add a step. Raise ConfigError if the application is running."""
         self.check_not_running(repr(node))
+        if isinstance(node, Source) and node.topic and node.format and node.format.id_headers:
+            self.id_headers.setdefault(node.topic, set()).update(node.format.id_headers)
         return self.topology.add(node)
+
+    def self_contained(self, parts: list[Columns]) -> list[Columns]:
+        """Move the schema ids in the headers of input records into their keys and values."""
+        if not self.id_headers:
+            return parts
+        from streamlog.schemas.frames import self_contained
+
+        return [
+            self_contained(part, names) if (names := self.id_headers.get(part.topic)) else part
+            for part in parts
+        ]
 
     def check_not_running(self, step: str) -> None:
         """Raise ConfigError if it is too late to add a step."""
@@ -156,6 +173,11 @@ class Program:
 
     def format(self, given: object, option: str) -> Format:
         """Return the format that an argument selects, or raise ConfigError."""
+        if uses_registry(given):
+            from streamlog.streams.rows.schema_formats import SchemaFormat
+
+            codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
+            return SchemaFormat(codec, option == "key", self.name, lambda: self.cluster)
         return format_of(given, option, self._nonce)
 
     def key_format(self, given: object) -> Format:

@@ -11,7 +11,8 @@ import re
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
@@ -19,6 +20,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import registry
+from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import closest, plural
@@ -50,6 +52,50 @@ def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Ite
     brokers_of(cluster).on_listen = FirstFetches
     with cluster:
         yield cluster
+
+
+@contextmanager
+def served_registry(cluster: Cluster, is_on_kafka: bool) -> Iterator[str]:
+    """Serve a test cluster's schema registry, and yield its URL.
+
+    Apache Kafka has no registry, so such a cluster is connected to that of a new in-memory cluster.
+    """
+    with ExitStack() as stack:
+        host = stack.enter_context(open_cluster(":memory:", sync="off")) if is_on_kafka else cluster
+        url = stack.enter_context(host.schemas.listen(port=0)).url
+        if is_on_kafka:
+            with_registry(cluster, remote_registry({"schema_registry_url": url}))
+        yield url
+
+
+class SharedCluster:
+    """An in-memory cluster for several tests. Its servers start on first use, and stop when it is closed.
+
+    Attributes:
+        cluster: The cluster.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    @cached_property
+    def kafka_bootstrap(self) -> str:
+        """The `bootstrap.servers` address for Kafka clients."""
+        return self.cluster.listen().bootstrap_servers
+
+    @cached_property
+    def schema_registry_url(self) -> str:
+        """The URL of the schema registry."""
+        return self.cluster.schemas.listen(port=0).url
+
+
+@contextmanager
+def shared_cluster(node: Any, seed: int) -> Iterator[SharedCluster]:
+    """Open the cluster of a module or a session, with the options of its markers."""
+    from streamlog.testing.moving_clock import MovingClock
+
+    with fresh_cluster(marked_options(node), MovingClock(), seed_of(seed, node.nodeid)) as cluster:
+        yield SharedCluster(cluster)
 
 
 def marked_options(node: Any) -> dict[str, Any]:

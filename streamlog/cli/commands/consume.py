@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from streamlog.cli.arguments import (
@@ -29,8 +31,9 @@ from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
 from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.errors import CommitFailedError
+from streamlog.errors import CommitFailedError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.clock import SystemClock
@@ -107,6 +110,12 @@ def add_parser(commands: Commands) -> None:
         "--json is short for --format json)",
     )
     parser.add_argument(
+        "--no-decode",
+        action="store_true",
+        help="print keys and values that have a registered schema as stored, instead of as JSON (implied by "
+        "--format raw)",
+    )
+    parser.add_argument(
         "--null",
         metavar="TEXT",
         help="the text to print for a null key or value (default: null, or nothing with --format raw); "
@@ -156,9 +165,19 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             else _no_bar() as progress,
         ):
             consumption = Consumption(consumer, output, arguments, ends, interrupts, terminal)
+            if not arguments.no_decode and arguments.format != "raw":
+                consumption.decode = partial(_decoded, cluster)
             consumption.run(progress.advance)
     output.report(terminal, consumption.records)
     return interrupts.exit_code
+
+
+def _decoded(cluster: Any, records: list[Record]) -> list[Record]:
+    """Replace the keys and values that have a registered schema with their JSON."""
+    try:
+        return cluster.schemas.to_json(records) if may_have_schemas(cluster) else records
+    except UnsupportedOperationError as error:
+        raise CommandError(f"{error}; or use --no-decode to print the stored bytes") from None
 
 
 def _no_bar() -> Any:
@@ -385,6 +404,7 @@ class Consumption:
         self._committed: dict[TopicPartition, int] = {}
         self._committed_ms = self._clock.monotonic_ms()
         self.records = 0
+        self.decode: Callable[[list[Record]], list[Record]] = lambda records: records
 
     def run(self, advance: Any) -> None:
         """Poll, write, flush and commit. Flushed records are committed however the run ends."""
@@ -413,7 +433,7 @@ class Consumption:
             if not is_idle:
                 last_record_ms = now_ms
             if records:
-                self._output.write(records)
+                self._output.write(self.decode(records))
                 self._output.flush()
                 self.records += len(records)
                 advance(len(records))

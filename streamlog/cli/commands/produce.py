@@ -30,6 +30,7 @@ from streamlog.cli.records.file_arguments import add_file_arguments, file_option
 from streamlog.cli.records.formats import PRODUCE_FORMATS
 from streamlog.cli.records.input_lines import STDIN, Source
 from streamlog.cli.records.record_maker import RecordMaker
+from streamlog.cli.records.schema_input import add_schema_arguments, encoder
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.topic import Topic
 from streamlog.errors import ConfigError
@@ -118,6 +119,7 @@ def add_parser(commands: Commands) -> None:
         default="none",
         help="compression codec for stored batches (default none)",
     )
+    add_schema_arguments(parser)
     add_replication(parser)
     add_sync(parser)
     add_kafka_config(parser)
@@ -141,6 +143,9 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     ):
         _check_topic(cluster, topic, arguments)
         maker.needs_keys = "compact" in config_of(topic)["cleanup.policy"]
+        maker.encode_key, maker.encode_value = (
+            encoder(cluster, arguments, is_key) for is_key in (True, False)
+        )
         production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
@@ -203,6 +208,8 @@ def _record_maker(arguments: argparse.Namespace) -> RecordMaker:
         raise UsageError(
             f"--whole-file cannot be used with --format {arguments.format}, which reads the input line by line"
         )
+    if arguments.message is not None and arguments.schema is None:
+        raise UsageError("--message requires --schema")
     if not arguments.separator:
         raise UsageError("--separator must not be empty")
     if not arguments.create and (arguments.partitions is not None or arguments.config):

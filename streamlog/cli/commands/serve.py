@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import nullcontext
+from typing import Any
 
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
 from streamlog.cli.failures import Terminated, UsageError
@@ -13,6 +15,7 @@ from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadedRuntime
 
 PORT_DEFAULT = 9092
+REGISTRY_PORT_DEFAULT = 8081
 DESCRIPTION = """\
 Prints a bootstrap address that any Kafka client can use, such as confluent-kafka, aiokafka,
 kafka-python, kafkajs, the Java client or kcat. The first broker listens on PORT, and any others on
@@ -60,6 +63,15 @@ def add_parser(commands: Commands) -> None:
         default="",
         help="the host name or address that clients connect to, if it differs from --host (for example in "
         "a container, or to match a certificate)",
+    )
+    parser.add_argument(
+        "--schema-registry",
+        nargs="?",
+        type=whole(0),
+        const=REGISTRY_PORT_DEFAULT,
+        metavar="PORT",
+        help=f"also serve the schema registry's REST API on this port (default {REGISTRY_PORT_DEFAULT}; 0 for any "
+        "free port). With --users, clients must use HTTP Basic authentication",
     )
     security = parser.add_argument_group("authentication, authorization and TLS")
     security.add_argument(
@@ -117,17 +129,32 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with (
         writing(arguments, create=True, owner="required") as cluster,
         cluster.listen(arguments.host, arguments.port, **options) as listener,
+        _registry(cluster, arguments, options["users"]) as registry,
     ):
         if terminal.json:
-            terminal.document({"directory": arguments.dir, "bootstrap_servers": listener.bootstrap_servers})
+            document = {"directory": arguments.dir, "bootstrap_servers": listener.bootstrap_servers}
+            terminal.document(
+                document if registry is None else {**document, "schema_registry_url": registry.url}
+            )
         else:
             brokers = plural(len(cluster.brokers), "broker")
             terminal.line(
                 f"serving {arguments.dir} ({brokers}) at {listener.bootstrap_servers}; press Ctrl-C to stop"
             )
+            if registry is not None:
+                terminal.line(f"schema registry at {registry.url}")
         terminal.flush()
         try:
             ThreadedRuntime().waiter().wait(None)
         except (KeyboardInterrupt, Terminated):
             pass  # the normal way to stop the server
     return 0
+
+
+def _registry(cluster: Any, arguments: argparse.Namespace, users: object) -> Any:
+    """Return a context manager for the schema registry's server, which yields None without --schema-registry."""
+    if arguments.schema_registry is None:
+        return nullcontext()
+    return cluster.schemas.listen(
+        arguments.host, arguments.schema_registry, users=users, insecure=arguments.insecure
+    )

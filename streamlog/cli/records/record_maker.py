@@ -8,6 +8,7 @@ from typing import Final
 
 from streamlog.cli.records.input_lines import UNTERMINATED
 from streamlog.cli.records.key_pattern import KeyPattern
+from streamlog.cli.records.schema_input import Encode
 from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine, parse_json, resembles_record
 from streamlog.record import Headers, Record
@@ -34,6 +35,9 @@ class RecordMaker:
         """The number of JSON documents that were treated as values but may have been meant as records."""
         self.needs_keys = False
         """Whether the topic is compacted, in which case a record without a key fails its whole batch."""
+        self.encode_key: Encode | None = None
+        self.encode_value: Encode | None = None
+        """The conversions to registered data, for --key-schema and --schema."""
         self._envelopes = not arguments.no_envelopes
         self._separator = os.fsencode(arguments.separator) if arguments.format == "key-value" else b""
         self._pattern = None if arguments.key_regex is None else KeyPattern(arguments.key_regex)
@@ -86,6 +90,8 @@ class RecordMaker:
                 "", self._partition, -1, parsed.timestamp, key, value, parsed.headers + self.headers
             )
         key, value = self.pair(text)
+        if self.encode_value is not None:  # the other headers describe the text, which is not stored
+            return Record("", self._partition, -1, -1, key, value, self.headers)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
         return Record("", self._partition, -1, -1, key, value, headers + self.row_headers)
 
@@ -105,4 +111,8 @@ class RecordMaker:
                 else "set one with --key-regex, --key, --key-file or --format key-value"
             )
             raise BadLine(f"{_NO_KEY}: {remedy}")
+        if self.encode_key is not None and key is not None:
+            key = self.encode_key(key, ())
+        if self.encode_value is not None and value is not None:
+            value = self.encode_value(value, self.row_headers)
         return key, value

@@ -8,7 +8,8 @@ Invariants:
     a malformed value cannot shift the rows after it.
  2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
     default, Arrow would parse "2024-01-01" as a timestamp.
- 3. A conversion error reports the offset of the first record that cannot be converted.
+ 3. Values that have a registered schema get its types (see `schemas.arrow`).
+ 4. A conversion error reports the offset of the first record that cannot be converted.
 """
 
 from __future__ import annotations
@@ -17,17 +18,21 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
+from importlib import import_module
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.cluster.arrow_csv import CsvColumns
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import Headers, TopicPartition
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
 
 RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
@@ -55,7 +60,7 @@ class TopicView:
         start: int | datetime | None,
         end: int | datetime | None,
         latest: bool,
-        cluster: Any = None,
+        cluster: Cluster | None = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()
@@ -74,11 +79,21 @@ class TopicView:
         self._make_consumer = make_consumer
         self._latest = latest
         self._csv = CsvColumns(self._arrow)
+        self._registered: Any = None
+        if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
+            self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
+                self._arrow, cluster, name
+            )
         self._schema = self._block(Columns(name, 0, [], [], [], [], [])).schema
         with make_consumer() as consumer:
             self._ranges = _ranges(
                 consumer, [TopicPartition(name, number) for number in range(count)], start, end
             )
+        empty = (
+            self._registered.empty() if self._registered and value == "json" and not self._ranges else None
+        )
+        if empty is not None:
+            self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
 
     def table(self) -> Any:
         """Return all selected records as one table."""
@@ -144,7 +159,9 @@ class TopicView:
         """
         try:
             return self._unified(part)
-        except self._conversion_errors:
+        except self._conversion_errors as error:
+            if not is_fault_of_record(error):
+                raise
             # If a prefix fails, every longer prefix fails too, so bisection finds the first bad record.
             valid, count = 0, len(part)
             while count - valid > 1:
@@ -158,7 +175,7 @@ class TopicView:
 
     @property
     def _conversion_errors(self) -> tuple[type[Exception], ...]:
-        return (self._arrow.ArrowException, msgspec.MsgspecError, UnicodeDecodeError)
+        return (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
 
     def _can_convert(self, part: Columns) -> bool:
         before = self._schema
@@ -199,16 +216,20 @@ class TopicView:
         arrow, count = self._arrow, len(part)
         header = arrow.struct([("key", arrow.string()), ("value", arrow.binary())])
         headers = [one and [{"key": name, "value": data} for name, data in one] for one in part.headers or ()]
+        registered = self._registered
+        keys = registered.keys(part) if registered and self._key == "str" else part.keys
+        if self._value != "json":
+            values = self._string_or_binary(part.values, self._value)
+        elif registered is None or (values := registered.values(part)) is None:
+            values = self._parsed(part.values or [])
         return arrow.table(
             {
                 "offset": arrow.array(part.offsets, arrow.int64()),
                 "partition": arrow.repeat(arrow.scalar(part.partition, arrow.int32()), count),
                 "timestamp": arrow.array(part.timestamps, arrow.timestamp("ms", "UTC")),
-                "key": self._string_or_binary(part.keys, self._key),
+                "key": self._string_or_binary(keys, self._key),
                 "headers": arrow.array(headers, arrow.list_(header)),
-                "value": self._parsed(part.values or [])
-                if self._value == "json"
-                else self._string_or_binary(part.values, self._value),
+                "value": values,
             }
         )
 
@@ -263,8 +284,6 @@ class TopicView:
 
 
 def _pyarrow() -> tuple[Any, Any]:
-    from importlib import import_module
-
     try:
         return import_module("pyarrow"), import_module("pyarrow.json")
     except ModuleNotFoundError as error:

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import before_closing
+from streamlog.client.cluster.internals import backend_of, before_closing
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.schema_registry import SchemaRegistry
 
+TOPIC: Final = "_schemas"
 IMPLEMENTATION: Final = "streamlog.schemas.opening"
 
 
@@ -21,6 +22,7 @@ class HasSchemas:
     """The `schemas` property of `Cluster`."""
 
     _schemas: SchemaRegistry | None = None
+    _has_remote_schemas = False
 
     @property
     def schemas(self) -> SchemaRegistry:
@@ -37,6 +39,16 @@ class HasSchemas:
         return self._schemas
 
 
+def may_have_schemas(cluster: Cluster) -> bool:
+    """Return false if no record can have a registered schema. This sends no request and imports nothing."""
+    backend = backend_of(cluster)
+    return (
+        cluster._has_remote_schemas
+        or backend.directory.location.startswith("kafka://")
+        or TOPIC in backend.topics
+    )
+
+
 def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
     """Remove the registry's options from the options of `connect`, and return a client if they name one."""
     config = options.get("config")
@@ -50,7 +62,7 @@ def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
 def with_registry(cluster: Cluster, registry: Any) -> Cluster:
     """Make a newly opened cluster use a remote registry, if there is one, and return the cluster."""
     if registry is not None:
-        cluster._schemas = registry
+        cluster._schemas, cluster._has_remote_schemas = registry, True
         before_closing(cluster, registry.close)
     return cluster
 

@@ -75,6 +75,8 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
 class SqlSink:
     """A sink that writes records as table rows."""
 
+    reads = "columns"
+
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
         self._database = database
         self._table = table

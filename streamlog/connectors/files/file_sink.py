@@ -70,6 +70,7 @@ class _WholeFiles:
 
     def __init__(self, suffix: str, encode: Encode) -> None:
         self.suffix = suffix
+        self.reads = None if encode is _text_lines else "json"
         self._encode = encode
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
@@ -86,6 +87,7 @@ class FileSink:
     """The batch size. Each batch costs three fsync calls."""
 
     def __init__(self, path: str, encode: Encode) -> None:
+        self.reads = None if encode is _text_lines else "json"
         self._output = OutputFile(path)
         self._encode = encode
 

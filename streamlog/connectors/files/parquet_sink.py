@@ -102,6 +102,7 @@ class ParquetFormat:
     """The Parquet file format for `LakeSink`."""
 
     suffix = ".parquet"
+    reads = "columns"
 
     wider = staticmethod(parquet_columns.wider)
 

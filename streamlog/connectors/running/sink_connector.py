@@ -1,7 +1,7 @@
 """Sink connectors, which consume topics as the group `connect-NAME` and pass the records to a sink.
 
-    poll --> transform, predicate --> sink(records) --> dead letters --> commit --> poll
-                                          | on error: pause partitions, keep polling, rewind to last commit
+    poll --> decode, transform, predicate --> sink(records) --> dead letters --> commit --> poll
+                                                  | on error: pause partitions, keep polling, rewind to last commit
 
 A sink is a function that returns once the records passed to it are durable. An offset is therefore never
 committed before its records are stored, and the last batch is redelivered after a crash. A sink that stores
@@ -18,10 +18,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from operator import is_not
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import CommitFailedError, IllegalStateError
@@ -35,6 +37,8 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.connectors.running.options import Options
 
+CONVERSION: Final = "VALUE_CONVERTER"
+"""The stage at which a record that does not match its schema is rejected."""
 POLL_SECONDS: Final = 0.25
 RECORDS_MAX: Final = 2_000
 """The maximum number of records per call, for sinks that do not define `records_max`."""
@@ -283,9 +287,13 @@ class SinkConnector(Connector):
         refused: list[Refusal] = []
         made: list[Record] = []
         originals: list[Record] = []  # a list of pairs would trigger full garbage collections
-        for result, original in self.refusals.changed(records, refused):
+        decoded, undecoded = self._decoded(records, letters)
+        for result, original in self.refusals.changed(decoded, refused):
             made.append(result)
             originals.append(original)
+        if undecoded:
+            originals = [undecoded[id(record)] for record in originals]
+            refused = [(undecoded[id(record)], error) for record, error in refused]
         self._refuse(letters, refused, TRANSFORMATION)
         if self._keeps_positions:
             return self._write_with_positions(records, made, originals, letters, may_wait)
@@ -298,6 +306,22 @@ class SinkConnector(Connector):
             except Refused as error:
                 self._refuse(letters, _with_originals(error, made, originals), PUT)
         return True
+
+    def _decoded(
+        self, records: list[Record], letters: Producer | None
+    ) -> tuple[list[Record], dict[int, Record]]:
+        """Convert registered data if the sink reads fields. Also map the `id` of each result to its original."""
+        reads = getattr(self._sink, "reads", None)
+        if reads not in ("json", "columns") or not may_have_schemas(self.cluster):
+            return records, {}
+        from streamlog.connectors.running.registered_records import decoded_records
+
+        refused: list[Refusal] = []
+        decoded, originals = decoded_records(self.cluster, records, reads, refused)
+        self._refuse(letters, refused, CONVERSION)
+        if not any(map(is_not, decoded, originals)):
+            return decoded, {}
+        return decoded, dict(zip(map(id, decoded), originals, strict=True))
 
     def _write_with_positions(
         self,

@@ -157,6 +157,7 @@ class SearchSink:
     """A sink that writes records as documents."""
 
     records_max = 5_000
+    reads = "json"
 
     def __init__(self, client: HttpClient, index: str, key_ignore: bool, timestamp: bool) -> None:
         self._client = client

@@ -101,6 +101,7 @@ class WebhookSink:
         self._client = client
         self._method = method
         self._is_json = is_json
+        self.reads = "json" if is_json else None
         self._outcomes: dict[tuple[str, bytes], Exception | None] = {}
         """The result of each request for the current records. A retry resumes an interrupted bisection."""
         self._attempts: Counter[str] = Counter()

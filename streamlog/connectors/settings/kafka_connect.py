@@ -50,6 +50,9 @@ def steps_of(name: str, config: Config) -> list[Step]:
         raise _unknown(name, f"connector.class {word!r}", word, known, f"supported: {', '.join(known)}")
     known_options = {**COMMON, **kind.options}
     only = {**ONLY, **kind.only}
+    if word.endswith("Sink"):  # sinks decode registered data by themselves, with the cluster's registry
+        known_options |= _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
+        only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     options: dict[str, Any] = {"errors_tolerance": "none"}
     for option, value in config.items():
         if option not in known_options:
@@ -238,6 +241,7 @@ COMMON: Final = {
 }
 """The options common to all connector classes."""
 _PLAIN: Final = ("stringconverter", "bytearrayconverter", "jsonconverter")
+_REGISTERED: Final = ("avroconverter", "protobufconverter", "jsonschemaconverter")
 ONLY: Final = {
     "key.converter": _PLAIN,
     "value.converter": _PLAIN,

@@ -125,6 +125,15 @@ class Inference:
         line_format = log_lines.format_of(list(map(line_of, self._lines))) if is_stored else None
         return Values() if line_format is None else LineValues(line_format)
 
+    def of_schema(self, values: Values) -> Values:
+        """Adapt the decoder of a registered schema to a stored query, which keeps the columns that it had."""
+        remembered = self._remembered if isinstance(self._remembered, dict) else {}
+        exact = {name: replace(type, may_have_fractions=False) for name, type in remembered.items()}
+        values.columns = {
+            name: type for name, type in values.columns.items() if self._is_visible(name)
+        } | exact
+        return values
+
     def _is_visible(self, name: str) -> bool:
         """Return false for a field that would replace a pseudo-column in a stored query."""
         return self._semantics in (None, FIRST_SEMANTICS) or name.lower() not in OVERRIDABLE

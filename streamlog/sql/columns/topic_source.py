@@ -3,6 +3,7 @@
     Record value                                                      Columns
     {"level": "INFO", "ms": 4}                                        level, ms
     [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message (see `log_lines`)
+    data with a registered schema                                     its fields (see `schema_values`)
     anything else                                                     value
 
 Every topic also has the pseudo-columns in `OF_RECORDS`. A declared column replaces a pseudo-column of the same
@@ -26,6 +27,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
@@ -49,7 +51,9 @@ from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import Source
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.sql.columns.schema_sample import SchemaSample
     from streamlog.sql.persistent.keys import Keys
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processing import Batch
@@ -110,6 +114,7 @@ class TopicSource:
         *,
         semantics: int | None = None,
         event_time: EventTime | None = None,
+        cluster: Cluster | None = None,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -123,6 +128,7 @@ class TopicSource:
                 regardless of the records added or deleted since.
             semantics: The version of the rules for a stored query, or None for a new one.
             event_time: The column that replaces the timestamps of the records.
+            cluster: The cluster whose schema registry may determine the columns.
         """
         self.name, self.partitions, self.event_time = topic, partitions, event_time
         self.semantics = SEMANTICS if semantics is None else semantics
@@ -136,6 +142,12 @@ class TopicSource:
         self._inference = Inference(remembered, semantics)
         self._is_stored = semantics is not None
         self._warnings = SampleWarnings()
+        self.registered: SchemaSample | None = None
+        """The registered data in the sample, or None if there can be none."""
+        if layout is None and cluster is not None and may_have_schemas(cluster):
+            from streamlog.sql.columns import schema_sample
+
+            self.registered = schema_sample.SchemaSample(cluster, topic)
         if layout is None:
             self._sample()
         else:
@@ -213,6 +225,11 @@ class TopicSource:
         """Whether only the latest record for each key is a row."""
         return self._layout.is_table
 
+    @property
+    def has_registered_keys(self) -> bool:
+        """Whether the pseudo-column `key` is decoded with a registered schema, so that it differs from the bytes."""
+        return self.registered is not None and self.registered.has_keys
+
     def are_fields(self, names: Sequence[str]) -> bool:
         """Return whether all the named columns are fields of the record values."""
         return all(name in self._in_values for name in names)
@@ -242,7 +259,16 @@ class TopicSource:
                 fields |= self._layout.values.fields(self._renamed.get(name, name))
             elif (field := self._field(name)) is not None:
                 fields |= {field, "value"} if self._may_hide_field(name) else {field}
+                if field in self._parts_with_schemas:
+                    fields.add("headers")
         return fields
+
+    @property
+    def _parts_with_schemas(self) -> list[str]:
+        """The parts of the records, "key" and "value", that have registered schemas."""
+        keys = self._layout.keys
+        has_keys = self.has_registered_keys or getattr(keys, "registered", None) is not None
+        return ["key"] * has_keys + ["value"] * self._layout.values.has_schemas
 
     def _may_hide_field(self, name: str) -> bool:
         """Return whether a pseudo-column would have been replaced by a field that the sample missed."""
@@ -269,11 +295,18 @@ class TopicSource:
         seen = 0
         for part in self._parts({"key", "value", "headers"}, SAMPLE_RECORDS):
             self._inference.add(part)
+            if self.registered is not None:
+                self.registered.add(part)
             seen += len(part)
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:
                 break
-        self._use(Layout(self._inference.values()))
+        self._use_inferred()
+
+    def _use_inferred(self) -> None:
+        values = None if self.registered is None else self.registered.values()
+        self.is_sample = self.is_sample and values is None  # a schema has all the columns
+        self._use(Layout(self._inference.values() if values is None else self._inference.of_schema(values)))
 
     def widen(self, parts: Iterable[Columns]) -> bool:
         """Infer the schema from more records, and return whether the columns changed.
@@ -283,7 +316,9 @@ class TopicSource:
         before = self.columns, self.shown
         for part in parts:
             self._inference.add(part)
-        self._use(Layout(self._inference.values()))
+            if self.registered is not None:
+                self.registered.add(part)
+        self._use_inferred()
         return (self.columns, self.shown) != before
 
     def look_at_all(self) -> bool:
@@ -397,6 +432,11 @@ class TopicSource:
 
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
+        original = part
+        if part.headers and (id_headers := self._id_headers()):
+            from streamlog.schemas.frames import self_contained
+
+            part = self_contained(part, id_headers)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
@@ -412,12 +452,18 @@ class TopicSource:
                 cells = JsonValues({self._text_columns[name]: STRING}, is_declared=True)
                 (block[name],) = cells.read(part, list(cells.columns), report)
             elif name in layout.headers:
-                block[name] = header_column(part, name, *layout.headers[name], report)
+                block[name] = header_column(original, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)
+            elif _RECORD_FIELDS[name] == "key" and self.registered is not None and self.registered.has_keys:
+                block[name] = self.registered.keys(part)
             else:
-                block[name] = metadata_column(part, _RECORD_FIELDS[name])
+                block[name] = metadata_column(original, _RECORD_FIELDS[name])
         return block
+
+    def _id_headers(self) -> list[str]:
+        """Return the names of the headers that may hold the schema ids of the keys and values."""
+        return [f"__{part}_schema_id" for part in self._parts_with_schemas]
 
     def _report(self, part: Columns, what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
         """Report the values at `indexes` as NULL, unless an earlier pass over the records has."""
@@ -436,6 +482,8 @@ class TopicSource:
 
     def stream(self, app: Streams, event_time: EventTime | None) -> Stream[Any, Any]:
         """Return the topic as a stream of raw records, with the given event time."""
+        if id_headers := self._id_headers():  # the results must not inherit them
+            app.program.id_headers.setdefault(self.name, set()).update(id_headers)
         if event_time is None:
             return app.stream(self.name)
         stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])
@@ -470,7 +518,8 @@ class TopicSource:
         part = Columns(
             self.name, NO_PARTITION, range(len(values)), batch.timestamps, batch.stored_keys, values
         )
-        if not self._fields(names).isdisjoint(("headers", "offset", "partition")):
+        fields = set(map(self._field, names)) if self._parts_with_schemas else self._fields(names)
+        if not fields.isdisjoint(("headers", "offset", "partition")):
             part = with_origins(part, batch)
 
         def report(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:

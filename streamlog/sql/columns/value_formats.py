@@ -54,6 +54,9 @@ def column_name(name: str, type: SqlType) -> str:
 class Values:
     """A decoder for record values. This base class reads them as strings and defines no columns."""
 
+    has_schemas = False
+    """Whether the values have registered schemas, whose ids may be in the headers."""
+
     def __init__(self, columns: dict[str, SqlType] | None = None) -> None:
         self.columns = {} if columns is None else columns
 

@@ -15,7 +15,7 @@ from streamlog.sql.functions.date_patterns import java_format
 from streamlog.sql.functions.types import ANY, STRING, SqlType, decimal_error
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.declarations import Declared
-from streamlog.sql.persistent.options import delimiter_of, options_of, window_ms_of
+from streamlog.sql.persistent.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
 
 Statement = syntax.Create | syntax.CreateAs
 _TIME_TYPES = ("BIGINT", "INTEGER", "DOUBLE", "DECIMAL", "TIMESTAMP", "DATE", "STRING", ANY)
@@ -28,7 +28,7 @@ def check_options(text: str, statement: Statement, known: Declared) -> None:
         SqlError: A column or option is repeated, or an option has no effect or is contradictory.
     """
     options = options_of(text, statement, statement.options)
-    for errors in (_of_names, _of_values, _of_keys, _of_time, _of_topic):
+    for errors in (_of_names, _of_values, _of_keys, _of_time, _of_topic, _of_schemas):
         for message in errors(statement, options, known):
             raise error_at(text, statement.at, statement.width, message)
     window_ms = window_ms_of(text, statement, options)
@@ -64,9 +64,11 @@ def _of_values(statement: Statement, options: Mapping[str, Any], known: Declared
     if "wrap_single_value" in options:
         if len(known.value_names) != 1:
             yield f"wrap_single_value needs exactly one value column, not {len(known.value_names)}"
-        if options["wrap_single_value"] and format != "JSON":
+        if not options["wrap_single_value"] and format == "PROTOBUF":
+            yield "wrap_single_value=false is not possible with value_format='PROTOBUF', whose values are messages"
+        if options["wrap_single_value"] and format not in ("JSON", *SCHEMA_TYPES):
             yield f"wrap_single_value=true needs value_format='JSON', not {format!r}"
-    if known.key_in_value and format != "JSON":
+    if known.key_in_value and format not in ("JSON", *SCHEMA_TYPES):
         yield f"key_in_value=true needs value_format='JSON', not {format!r}"
 
 
@@ -124,6 +126,23 @@ def event_time_error(event_time: EventTime, columns: Mapping[str, SqlType]) -> s
     if event_time.pattern is not None and type.name not in ("STRING", "BIGINT", "INTEGER", ANY):
         return None if type.is_from_text else f"timestamp_format is for strings, but {name} is {type}"
     return None
+
+
+def _of_schemas(statement: Statement, options: Mapping[str, Any], known: Declared) -> Iterator[str]:
+    """Check that the format can express the columns that a query writes."""
+    if not isinstance(statement, syntax.CreateAs):
+        return
+    values = {name: known.types[name] for name in known.value_names}
+    for format, columns in ((known.value_format, values), (known.keys.format, dict(known.keys.columns))):
+        if format in SCHEMA_TYPES:
+            from streamlog.schemas.generating import schema_of
+            from streamlog.schemas.shapes import Misfit
+            from streamlog.sql.persistent.schema_encoding import shape_of_columns
+
+            try:
+                schema_of(SCHEMA_TYPES[format], shape_of_columns(columns, is_wrapped=True))
+            except Misfit as error:
+                yield str(error).replace("field", "column", 1)
 
 
 def _of_topic(statement: Statement, options: Mapping[str, Any], known: Declared) -> Iterator[str]:

@@ -5,6 +5,7 @@
     DELIMITED   the columns, separated by a delimiter
     KAFKA       one column: a string as UTF-8, or a number in the binary form of Kafka's serializers
     NONE        no columns
+    AVRO, PROTOBUF, JSON_SR    data with a registered schema; see `schema_values` and `schema_encoding`
 
 See `keys` for the formats of keys.
 """
@@ -12,7 +13,7 @@ See `keys` for the formats of keys.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -31,8 +32,12 @@ from streamlog.sql.functions.types import SqlType, type_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.encoding import Encode, delimited_encoder, json_encoder
 from streamlog.sql.persistent.keys import EITHER, Keys, stored
-from streamlog.sql.persistent.options import delimiter_of, options_of, window_ms_of
+from streamlog.sql.persistent.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.sql.persistent.schema_encoding import SchemaRows
 
 
 class Declared(msgspec.Struct, frozen=True):
@@ -68,6 +73,30 @@ class Declared(msgspec.Struct, frozen=True):
     """Whether GROUP BY ignores a row that has NULL in any of several grouping columns."""
     retention_ms: int | None = None
     cleanup_policy: str | None = None
+    cluster: Any = None
+    """The cluster whose registry the formats use; see `bound`."""
+
+    def bound(self, cluster: Cluster) -> Declared:
+        """Return the declaration with access to a cluster's schema registry, if its formats need that."""
+        keys = self.keys
+        if keys.format in SCHEMA_TYPES and keys.columns:
+            from streamlog.sql.persistent.schema_encoding import SchemaRows
+
+            is_wrapped = len(keys.columns) > 1 or keys.format == "PROTOBUF"
+            rows = SchemaRows(cluster, f"{self.topic}-key", keys.format, dict(keys.columns), is_wrapped)
+            keys = msgspec.structs.replace(keys, registered=rows)
+        elif self.value_format not in SCHEMA_TYPES:
+            return self
+        return msgspec.structs.replace(self, keys=keys, cluster=cluster)
+
+    def registered_values(self) -> SchemaRows | None:
+        """Return the encoder of the values if their format uses the registry. The declaration must be bound."""
+        if self.value_format not in SCHEMA_TYPES:
+            return None
+        from streamlog.sql.persistent.schema_encoding import SchemaRows
+
+        columns = {name: self.types[name] for name in self.value_names}
+        return SchemaRows(self.cluster, f"{self.topic}-value", self.value_format, columns, self.is_wrapped)
 
     @property
     def types(self) -> dict[str, SqlType]:
@@ -102,6 +131,10 @@ class Declared(msgspec.Struct, frozen=True):
             values = DelimitedValues(self.columns, self.delimiter)
         elif self.value_format == "KAFKA":
             values = PlainValues(self.columns)
+        elif self.value_format in SCHEMA_TYPES:
+            from streamlog.sql.columns.schema_values import SchemaValues
+
+            values = SchemaValues(self.cluster.schemas, self.topic, self.columns, is_wrapped=self.is_wrapped)
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]
         )
@@ -113,6 +146,8 @@ class Declared(msgspec.Struct, frozen=True):
         columns = {name: types[name] for name in self.value_names}
         if self.value_format == "NONE":
             return lambda given, count: [None] * count
+        if (rows := self.registered_values()) is not None:
+            return rows.write
         if not columns:
             return lambda given, count: [b"{}" if self.value_format == "JSON" else b""] * count
         if self.value_format == "KAFKA":
@@ -205,6 +240,8 @@ def _key_format(options: Mapping[str, Any], semantics: int) -> str:
     default = EITHER if options.get("format") == "JSON" else "PLAIN"
     if options.get("format") == "DELIMITED" and "key_delimiter" in options:
         default = "DELIMITED"
+    if options.get("format") in SCHEMA_TYPES:
+        default = options["format"]
     format: str = options.get("key_format", default)
     return "PLAIN" if semantics == FIRST_SEMANTICS and format != "KAFKA" else format
 

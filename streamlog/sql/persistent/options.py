@@ -10,7 +10,9 @@ from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.expression_parser import UNITS_MS
 
-FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE")
+SCHEMA_TYPES: Final = {"AVRO": "AVRO", "PROTOBUF": "PROTOBUF", "JSON_SR": "JSON"}
+"""The formats that use the schema registry, and the type of their schemas."""
+FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE", *SCHEMA_TYPES)
 OF_KEYS: Final = ("key", "key_order", "window_type", "window_size")
 """The options that describe the contents of the record key."""
 _CHOICES: Final = {
@@ -54,7 +56,9 @@ def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str,
 def _checked(name: str, value: Any) -> Any:
     """Return the canonical form of an option's value, or raise ValueError."""
     if name.endswith(_OF_REGISTRY):
-        raise ValueError(f"{name} needs Schema Registry, which is not supported; declare the columns instead")
+        raise ValueError(
+            f"{name} is not supported; the subject's latest schema is used, or declare the columns"
+        )
     if name not in OPTIONS:
         near = closest(name, OPTIONS)
         hint = f"did you mean {near}?" if near else f"allowed: {', '.join(OPTIONS)}"

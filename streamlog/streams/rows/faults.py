@@ -15,6 +15,7 @@ import re
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError, SerializationError, StreamProcessingError
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
@@ -71,6 +72,8 @@ class Faults:
         Raises:
             StreamProcessingError: The policy is `"raise"`. Exceptions from an `on_error` callable propagate.
         """
+        if not is_fault_of_record(error):
+            raise error
         if self._on_error == "raise" and self.dead_letters is None:
             hint = ""
             if isinstance(error, (AttributeError, TypeError)) and _ON_BYTES.search(str(error)):

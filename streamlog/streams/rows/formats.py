@@ -6,6 +6,7 @@
     "json"              any JSON value
     a type              JSON that is validated against a dataclass, Struct, pydantic model, `list[int]`, ...
     "int64", "msgpack", a `serde.Serde`: as in a consumer's `value_deserializer`
+    "schema", `serde.avro(...)`, ...: data with a registered schema; see `schema_formats.py`
 
 Outputs without a format are written by type: bytes unchanged, strings as UTF-8 and anything else as JSON.
 
@@ -26,7 +27,7 @@ from functools import cached_property
 from itertools import chain
 from keyword import iskeyword
 from math import isfinite
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
@@ -34,8 +35,12 @@ from streamlog._native import speedups
 from streamlog.client import serde
 from streamlog.client.foreign_types import encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
-from streamlog.streams.rows.rows import has_none
+from streamlog.errors.schemas import is_fault_of_record
+from streamlog.streams.rows.rows import has_none, types_in
 from streamlog.streams.rows.tagging import SUPPORTED, Tagger
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
 
 Bytes = list[bytes | None]
 UNNAMED: Final = object()
@@ -64,6 +69,10 @@ class Format:
     """Whether the application specified this format."""
     is_small = False
     """Whether every value is known to be a few numbers."""
+    fields: tuple[str, ...] = ("key", "value", "timestamp")
+    """The parts of a source topic's records that are needed to load a table from it."""
+    id_headers: tuple[str, ...] = ()
+    """The headers that may hold the id of a value's schema."""
 
     def __init__(self, name: str, codec: serde.Serde[Any]) -> None:
         self.name = name
@@ -80,6 +89,10 @@ class Format:
         It has the same name, and reads everything that this format has written.
         """
         return self
+
+    def self_contained(self, columns: Columns) -> Columns:
+        """Return records whose values can be decoded without their headers."""
+        return columns
 
     def only(self, fields: frozenset[str]) -> Format:
         """Return a format that decodes at least these fields of each value."""
@@ -239,7 +252,9 @@ class _Exact(Format):
     def decode(self, column: Bytes) -> list[Any]:
         try:
             return self._base.decode(column)
-        except Exception:  # some values are tagged
+        except Exception as error:  # some values are tagged
+            if not is_fault_of_record(error):
+                raise
             return super().decode(column)
 
     def _decode_one(self, data: bytes) -> Any:
@@ -283,6 +298,13 @@ class _ExactTyped(_Exact):
         return encoded if self._base.decode(encoded) == column else None
 
 
+class _AlwaysTagged(_Exact):
+    """The exact variant of a format that can only decode."""
+
+    def _lossless(self, column: list[Any]) -> Bytes | None:
+        return None
+
+
 class _ExactMessagePack(_Exact):
     marker = b"\xc1"  # the one byte that MessagePack never uses
     _scalars: Final = _JSON_SCALARS | {bytes}
@@ -306,7 +328,7 @@ def _is_plain(
     Each level of nesting is checked in one pass, which keeps the loops in C. The values must not be cyclic.
     """
     while values:
-        kinds = set(map(type, values))
+        kinds = types_in(values)
         nested = kinds - scalars
         if not nested <= containers:
             return False
@@ -320,6 +342,18 @@ def _is_plain(
             children += chain.from_iterable(map(dict.values, some) if kind is dict else some)
         values = children
     return True
+
+
+def exact_format(base: Format, declared: object, can_encode: bool) -> Format:
+    """Return the exact variant of a format whose values may be instances of the class `declared`."""
+    return _ExactTyped(base, declared) if can_encode else _AlwaysTagged(base, declared)
+
+
+def uses_registry(given: object) -> bool:
+    """Return whether a format, or the argument that selects one, needs the schema registry."""
+    if isinstance(given, Format):
+        return hasattr(given, "serde")
+    return isinstance(given, serde.SchemaSerde) or (isinstance(given, str) and given == "schema")
 
 
 def numbers_format(json: Format) -> Format:
@@ -338,7 +372,7 @@ def _lines(data: bytes) -> Bytes:
 
 
 def _as_written(column: list[Any], only: str | None) -> Bytes:
-    kinds = set(map(type, column))
+    kinds = types_in(column)
     if kinds <= {bytes, type(None)}:
         return column
     if only is not None:
@@ -376,7 +410,7 @@ def written_keys(keys: list[Any]) -> list[bytes | None]:
     try:
         return list(map(str.encode, keys))
     except TypeError:
-        kinds = set(map(type, keys))
+        kinds = types_in(keys)
     if kinds <= _JSON_KEYS:
         return _lines(_encode_key_lines(keys))
     if kinds == {bytes}:

@@ -46,6 +46,7 @@ class GlobalTables:
     def __init__(self, cluster: Cluster, tables: list[GlobalTable], faults: Faults) -> None:
         self._faults = faults
         self.stores = {table.topic: Store(table.spec.name, table.spec.format) for table in tables}
+        self._fields = {field for table in tables for field in table.spec.format.fields}
         self._reader: Any = None
         if tables:
             self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
@@ -62,7 +63,7 @@ class GlobalTables:
 
     def follow(self, timeout: float = 0.0) -> None:
         """Apply the records that were written since the last call."""
-        while self._reader is not None and (found := self._reader.poll_columns(timeout)):
+        while self._reader is not None and (found := self._reader.poll_columns(timeout, fields=self._fields)):
             for columns in found:
                 place = TopicPartition(columns.topic, columns.partition)
                 judge = partial(self._judge, place)

@@ -1,0 +1,114 @@
+"""Read schema files, and convert the JSON input of `produce --schema` to registered data."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.cli.failures import CommandError, about
+from streamlog.errors import SerializationError
+from streamlog.files.column_types import types_of
+from streamlog.files.json_records import BadLine
+from streamlog.record import Headers
+
+TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
+_AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
+_READ_BYTES_MAX: Final = 1 << 20
+"""More than the registry accepts, so that it reports its own limit."""
+
+Encode = Callable[[bytes, Headers], bytes]
+
+
+def add_schema_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `produce` for registered schemas."""
+    group = parser.add_argument_group("schemas")
+    for option, part in (("--schema", "value"), ("--key-schema", "key")):
+        group.add_argument(
+            option,
+            nargs="?",
+            const="",
+            metavar="SCHEMA",
+            help=f"convert each {part} from JSON with the latest schema of TOPIC-{part}; SCHEMA is another subject, "
+            f"or a schema file to register under TOPIC-{part} first",
+        )
+    group.add_argument(
+        "--message", metavar="NAME", help="with --schema: the Protobuf message (default: the first)"
+    )
+
+
+def read_schema(path: str, type: str | None) -> tuple[str, str]:
+    """Return the text of a schema file, or of stdin for `-`, and its type, which is detected unless given."""
+    with about(path), sys.stdin.buffer if path == "-" else open(path, "rb") as file:
+        data = file.read(_READ_BYTES_MAX)
+    try:
+        text = data.decode("utf-8-sig", "strict" if len(data) < _READ_BYTES_MAX else "replace")
+    except UnicodeDecodeError:
+        raise CommandError(f"{path} is not a schema, because it is not UTF-8 text") from None
+    return text, type or _type_of(path, text)
+
+
+def _type_of(path: str, text: str) -> str:
+    suffix = Path(path).suffix.lower()
+    if suffix == ".avsc":
+        return "AVRO"
+    if suffix == ".proto" or not text.lstrip().startswith(("{", "[", '"')):
+        return "PROTOBUF"
+    try:
+        document = msgspec.json.decode(text)
+    except (msgspec.DecodeError, RecursionError):
+        return "AVRO"
+    if not isinstance(document, dict) or document.get("type") in _AVRO_TYPES:
+        return "AVRO"
+    marks = ("$schema", "$id", "$ref", "properties", "anyOf", "oneOf", "allOf")
+    return (
+        "JSON"
+        if document.get("type") in ("object", "integer", "number") or any(map(document.get, marks))
+        else "AVRO"
+    )
+
+
+def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
+    """Return the function that converts a key or value, or None if its option is absent. It raises BadLine."""
+    given = arguments.key_schema if is_key else arguments.schema
+    if given is None:
+        return None
+    subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
+    if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
+        version = cluster.schemas.register(subject, *read_schema(given, None)).version
+    elif given:
+        subject = given
+    message = None if is_key else arguments.message
+    encode = cluster.schemas.json_encoder(subject, version, message=message)
+    shape = cluster.schemas.writer(cluster.schemas.get(subject, version), message).codec.shape
+    strings = {field.name for field in shape.fields if field.shape.kind in ("string", "uuid", "bytes")}
+    exact = {field.name for field in shape.fields if field.shape.kind == "decimal"}
+
+    def convert(data: bytes, row_headers: Headers) -> bytes:
+        if is_key and shape.kind in ("string", "uuid") and not data.startswith(b'"'):
+            data = msgspec.json.encode(data.decode(errors="replace"))
+        elif not is_key and (types := types_of(row_headers)):
+            data = _typed_cells(msgspec.json.decode(data), types.specs, strings, exact)
+        try:
+            encoded: bytes = encode(data)
+        except SerializationError as error:
+            raise BadLine(str(error).replace("the value", "the key", is_key)) from None
+        return encoded
+
+    return convert
+
+
+def _typed_cells(row: dict[str, Any], specs: dict[str, str], strings: set[str], exact: set[str]) -> bytes:
+    """Convert the cells of a CSV row to their inferred types, unless the schema wants their text or digits."""
+    from streamlog.files.column_types import converter
+    from streamlog.schemas.shapes import to_json
+
+    for name in (row.keys() & specs.keys()) - strings:
+        row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(
+            row[name]
+        )
+    return to_json(row)

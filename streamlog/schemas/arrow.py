@@ -1,0 +1,123 @@
+"""Convert registered keys and values to Arrow arrays. `client.cluster.arrow` imports this module by name.
+
+A value that has no single Arrow type, such as a union of a number and a string, becomes its JSON text.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.schemas import frames
+from streamlog.schemas.decoding import may_be_registered
+from streamlog.schemas.registry import registry_of
+from streamlog.schemas.shapes import Convert, Shape, conversion, decode_exactly, from_json, to_json
+from streamlog.schemas.tables import TopicSchema
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
+
+_ALIASES: Final = {
+    "boolean": "bool", "int": "int32", "long": "int64", "ulong": "uint64", "double": "double", "bytes": "binary",
+    "date": "date32", "time": "time64[us]", "local": "timestamp[us]",
+}  # fmt: skip
+_DIGITS_MAX: Final = 76
+_ANY_DECIMAL: Final = (_DIGITS_MAX, 38)
+"""The precision and scale of decimals whose schema does not limit them."""
+
+
+class RegisteredColumns:
+    """The conversion of one topic's registered data."""
+
+    def __init__(self, arrow: Any, cluster: Cluster, topic: str) -> None:
+        self._arrow, self._registry, self._topic = arrow, registry_of(cluster), topic
+        self._shape: Shape | None = None
+
+    def empty(self) -> Any:
+        """Return an empty array of the subject's type, or None if there is no subject."""
+        schema = TopicSchema(self._registry, self._topic)
+        return None if schema.type is None else self._arrow.array([], self._type(schema.shape))
+
+    def keys(self, part: Columns) -> list[bytes | None]:
+        """Return the keys, with the registered ones as text."""
+        keys = list(part.keys or ())
+        if may_be_registered(keys, part.headers, is_key=True):
+            for _, rows, values in self._registry.decoder.column(keys, part.headers, is_key=True).groups:
+                for row, value in zip(rows, values, strict=True):
+                    keys[row] = value.encode() if isinstance(value, str) else to_json(value)
+        return keys
+
+    def values(self, part: Columns) -> Any:
+        """Return the values as an array, or None if the topic has had no registered ones so far.
+
+        Raises:
+            ValueError: A value is neither valid registered data nor JSON of the same shape.
+        """
+        column = part.values or []
+        if self._shape is None and not may_be_registered(column, part.headers):
+            return None
+        groups, failures = self._registry.decoder.column(column, part.headers, is_typed=True)
+        for reason in failures.values():
+            raise ValueError(reason)
+        if self._shape is None and not groups:
+            return None
+        shape = self._shape = self._shape or TopicSchema(self._registry, self._topic, groups).shape
+        converted: dict[int, Any] = {}
+        for writer, rows, values in groups:
+            convert = conversion(writer.codec.shape, shape)
+            converted.update(zip(rows, _applied(convert, values), strict=True))
+        if len(converted) < len(column):
+            others = [
+                (row, data) for row, data in enumerate(column) if data is not None and row not in converted
+            ]
+            converted.update((row, self._plain(data, shape)) for row, data in others)
+        values = _applied(_with_json_text(shape), list(map(converted.get, range(len(column)))))
+        try:
+            return self._arrow.array(values, self._type(shape))
+        except (TypeError, OverflowError) as error:
+            raise ValueError(str(error)) from None
+
+    def _plain(self, data: bytes, shape: Shape) -> Any:
+        """Decode JSON that was written without the registry."""
+        if frame := frames.frame_of(data):
+            raise ValueError(f"the registry has no schema with the id {frames.identifier(frame)}")
+        return _applied(from_json(shape), [decode_exactly(data)])[0]
+
+    def _type(self, shape: Shape) -> Any:
+        arrow = self._arrow
+        if shape.kind == "record":
+            return arrow.struct([(field.name, self._type(field.shape)) for field in shape.fields])
+        if shape.element is not None:
+            element = self._type(shape.element)
+            return arrow.list_(element) if shape.kind == "array" else arrow.map_(arrow.string(), element)
+        if shape.kind == "decimal":
+            digits = (
+                (shape.precision, shape.scale) if 0 < (shape.precision or 0) <= _DIGITS_MAX else _ANY_DECIMAL
+            )
+            return (arrow.decimal128 if (digits[0] or 0) <= 38 else arrow.decimal256)(*digits)
+        if shape.kind == "timestamp":
+            return arrow.timestamp("us", "UTC")
+        return arrow.type_for_alias(_ALIASES.get(shape.kind, "string"))
+
+
+def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
+    try:
+        return values if convert is None else [None if value is None else convert(value) for value in values]
+    except (AttributeError, TypeError) as error:
+        raise ValueError(f"the value does not have the shape of its topic's schema: {error}") from None
+
+
+def _with_json_text(shape: Shape) -> Convert | None:
+    """Return the function that replaces the parts of a value whose kind is `any` with their JSON."""
+    if shape.kind == "any":
+        return lambda value: to_json(value).decode()
+    if shape.element is not None and (convert := _with_json_text(shape.element)) is not None:
+        if shape.kind == "array":
+            return lambda value: _applied(convert, value)
+        return lambda value: dict(zip(value, _applied(convert, list(value.values())), strict=True))
+    fields = [(field.name, found) for field in shape.fields if (found := _with_json_text(field.shape))]
+    if not fields:
+        return None
+    return lambda value: (
+        value | {name: one(value[name]) for name, one in fields if value.get(name) is not None}
+    )

@@ -1,0 +1,77 @@
+"""The columns of a topic whose records have registered schemas, for SQL and Arrow.
+
+A topic has the shape of its subject's latest version, and older records are read as that version. Without a
+subject, as under Confluent's record name strategies, it has the fields of all the schemas that were seen.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any
+
+from streamlog.errors.schemas import SchemaNotFoundError
+from streamlog.schemas.decoding import Group
+from streamlog.schemas.registry import Registry
+from streamlog.schemas.shapes import Field, Shape, either, widened
+
+
+class TopicSchema:
+    """The schema of a topic's keys or values.
+
+    Attributes:
+        type: The type of the latest schema, or None if there is none.
+    """
+
+    def __init__(
+        self, registry: Registry, topic: str, seen: Sequence[Group] = (), is_key: bool = False
+    ) -> None:
+        """Look up the subject. `seen` holds some of the topic's decoded data."""
+        self._registry, self._subject = registry, f"{topic}-{'key' if is_key else 'value'}"
+        self._latest = registry.latest(self._subject)
+        self._seen = sorted((group.writer for group in seen), key=lambda writer: -writer.schema.id)
+        newest = self._latest or next((writer.schema for writer in self._seen), None)
+        self.type = None if newest is None else newest.type
+        messages: Counter[str] = Counter()
+        for writer, rows, _ in seen:
+            codec: Any = writer.codec
+            if writer.indexes:
+                messages[codec.descriptor.full_name] += len(rows)
+        self._message = next((name for name, _ in messages.most_common(1)), None)
+
+    def _shape_of(self, schema: Any) -> Shape | None:
+        for message in (self._message, None) if schema.type == "PROTOBUF" else (None,):
+            try:
+                return self._registry.writer(schema, message).codec.shape
+            except SchemaNotFoundError:
+                continue
+        return None
+
+    def _history(self) -> Iterator[Shape]:
+        """Yield the shapes of the data that was seen, and then those of the subject's versions, newest first."""
+        yield from (writer.codec.shape for writer in self._seen)
+        registry = self._registry
+        for version in reversed(registry.versions(self._subject, deleted=True)) if self._latest else ():
+            if shape := self._shape_of(registry.get(self._subject, version, deleted=True)):
+                yield shape
+
+    @cached_property
+    def shape(self) -> Shape:
+        """The shape. Its decimals are wide enough for the values of every version."""
+        shape = self._latest and self._shape_of(self._latest)
+        shape = shape or either(writer.codec.shape for writer in self._seen)
+        for other in self._history() if shape.contains("decimal") else ():
+            shape = widened(shape, other)
+        return shape
+
+    def field(self, name: str) -> Field | None:
+        """Return the field with a name, in any letter case, from the newest version that has it."""
+        found = named(self.shape, name)
+        return found or next(filter(None, (named(shape, name) for shape in self._history())), None)
+
+
+def named(record: Shape, name: str) -> Field | None:
+    """Return a record's field, preferring an exact match of the name to one in another letter case."""
+    matches = [field for field in record.fields if field.name.upper() == name.upper()]
+    return next((field for field in matches if field.name == name), matches[0] if matches else None)

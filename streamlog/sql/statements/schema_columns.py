@@ -1,0 +1,114 @@
+"""What CREATE statements do for the formats AVRO, PROTOBUF and JSON_SR: take columns from schemas, and register them.
+
+The columns are written into the stored statement, so a stream keeps them when its subject gets a new version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from streamlog.errors import IncompatibleSchemaError
+from streamlog.sql import syntax
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.lexer import error_at, words_of
+from streamlog.sql.parsing.parser import parse
+from streamlog.sql.persistent.catalogue import quoted, type_text
+from streamlog.sql.persistent.declarations import Declared
+from streamlog.sql.persistent.options import SCHEMA_TYPES, options_of
+from streamlog.sql.persistent.planner import spelled
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.sql.context import Context
+
+
+def _format(options: Mapping[str, Any], part: str) -> str | None:
+    format = options.get(f"{part}_format", options.get("format"))
+    return format if format in SCHEMA_TYPES else None
+
+
+def with_schema_columns(
+    context: Context, text: str, made: syntax.Create, written: str
+) -> tuple[str, syntax.Create, str]:
+    """Add the key or value columns that a statement omits, if its format has a registered schema.
+
+    Returns:
+        The new values of the last three arguments: the text for errors, the statement and its own text.
+
+    Raises:
+        SqlError: There is no schema, or it has another format.
+    """
+    options, columns = options_of(text, made, made.options), made.columns or ()
+    topic = str(options.get("kafka_topic", spelled(made.name, context.cluster.topics) or made.name))
+    taken, added = {column.name.upper() for column in columns}, []
+    for part, role in (("key", " PRIMARY KEY" if made.kind == "TABLE" else " KEY"), ("value", "")):
+        format = _format(options, part)
+        if format is None or any((column.role or "") == role.strip() for column in columns):
+            continue
+        found = _columns(context, text, made, topic, part, format)
+        if found is None and part == "value" and not columns:
+            message = f"there is no schema for {topic}-value; register one, or list the columns, as in (id INT)"
+            raise error_at(text, made.at, made.width, message)
+        new = {name: type for name, type in (found or {}).items() if name.upper() not in taken}
+        taken.update(map(str.upper, new))
+        added += [f"{quoted(name)} {type_text(type)}{role}" for name, type in new.items()]
+    if not added:
+        return text, made, written
+    written = _with_columns(written, ", ".join(added), has_list=made.columns is not None)
+    (statement,) = parse(written)
+    assert isinstance(statement, syntax.Create)
+    return written, statement, written
+
+
+def _columns(
+    context: Context, text: str, node: syntax.Node, topic: str, part: str, format: str
+) -> dict[str, SqlType] | None:
+    from streamlog.schemas.registry import registry_of
+    from streamlog.schemas.tables import TopicSchema
+    from streamlog.sql.columns.schema_values import columns_of, type_of_shape
+
+    sample = (
+        context.planner.topic(topic).registered
+        if part == "value" and topic in context.cluster.topics
+        else None
+    )
+    schema = (
+        sample.schema() if sample else TopicSchema(registry_of(context.cluster), topic, is_key=part == "key")
+    )
+    if schema.type is None:
+        return None
+    if schema.type != SCHEMA_TYPES[format]:
+        actual = next(name for name, type in SCHEMA_TYPES.items() if type == schema.type)
+        raise error_at(
+            text, node.at, node.width, f"{part}_format={format!r}: the schema of {topic}-{part} is {actual}"
+        )
+    return columns_of(schema.shape) or {"rowkey" if part == "key" else "value": type_of_shape(schema.shape)}
+
+
+def _with_columns(create: str, columns: str, has_list: bool) -> str:
+    depth = 0
+    for word in words_of(create):
+        depth += (word.upper == "(") - (word.upper == ")")
+        if not depth and word.upper == (")" if has_list else "WITH"):
+            break
+    return create[: word.at] + (f", {columns}" if has_list else f"({columns}) ") + create[word.at :]
+
+
+def exact_columns(columns: dict[str, SqlType], options: Mapping[str, Any]) -> dict[str, SqlType]:
+    """Return the result columns of a query. With a schema, a column that has had only integers is a BIGINT."""
+    if _format(options, "value") is None:
+        return columns
+    return {name: replace(type, may_have_fractions=False) for name, type in columns.items()}
+
+
+def register_schemas(cluster: Cluster, text: str, node: syntax.Node, known: Declared) -> None:
+    """Register the schemas that a query will write with. Raise SqlError if a subject rejects one."""
+    target = known.bound(cluster)
+    try:
+        for rows in filter(None, (target.keys.registered, target.registered_values())):
+            rows.prepare()
+    except IncompatibleSchemaError as error:
+        raise error_at(text, node.at, node.width, str(error)) from error

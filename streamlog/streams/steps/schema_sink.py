@@ -1,0 +1,111 @@
+"""Sinks whose keys or values use the schema registry. Each output topic has its own subjects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from streamlog.errors import SerializationError
+from streamlog.schemas import frames
+from streamlog.streams.rows.expressions import Column
+from streamlog.streams.rows.formats import Bytes, Format, written_format
+from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.schema_formats import SchemaFormat
+from streamlog.streams.rows.topology import VALUES, Node, Operate
+from streamlog.streams.steps.computing import computed, filled, kept
+from streamlog.streams.tasks.task import Send
+
+if TYPE_CHECKING:
+    from streamlog.streams.tasks.task import Task
+
+
+def schema_sink(
+    parent: Node,
+    topic: Any,
+    format: Format | None,
+    converts: bool,
+    read_key: Format,
+    written_key: Format | None,
+) -> Node:
+    """Create a sink node, like `sink.sink`.
+
+    Args:
+        read_key: The format that the keys have.
+        written_key: The format to convert them to, or None to write them as they are.
+    """
+    chosen = None if isinstance(topic, str) else Column(topic, "to")
+
+    def each(task: Task, convert: Callable[[Any], Any], given: list[Any], rows: Rows, *others: Bytes) -> Any:
+        def fill(results: list[Any], values: Any) -> None:
+            results.extend(None if value is None else convert(value) for value in values)
+
+        failed: set[int] = set()
+        return kept([filled(task, fill, given, rows, node, failed), *others], rows, failed)
+
+    @cache
+    def value_encoder(name: str) -> Callable[[Any], Any]:
+        if isinstance(format, SchemaFormat):
+            return format.bound(name).serialize
+        encode = (format or written_format()).encode
+        return lambda value: encode([value])[0]
+
+    def write(task: Task, name: str, rows: Rows) -> None:
+        values = rows.encoded
+        if values is None or converts:
+            (values,), rows = each(task, value_encoder(name), rows.shown, rows)
+        elif isinstance(format, SchemaFormat):
+            format.bound(name).adopt(values)
+        keys, headers = rows.keys, rows.headers
+        if isinstance(written_key, SchemaFormat):
+            (keys, values), rows = each(task, _key_converter(read_key, written_key, name), keys, rows, values)
+            headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
+            keys, headers = written_key.with_id_headers(keys, headers)
+        elif isinstance(read_key, SchemaFormat):
+            read_key.bound(name).adopt(frames.with_header_frames(keys, headers, frames.KEY_HEADER))
+        if isinstance(format, SchemaFormat):
+            values, headers = format.with_id_headers(values, headers)
+        task.sends.append(Send(name, keys, values, rows.timestamps, headers=headers))
+
+    def open(task: Task) -> Operate:
+        def write_each(rows: Rows) -> None:
+            assert chosen is not None
+            topics, rows = computed(task, chosen, rows, node)
+            for name in dict.fromkeys(topics):
+                if name is not None:
+                    write(task, str(name), rows.where([one == name for one in topics]))
+
+        return (lambda rows: write(task, topic, rows)) if chosen is None else write_each
+
+    node = Node(
+        "to",
+        [parent],
+        open,
+        detail=repr(topic) if chosen is None else chosen,
+        asks=[VALUES] if converts or chosen is not None else [],
+        is_by_row=True,
+    )
+    return node
+
+
+def _key_converter(read: Format, written: SchemaFormat, topic: str) -> Callable[[bytes], bytes]:
+    """Return a function that converts keys. Computed keys are text, in which other values appear as JSON."""
+    serialize = written.bound(topic).serialize
+
+    def convert(key: bytes) -> bytes:
+        value = read.decode_one(key)
+        try:
+            return serialize(value)
+        except SerializationError as error:
+            if not isinstance(value, (str, bytes)):
+                raise
+            try:
+                return serialize(msgspec.json.decode(value))
+            except msgspec.DecodeError:
+                if isinstance(value, str):
+                    raise error from None
+                return serialize(value.decode())
+
+    return convert
