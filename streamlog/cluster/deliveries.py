@@ -135,7 +135,7 @@ def is_leader_error(error: StreamlogError) -> bool:
 def overdue_error(key: Key, item: Item, now_ms: int, cluster: Leaders | None = None) -> StreamlogError | None:
     """Return an error if the item was not sent or not answered by its deadline, or else None."""
     if item.request is None:
-        return (item.error or _unsent(key)) if now_ms >= item.delivery.deadline_ms else None
+        return (item.error or _unsent(key, cluster)) if now_ms >= item.delivery.deadline_ms else None
     timeout_ms = item.response_deadline_ms - item.sent_ms
     if now_ms < item.response_deadline_ms:
         return None
@@ -145,9 +145,10 @@ def overdue_error(key: Key, item: Item, now_ms: int, cluster: Leaders | None = N
     return error
 
 
-def _unsent(key: Key) -> StreamlogError:
+def _unsent(key: Key, cluster: Leaders | None) -> StreamlogError:
+    hint = "" if cluster is None else cluster.timeout_hint
     return LeaderNotAvailableError(
-        f"no leader of {key[0]}-{key[1]} responded", topic=key[0], partition=key[1]
+        f"no leader of {key[0]}-{key[1]} responded{hint}", topic=key[0], partition=key[1]
     )
 
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client.cluster.internals import renew_after_fork
 from streamlog.client.cluster.registry import OpenCluster, registry
+from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadedRuntime, TurnLock, new_reentrant_lock
 from streamlog.runtime.clock import SystemClock, give_way

@@ -365,8 +365,7 @@ class SharedDirectory:
             with self._connecting:
                 if handler in handlers:
                     handlers.remove(handler)
-                    if not handlers and (guest is None or not guest.asks.count()):
-                        announce()
+                    announce()
 
         with self._connecting:
             handlers.append(handler)

@@ -259,7 +259,7 @@ class SocketPoller:
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         """Scratch space for the one thread that is receiving."""
         self._poll: Any = select.epoll() if HAS_EPOLL else select.poll()
-        self._unit_ms = 1000 if HAS_EPOLL else 1
+        self._unit_ms = 1000 if HAS_EPOLL else 1  # the unit of a timeout
         self._sources: dict[int, Any] = {}
         self._bell: _Bell | None = _Bell()
         self._poll.register(self._bell.heard, select.POLLIN)
@@ -282,9 +282,7 @@ class SocketPoller:
 
     def wait(self, timeout_ms: int | None) -> list[Any]:
         ready = []
-        for descriptor, _ in self._poll.poll(
-            None if timeout_ms is None else timeout_ms / self._unit_ms, *_MAX
-        ):
+        for descriptor, _ in self._poll.poll(None if timeout_ms is None else timeout_ms / self._unit_ms):
             source = self._sources.get(descriptor)
             if source is not None:
                 ready.append(source)
@@ -304,10 +302,6 @@ class SocketPoller:
             self._poll.close()
 
     close_in_child = close
-
-
-_MAX: Final = (256,) if HAS_EPOLL else ()
-"""The most events that one call of epoll returns. The default allocates space for 1,023 each time."""
 
 
 class _Bell:
