@@ -190,7 +190,7 @@ def _nothing_to(verb: str, arguments: argparse.Namespace) -> CommandError:
 def _explain_no_worker(arguments: argparse.Namespace) -> str:
     """Explain why no worker responds."""
     owner = live_owner(Path(arguments.dir))
-    if owner is None:
+    if owner is None or owner.shared:
         return f"no process is running connectors on {arguments.dir}"
     return (
         f"process {owner.pid} owns {arguments.dir} but is not running connectors or cannot be reached (its "

@@ -16,7 +16,7 @@ from streamlog.cli.commands.sql_output import write
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
-from streamlog.errors import ClusterLockedError, ReadOnlyError, StreamlogError
+from streamlog.errors import StreamlogError
 
 COMPLETION_SOURCES_MAX: Final = 8
 WRITING: Final = ("CREATE", "ALTER", "DROP", "INSERT", "PAUSE", "RESUME", "TERMINATE")
@@ -156,7 +156,7 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
     with ExitStack() as stack:
         try:
             cluster = stack.enter_context(writing(arguments))
-        except (ClusterLockedError, ReadOnlyError, PermissionError):
+        except (StreamlogError, PermissionError):  # such as an exclusive owner, or no permission to write
             cluster = stack.enter_context(reading(arguments))
         yield cluster
 
