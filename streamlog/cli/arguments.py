@@ -275,7 +275,7 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
     )
 
 
-def add_kafka_config(parser: Parser) -> None:
+def add_kafka_config(parser: argparse.ArgumentParser) -> None:
     """Add `--kafka-config`. A command that has this option accepts `--dir kafka://host:port`."""
     parser.add_argument(
         "--kafka-config",
@@ -315,7 +315,7 @@ def add_config(parser: Parser, help: str, dest: str = "config") -> None:
 class _SyncAction(argparse.Action):
     """Stores `--sync`, and also sets `given_sync`, because only an explicit value must match the owner's."""
 
-    def __call__(self, parser: object, namespace: argparse.Namespace, value: Any, *_: object) -> None:  # type: ignore[override]
+    def __call__(self, parser: object, namespace: argparse.Namespace, value: Any, *_: object) -> None:
         namespace.sync = namespace.given_sync = value
 
 

@@ -139,7 +139,7 @@ def _locked(error: errors.ClusterLockedError) -> str:
     owner = f"process {error.pid or '(unknown)'}" + (f" ({process})" if process else "")
     if host and host != os.uname().nodename:
         owner += f" on {host}"
-    current = live_owner(error.path)
+    current = live_owner(str(error.path))
     if current is not None and current.shared:
         return (
             f"{error.path} is open in {owner}, and this command must be its owner. Stop that process, start "

@@ -73,6 +73,10 @@ def add_parser(commands: Commands) -> None:
         help=f"also serve the schema registry's REST API on this port (default {REGISTRY_PORT_DEFAULT}; 0 for any "
         "free port). With --users, clients must use HTTP Basic authentication",
     )
+    _add_security(parser)
+
+
+def _add_security(parser: argparse.ArgumentParser) -> None:
     security = parser.add_argument_group("authentication, authorization and TLS")
     security.add_argument(
         "--users",

@@ -21,11 +21,11 @@ from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import (
     ERROR_HEADER,
-    LETTER_BYTES_MAX,
     ORIGINAL_DELETED,
     VALUE_LEFT_OUT,
     own_headers,
 )
+from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.errors import ConfigError, InvalidProducerEpochError, ProducerFencedError, StreamlogError
 from streamlog.record import Record, TopicPartition
 
@@ -341,7 +341,7 @@ def _letters_at(cluster: Cluster, topic: str, wanted: set[Position]) -> list[Rec
                 elif offset - previous.offset > SCAN_RECORDS_MAX:
                     consumer.seek(tp, offset)
                 while consumer.position(tp) <= offset:
-                    [found] = consumer.poll(POLL_SECONDS, 1) or [None]
+                    found = next(iter(consumer.poll(POLL_SECONDS, 1)), None)
             if found is None or found.offset != offset:
                 raise ConfigError(
                     f"there is no dead letter at {tp}@{offset}; nothing was resent",
