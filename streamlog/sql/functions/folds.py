@@ -61,16 +61,19 @@ def _distinct(values: Iterable[Any]) -> Iterator[Any]:
     return (next(run) for _, run in groupby(values, identity))
 
 
-class DoubleMin(_Min):
-    choose = _nan_aware(min)
+class _DoubleExtreme(_Min):
+    """The base class of MIN and MAX for DOUBLE. Plain comparisons are enough for a column without NaN."""
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
         total = sum(filter(None, column))
         return (_Min if total == total else Aggregate).gather_all(self, groups, count, column)
 
 
-class DoubleMax(DoubleMin, _Max):
-    name = "max_"
+class DoubleMin(_DoubleExtreme):
+    choose = _nan_aware(min)
+
+
+class DoubleMax(_DoubleExtreme, _Max):
     choose = _nan_aware(max)
 
 

@@ -107,7 +107,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         if isinstance(self._spec.windows, KeyWindows):  # these stores count entries, not windows
             return sum(1 for _ in self._pairs())
         # A store's length includes the values of distinct counts, which are not keys.
-        return self._read(lambda stores: sum(len(one) - getattr(one, "member_count", 0) for one in stores))
+        return self._read(
+            lambda stores: sum(one.key_count if type(one) is Store else len(one) for one in stores)
+        )
 
     def __iter__(self) -> Iterator[Any]:
         return (key for key, _ in self._pairs())

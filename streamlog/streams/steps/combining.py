@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import compress, repeat
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import written_keys
@@ -31,6 +31,10 @@ from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
+
+BUFFERED_ROWS_MAX: Final = 32_768
+"""The interval at which rows are reduced before the end of the batch, if that makes them much fewer."""
+_ROWS_PER_GROUP_MIN: Final = 8
 
 
 class Gathered:
@@ -54,6 +58,11 @@ class Gathered:
         self._groups += number_keys(self._numbers, keys)
         for own, column in zip(self._columns, columns, strict=True):
             own += column
+
+    @property
+    def excess_rows(self) -> int:
+        """The number of buffered rows beyond a few for each group. It can be negative."""
+        return len(self._groups) - _ROWS_PER_GROUP_MIN * len(self._numbers)
 
     def part(self, start_ms: int | None, are_encoded: bool) -> Part:
         """Reduce the rows. `are_encoded` tells whether the keys are record keys already."""
@@ -103,6 +112,9 @@ class Combine:
         self._positions = number_keys({}, kinds)
         self._windows: dict[int | None, Gathered] = {}
         self._panes: dict[int | None, Gathered] = {}
+        self._reduced: dict[int | None, list[Part]] = {}
+        """The Parts for the rows that are no longer buffered, by window."""
+        self._unchecked_rows = 0
         self._singles: list[Single] = []
 
     def __call__(self, rows: Rows) -> Sequence[Part | Single]:
@@ -121,21 +133,31 @@ class Combine:
             self._add_to_windows([keys, *columns], rows, windows)
         else:
             self._gather(self._windows, None, rows.newest_ms, [keys, *columns])
+        if self._unchecked_rows >= BUFFERED_ROWS_MAX:
+            self._unchecked_rows = 0
+            if sum(one.excess_rows for one in (*self._windows.values(), *self._panes.values())) > 0:
+                self._reduce()
 
     def take(self) -> Sequence[Part | Single]:
         """Return the result for the whole batch, and start a new one."""
         if self._is_by_row:
             singles, self._singles = self._singles, []
             return singles
-        are_encoded, windows = self._spec.key is None, self._spec.windows
-        pieces = {start_ms: [one.part(start_ms, are_encoded)] for start_ms, one in self._windows.items()}
+        self._reduce()
+        pieces, self._reduced, self._unchecked_rows = self._reduced, {}, 0
+        return self._parts(pieces)
+
+    def _reduce(self) -> None:
+        """Replace the buffered rows by Parts."""
+        are_encoded, windows, pieces = self._spec.key is None, self._spec.windows, self._reduced
+        for start_ms, gathered in self._windows.items():
+            pieces.setdefault(start_ms, []).append(gathered.part(start_ms, are_encoded))
         for pane_ms, gathered in self._panes.items():
             assert isinstance(windows, TimeWindows) and pane_ms is not None
             pane = gathered.part(pane_ms, are_encoded)
             for start_ms in windows.starts(pane_ms):
                 pieces.setdefault(start_ms, []).append(pane._replace(start_ms=start_ms))
         self._windows, self._panes = {}, {}
-        return self._parts(pieces)
 
     def _parts(self, pieces: dict[int | None, list[Part]]) -> list[Part]:
         """Return one Part for each window that has any keys, in time order."""
@@ -168,6 +190,7 @@ class Combine:
         if found is None:
             found = gathered[start_ms] = Gathered(self._spec.aggregates)
         found.add(columns[0], columns[1:], newest_ms)
+        self._unchecked_rows += len(columns[0])
 
     def _columns(self, rows: Rows, *others: Column) -> tuple[list[Any], Columns, Rows]:
         """Return the keys, the columns to aggregate followed by `others`, and their rows.

@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streamlog._native import speedups
 from streamlog.client.serde import INT64
 from streamlog.streams.rows.formats import Bytes, Format, format_of
-from streamlog.streams.rows.rows import has_none
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import StreamTime
 
@@ -138,7 +137,7 @@ class Entries:
         current = dict(self.committed.items())
         current.update(self.pending)
         keys, values = list(current), list(current.values())
-        if not has_none(values):
+        if _all_true(values):
             return keys, values
         chosen = [value is not None for value in values]
         return list(compress(keys, chosen)), list(compress(values, chosen))
@@ -254,8 +253,9 @@ class Store(StreamTime):
         return self._members
 
     @property
-    def member_count(self) -> int:
-        return 0 if self._members is None else len(self._members)
+    def key_count(self) -> int:
+        """The number of entries, without the members."""
+        return len(self.entries) + self._window_entries
 
     def keep_timestamps(self) -> None:
         """Track the timestamp of each key, for `timestamp_of`. Call this before the store is restored."""
@@ -280,7 +280,7 @@ class Store(StreamTime):
         self._timestamps.commit()
 
     def __len__(self) -> int:
-        return len(self.entries) + self._window_entries + self.member_count
+        return self.key_count + (0 if self._members is None else len(self._members))
 
     def _new_entries(self) -> Entries:
         return Entries() if self._file is None else _EntriesOnDisk(self._file)

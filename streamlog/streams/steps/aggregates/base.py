@@ -22,6 +22,8 @@ class Aggregate:
     """The contents of a partial: 0 for numbers, 1 for one value, 2 for a list of values."""
     commutes = False
     """Whether the result is the same for any order of the values and retractions, apart from rounding."""
+    of_nothing: Any = None
+    """The result for a group in which only other aggregates have had values."""
 
     column: type[Column] = Column
 

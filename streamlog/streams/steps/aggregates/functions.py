@@ -174,6 +174,7 @@ class _CountDistinct(Aggregate):
     """The state is the list of values only in session and sliding windows, whose states are merged."""
 
     name = "count_distinct"
+    of_nothing = 0
     holds = 2
     commutes = True
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
 from streamlog.streams.rows.groupwise import LISTS, fold_groups
+from streamlog.streams.rows.rows import types_in
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.identity import Identify, identity
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
@@ -126,7 +127,7 @@ class OfMembers(Aggregate):
 
     def __init__(self, of: Aggregate) -> None:
         """Replace `of`, and take its name and argument, so that the store's signature stays the same."""
-        self.name, self.argument = of.name, of.argument
+        self.name, self.argument, self.of_nothing = of.name, of.argument, of.of_nothing
 
     @property
     def can_retract(self) -> bool:
@@ -162,7 +163,7 @@ class DistinctCount(OfMembers):
     def updated(
         self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
     ) -> list[Any]:
-        if list in set(map(type, states)):
+        if list in types_in(states):
             pairs = zip(states, added, strict=True)
             added = [[*state, *(new or ())] if type(state) is list else new for state, new in pairs]
             states = [0 if type(state) is list else state for state in states]
@@ -173,7 +174,7 @@ class DistinctCount(OfMembers):
         return len(state) if type(state) is list else state
 
     def results(self, states: list[Any]) -> list[Any]:
-        return super().results(states) if list in set(map(type, states)) else states
+        return super().results(states) if list in types_in(states) else states
 
 
 class RetractableDistinctCount(OfMembers):

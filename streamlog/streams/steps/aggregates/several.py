@@ -232,10 +232,6 @@ class Aggregates:
         rows = zip(*columns, strict=True)
         return list(rows if self._is_numeric else map(list, rows))
 
-    def join(self, states: list[Any], partials: list[Any]) -> list[Any]:
-        """Return the next state of each key, given the partial of each."""
-        return self.updated(states, self.as_columns(partials))
-
     def join_one(self, state: Any, partial: Any) -> Any:
         """Return the state after a partial, which is not None."""
         if self._one is not None:
@@ -257,16 +253,6 @@ class Aggregates:
             for part, old, new in zip(self.parts, state, later, strict=True)
         )
 
-    def remove(self, state: Any, partial: Any) -> Any:
-        """Return the state after retracting the old value of a table's row."""
-        if self._one is not None:
-            return self._one.remove(state, partial)
-        before = state or (None,) * len(self.parts)
-        return self._row(
-            old if new is None else part.remove(old, new)
-            for part, old, new in zip(self.parts, before, partial, strict=True)
-        )
-
     def results(self, states: list[Any]) -> list[Any]:
         """Return the output value for each state. None stays None."""
         if self._emits_states:
@@ -274,7 +260,9 @@ class Aggregates:
         if self._one is not None:
             return self._one.results(states)
         rows: list[Any] = states
-        if any(type(part).result is not Aggregate.result for part in self.parts):
+        if any(
+            type(part).result is not Aggregate.result or part.of_nothing is not None for part in self.parts
+        ):
             rows = list(zip(*self.result_columns(states), strict=True))
         if has_none(states):
             return [
@@ -284,8 +272,12 @@ class Aggregates:
         return self._to_dicts(rows)
 
     def result_columns(self, states: list[Any]) -> Columns:
-        """Return the results of each aggregate. They are None for a state that is None."""
-        return [part.results(one) for part, one in zip(self.parts, self.as_columns(states), strict=True)]
+        """Return the results of each aggregate. A state of None is treated like one without values."""
+        columns = [part.results(one) for part, one in zip(self.parts, self.as_columns(states), strict=True)]
+        return [
+            column if part.of_nothing is None else [part.of_nothing if one is None else one for one in column]
+            for part, column in zip(self.parts, columns, strict=True)
+        ]
 
 
 def _dict_maker(names: Sequence[str]) -> Callable[[list[Any]], list[Any]]:

@@ -25,6 +25,8 @@ from streamlog.streams import (
     tumbling,
 )
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.steps import combining
+from streamlog.streams.tasks import task
 from streamlog.streams.tasks.store import MEMBER_MARK
 from streamlog.testing import TopologyDriver
 from tests.streams.driving import drive, last_values
@@ -63,8 +65,8 @@ def expected_of(rows):
 
 
 def comparable(written):
-    """Return the groups that have rows. A count of no values is None or 0, depending on its history."""
-    return {key: row | {"kinds": row["kinds"] or 0} for key, row in last_values(written).items() if row["n"]}
+    """Return the groups that have rows."""
+    return {key: row for key, row in last_values(written).items() if row["n"]}
 
 
 def random_row(rng):
@@ -172,6 +174,25 @@ def test_windowed_table_is_grouped_within_its_windows(way, partitions, first_emi
         (f"all@{start}", {"high": max(some), "total": sum(some), "mean": sum(some) / len(some)})
         for start, some in counts.items()
     )
+
+
+def test_rows_that_are_reduced_within_a_batch_keep_their_order(monkeypatch):
+    monkeypatch.setattr(task, "CHUNK_RECORDS", 10)
+    monkeypatch.setattr(combining, "BUFFERED_ROWS_MAX", 25)
+
+    def build(app):
+        group = app.stream("in", value="json").group_by(col.g).window(hopping("300ms", "100ms", grace="40ms"))
+        aggregated(group).to("out")
+        group.aggregate("lists", collect(col.small)).to("lists")
+        return "out", "lists"
+
+    script = random_stream(1, 400)
+    groups, found = in_windows(script, 300, 100, 40), drive(build, script, "all at once")
+    groups = {f"{key}@{start}": rows for (key, start), rows in groups.items()}
+    assert last_values(found["out"]) == {key: expected_of(rows) for key, rows in groups.items()}
+    assert last_values(found["lists"]) == {
+        key: [row["small"] for row in rows] for key, rows in groups.items()
+    }
 
 
 def test_table_of_sessions_cannot_be_grouped(cluster):
@@ -284,7 +305,7 @@ def test_distinct_values_expire_with_their_window(store):
             for time in range(55):
                 driver.send("in", time, key="k", timestamp=time, run=time % 3 == 0)
             for _ in range(2):
-                (task,) = app.program.engine.tasks.values()
-                assert len(task.stores["users"]) == 1 + 5
+                (running,) = app.program.engine.tasks.values()
+                assert len(running.stores["users"]) == 1 + 5
                 driver.restart()
                 driver.run()
