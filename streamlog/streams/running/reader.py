@@ -193,6 +193,7 @@ class Reader:
     def _read(self, timeout: float, count_max: int) -> int:
         """Poll once, and return the number of records."""
         found = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
+        found = self._program.self_contained(found)
         if self._revoked or self.consumer.assignment != self.buffers.keys():
             found = self._without_revoked(found)
             self._reassign(found)

@@ -237,7 +237,7 @@ class Replicas:
                 consumer.seek(tp, self._replicas[tp.partition].next_offset)
             empty_polls = 0
             while unread:
-                found = consumer.poll_columns(1.0)
+                found = consumer.poll_columns(1.0, fields=self._spec.format.fields)
                 for columns in found:
                     self._apply(columns, ends[TopicPartition(columns.topic, columns.partition)])
                 for tp in [tp for tp, end in unread.items() if consumer.position(tp) >= end]:

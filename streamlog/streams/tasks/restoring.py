@@ -8,7 +8,9 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import TopicPartition
+from streamlog.streams.rows.formats import Format
 from streamlog.streams.tasks.checkpoint import Checkpoints, Fold
 
 LOOK_MS: Final = 10
@@ -58,7 +60,9 @@ def restore(
             reader.seek(place, fold.next_offset)
             while fold.next_offset < end and not reader.at_end:
                 consumer.note_alive()  # restoring a large store can exceed the group's poll interval
-                for columns in reader.poll_columns(1.0):
+                for columns in reader.poll_columns(
+                    1.0, fields=Format.fields if topic is None else fold.store.format.fields
+                ):
                     if columns.offsets[-1] >= end:
                         columns = columns.between(0, bisect_left(columns.offsets, end))
                     if topic is not None:
@@ -93,6 +97,7 @@ def take_rows(store: Store, columns: Columns, judge: Callable[[int, Exception], 
     `judge` is called with the offset and the error of each record that cannot be decoded. Without it, such
     records are ignored: the application must have skipped them, or it would not have committed a later offset.
     """
+    columns = store.format.self_contained(columns)
     keys, values, timestamps = columns.keys or [], columns.values or [], columns.timestamps or []
     offsets = columns.offsets
     missing = keys.count(None)
@@ -110,6 +115,8 @@ def take_rows(store: Store, columns: Columns, judge: Callable[[int, Exception], 
             try:
                 decoded += store.format.decode([value])
             except Exception as error:
+                if not is_fault_of_record(error):
+                    raise
                 if judge is not None:
                     judge(offset, error)
                 valid.append(False)
