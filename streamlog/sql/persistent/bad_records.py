@@ -20,6 +20,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidTopicError, SerializationError, StreamProcessingError
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
@@ -175,6 +176,8 @@ class QueryFaults(Faults):
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the policy to a result that a watermark released. It has no record, and so no dead letter."""
+        if not is_fault_of_record(error):
+            raise error
         if self._stops(error):
             message = f"a result of partition {partition} failed in {step}: {type(error).__name__}: {error}"
             raise StreamProcessingError(message, partition=partition, step=step) from error
@@ -185,6 +188,8 @@ class QueryFaults(Faults):
     def judge(
         self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
     ) -> None:
+        if not is_fault_of_record(error):
+            raise error
         if self._stops(error):
             message = f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
             if self._entry is not None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.inference import WHOLE, Found
 from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType, type_of
@@ -88,7 +89,7 @@ def as_text(found: Found) -> str | dict[str, str]:
     if isinstance(found, str):
         return found
     return {
-        name: str(_whole(type, is_key=True)) + _FROM_TEXT * type.is_from_text for name, type in found.items()
+        name: type_text(type, is_key=True) + _FROM_TEXT * type.is_from_text for name, type in found.items()
     }
 
 
@@ -229,12 +230,30 @@ def create_text(
     """
     role = " PRIMARY KEY" if kind == "TABLE" else " KEY"
     shown = ", ".join(
-        f"{quoted(column)} {_whole(type, column in keys)}{role if column in keys else ''}"
+        f"{quoted(column)} {type_text(type, column in keys)}{role if column in keys else ''}"
         for column, type in columns.items()
     )
     given = {"kafka_topic": topic, **({} if keys or kind == "STREAM" else {"key": ""}), **options}
     written = ", ".join(f"{option}={_literal(value)}" for option, value in given.items() if value is not None)
     return f"CREATE {kind} {quoted(name)} ({shown}) WITH ({written})"
+
+
+def type_text(type: SqlType, is_key: bool = False) -> str:
+    """Write a type for a declaration. The names of STRUCT fields are quoted unless they are plain words."""
+    type = _whole(type, is_key)
+    if type.element is not None:
+        return f"{type.name}<{'STRING, ' * (type.name == 'MAP')}{type_text(type.element)}>"
+    if not type.fields:
+        return str(type)
+    return f"STRUCT<{', '.join(f'{_field_name(name)} {type_text(one)}' for name, one in type.fields)}>"
+
+
+def _field_name(name: str) -> str:
+    try:
+        is_plain = name.isidentifier() and parse_type(f"STRUCT<{name} INT>").fields[0][0] == name
+    except SqlError:
+        is_plain = False
+    return name if is_plain else quoted(name)
 
 
 def _whole(type: SqlType, is_key: bool = False) -> SqlType:

@@ -78,7 +78,14 @@ def side_of(node: syntax.Source, known: Declared | None, source: TopicSource, qu
     """Describe a source of a query. `known` is its declaration, if it has one."""
     name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
     if known is None or known.columns is None:
-        return Side(name, source, is_table, source.key_name, event_time=source.event_time)
+        return Side(
+            name,
+            source,
+            is_table,
+            source.key_name,
+            has_plain_key=not source.has_registered_keys,
+            event_time=source.event_time,
+        )
     event_time = source.event_time
     needs_time = any(
         isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)

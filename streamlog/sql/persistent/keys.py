@@ -5,6 +5,7 @@
     JSON        "/cart"                          {"page":"/cart","n":5}
     DELIMITED   /cart, quoted if necessary       /cart,5
     KAFKA       /cart, and numbers in binary
+    AVRO, PROTOBUF, JSON_SR: data with a registered schema; see `schema_encoding`
 
 A time window appends its start, as in /cart@1700000000000, and a session window its first and last
 millisecond, as in /cart@0-2000. Queries compute all their keys in the PLAIN format.
@@ -36,6 +37,7 @@ from streamlog.sql.columns.value_formats import Report, cells_of, column_name, l
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.encoding import delimited_line
+from streamlog.sql.persistent.options import SCHEMA_TYPES
 
 IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
@@ -54,6 +56,8 @@ class Keys(msgspec.Struct, frozen=True):
     window_ms: int | None = None
     """The window size for windowed keys. It is 0 for session windows, whose keys include their end."""
     delimiter: str = ","
+    registered: Any = None
+    """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
 
     @property
     def names(self) -> list[str]:
@@ -66,7 +70,9 @@ class Keys(msgspec.Struct, frozen=True):
 
     @property
     def needs_conversion(self) -> bool:
-        """Whether the keys are JSON or delimited text that differs from the PLAIN format."""
+        """Whether the keys are registered data, or JSON or delimited text that differs from the PLAIN format."""
+        if self.format in SCHEMA_TYPES:
+            return bool(self.columns)
         if self.format not in ("JSON", "DELIMITED", EITHER) or not self.columns:
             return False
         return len(self.columns) > 1 or self.columns[0][1].name not in ("INTEGER", "BIGINT", "BOOLEAN")
@@ -103,6 +109,9 @@ class Keys(msgspec.Struct, frozen=True):
 
     def _split(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Sequence[Any]]:
         """Return the unconverted value of each column. A malformed key yields NULL in every column."""
+        if self.registered is not None:
+            columns: Sequence[Sequence[Any]] = self.registered.read(keys, report)
+            return columns
         size, rows = len(self.columns), list[Any]()
         is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
         if self.format == "DELIMITED":
@@ -136,6 +145,9 @@ class Keys(msgspec.Struct, frozen=True):
     def write(self, columns: Sequence[Sequence[Any]]) -> list[bytes | None]:
         """Encode the values of the key columns as one record key per row."""
         rows = zip(*columns, strict=True)
+        if self.registered is not None:
+            written = self.registered.write(columns, len(columns[0]))
+            return [None if row == (None,) else key for row, key in zip(rows, written, strict=True)]
         if self.format == "DELIMITED" and self.needs_conversion:
             return [None if row == (None,) else delimited_line(row, self.delimiter) for row in rows]
         if len(self.columns) == 1:

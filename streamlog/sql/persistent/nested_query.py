@@ -121,14 +121,14 @@ class NestedQuery:
             relation = relation.inputs[0]
         return None if isinstance(relation, Scan) else signature(relation, {})
 
-    def key_layout(self, is_table: bool) -> tuple[list[str], str | None]:
+    def key_layout(self, is_table: bool, needs_key: bool) -> tuple[list[str], str | None]:
         """Return the columns to declare as the key of the result, or else the value column that equals the key.
 
-        A key of one column cannot hold NULL, so a table keeps that column in the value.
+        A key of one column cannot hold NULL, so a table keeps that column in the value unless `needs_key` is true.
         """
         names = self.key_columns if is_table == self.is_table else []
         types = [self.columns[name] for name in names]
-        if is_table and len(names) == 1:
+        if is_table and len(names) == 1 and not needs_key:
             return [], names[0] if types[0].name in _EXACT_KEYS and not types[0].may_have_fractions else None
         return names if all(type.name in IN_KEYS for type in types) else [], None
 
@@ -149,6 +149,7 @@ class NestedQuery:
         exactly_once: bool = True,
     ) -> Streams:
         """Build the `streams` application that runs the query. See `PersistentQuery.application`."""
+        target = target.bound(cluster)
         app = Streams(cluster, name, exactly_once=exactly_once)
         flow = Builder(app, self._step, self.query.grace_ms, self._windowed).build(self._relation, self._used)
         if target.kind == "TABLE":

@@ -234,6 +234,7 @@ class PersistentQuery:
         Raises:
             SqlError: The query uses an unsupported join or an invalid window.
         """
+        target = target.bound(cluster)
         plan, query = self.plan, self.query
         app = Streams(cluster, name, exactly_once=exactly_once)
         is_by_key = plan.is_grouped and self._is_by_key(cluster)

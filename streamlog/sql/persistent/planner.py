@@ -72,10 +72,13 @@ class Planner:
             name,
             len(self._cluster.topic(name)),
             nonce,
-            None if known is None else known.layout(SEMANTICS if before is None else before.semantics),
+            None
+            if known is None
+            else known.bound(self._cluster).layout(SEMANTICS if before is None else before.semantics),
             None if remembered is None else from_text(remembered),
             semantics=None if before is None else before.semantics,
             event_time=None if known is None else known.event_time,
+            cluster=self._cluster,
         )
 
     def _found(
@@ -87,7 +90,7 @@ class Planner:
             return None, self.topic(source.name)
         entry = self._catalogue.find(source.name)
         if entry is not None and entry.create is not None:
-            known = entry.declared
+            known = entry.declared.bound(self._cluster)
             return known, self.topic(known.topic, known, before)
         name = spelled(source.name, self._cluster.topics)
         if name is None:

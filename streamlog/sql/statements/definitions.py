@@ -27,6 +27,7 @@ from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, s
 from streamlog.sql.persistent.replacement import check_upgrade
 from streamlog.sql.persistent.stars import expanded
 from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.statements.schema_columns import exact_columns, register_schemas, with_schema_columns
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -45,10 +46,11 @@ def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -
         if before.query:
             message = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
             raise error_at(text, made.at, made.width, message)
+    text, made, written = with_schema_columns(context, text, made, part.text)
     semantics = SEMANTICS
     if before is not None and before.create and declared_in(before.create).keys == declared(text, made).keys:
         semantics = before.semantics  # The keys must still be written like those in the topic.
-    known, written = declared(text, made, semantics), part.text
+    known = declared(text, made, semantics)
     check_options(text, made, known)
     there = spelled(made.name, context.cluster.topics)
     if there not in (None, made.name) and "kafka_topic" not in dict(made.options):
@@ -84,7 +86,7 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
         options.pop(option, None)
     if before is None:  # A replacement must read the same topics as the old query.
         refuse_loop(context, text, made, topic, persistent)
-    columns = persistent.columns
+    columns = exact_columns(persistent.columns, options)
     if before is not None:
         columns = _as_before(columns, before.declared.columns or {})
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
@@ -102,6 +104,7 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
+    register_schemas(context.cluster, text, made, known)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     if before is not None:
         context.pause(before)
@@ -137,14 +140,11 @@ def _declare_keys(
             if window.kind != "SESSION":
                 options["window_size"] = f"{window.size_ms} MILLISECONDS"
         return persistent.keys(context.cluster, is_strict)
-    keys, options["key"] = persistent.key_layout(made.kind == "TABLE")
-    if "null_keys" in options or (is_strict and options["key"]):
-        name = "null_keys" if "null_keys" in options else "key_in_value=false"
-        raise error_at(
-            text, made.at, made.width, f"{name} is not supported for this query, which keeps NULL keys"
-        )
-    if options["key"] is None:
-        del options["key"]
+    if "null_keys" in options:
+        raise error_at(text, made.at, made.width, "null_keys is not supported in a nested query; use WHERE")
+    keys, in_value = persistent.key_layout(made.kind == "TABLE", is_strict or "key_format" in options)
+    if in_value is not None:
+        options["key"] = in_value
     return keys
 
 
@@ -223,7 +223,7 @@ def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> 
     entry = context.catalogue.find(name)
     if entry is None or entry.create is None:
         raise error_at(text, node.at, node.width, f"there is no stream or table {name!r}: CREATE it")
-    return entry.declared
+    return entry.declared.bound(context.cluster)
 
 
 def find_written(context: Context, text: str, node: syntax.Node, name: str) -> Declared:

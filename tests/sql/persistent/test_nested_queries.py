@@ -172,6 +172,15 @@ def test_result_table_can_be_looked_up_by_its_key(cluster):
     assert list(cluster.sql("SELECT total FROM totals WHERE who IS NULL")) == [(2,)]
 
 
+def test_key_format_applies_to_a_result_table(cluster):
+    query = "SELECT who, SUM(price) AS total FROM (SELECT * FROM bids) GROUP BY who"
+    cluster.sql(f"CREATE TABLE totals WITH (key_format='JSON') AS {query}")
+    assert rows(cluster, "SELECT * FROM totals") == rows(cluster, query)
+    assert list(cluster.sql("SELECT rowkey, rowvalue FROM totals WHERE total = 5")) == [
+        ('"ann"', {"total": 5})
+    ]
+
+
 def test_insert_and_partition_by_write_keys(cluster):
     cluster.sql("CREATE STREAM target (who STRING KEY, price INT)")
     cluster.sql("INSERT INTO target WITH b AS (SELECT * FROM bids WHERE price > 8) SELECT who, price FROM b")
