@@ -115,7 +115,8 @@ def _run(name: str, inputs: Inputs, options: argparse.Namespace) -> Outcome:
         try:
             outcome.flink = flink.measure(name, inputs.lines(), options.scratch)
         except FailedError as error:
-            outcome.notes.append(f"Flink: {str(error).splitlines()[0].partition(': ')[2][:120]}")
+            _log(f"{name} failed in Flink: {str(error).splitlines()[0]}")
+            outcome.notes.append("fails in Flink")
     return outcome
 
 
