@@ -19,10 +19,9 @@ Source: Kafka KStreamKStreamJoin.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Sequence
 from itertools import compress
-from operator import not_
+from operator import itemgetter, not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
@@ -31,6 +30,7 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.steps.join_candidates import Rule, join_candidates
 from streamlog.streams.steps.joining_tables import SIDES, Pairwise, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.moving import settled
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
-PAIRS_MAX: Final = 10_000
-"""The number of candidate pairs whose condition is tested at a time."""
+PAIRS_MAX: Final = 1_000
+"""The number of candidate pairs whose condition is tested at a time. So few stay in the CPU cache."""
 
 
 class Side(NamedTuple):
@@ -125,47 +125,21 @@ class StreamJoin:
     ) -> Iterator[tuple[list[int], list[Buffered]]]:
         """Insert the records into the buffer. Yield their indexes and the other records that they may match."""
         buffer = self._buffer
-        now_ms, limit_ms = buffer.next_now_ms, buffer.limit_ms
-        rules = [
-            (own, others, *side.span_ms, _keep_ms(other_side), side.late_ms)
+        rules = tuple(
+            Rule(own, others, *side.span_ms, _keep_ms(other_side), side.late_ms)
             for own, others, side, other_side in zip(
                 buffer.sides, buffer.sides[::-1], self._sides, self._sides[::-1], strict=True
             )
-        ]
-        indexes: list[int] = []
-        candidates: list[Buffered] = []
-        for index, side, key, timestamp, record in zip(
-            range(len(records)), batch.sides, batch.keys, batch.timestamps, records, strict=True
-        ):
-            own, others, before_ms, after_ms, keep_ms, late_ms = rules[side]
-            if key is None or (timestamp < now_ms and now_ms - timestamp > late_ms):
+        )
+        start, now_ms = 0, buffer.next_now_ms
+        while start < len(records):
+            start, now_ms, indexes, candidates, dropped = join_candidates(
+                rules, batch.sides, batch.keys, records, start, now_ms, buffer.limit_ms, PAIRS_MAX
+            )
+            for index in dropped:
                 is_buffered[index] = False
-                continue
-            if now_ms < timestamp and now_ms < limit_ms:
-                now_ms = timestamp if timestamp < limit_ms else limit_ms
-            if key in others:
-                found = others[key]
-                first_ms, last_ms = found[0].timestamp, found[-1].timestamp
-                if (
-                    timestamp - first_ms > before_ms
-                    or last_ms - timestamp > after_ms
-                    or now_ms - first_ms > keep_ms
-                ):
-                    start = bisect_left(found, max(timestamp - before_ms, now_ms - keep_ms), key=timestamp_of)
-                    found = found[start : bisect_right(found, timestamp + after_ms, start, key=timestamp_of)]
-                indexes += [index] * len(found)
-                candidates += found
-                if len(candidates) >= PAIRS_MAX:
-                    yield indexes, candidates
-                    indexes, candidates = [], []
-            if key not in own:
-                own[key] = [record]
-            elif (same := own[key])[-1].timestamp <= timestamp:
-                same.append(record)
-            else:
-                insort(same, record, key=timestamp_of)
-        if candidates:
-            yield indexes, candidates
+            if candidates:
+                yield indexes, candidates
 
     def _matching(self, batch: Batch, indexes: list[int], others: list[Buffered]) -> Pairs:
         """Return the candidate pairs that satisfy the condition."""
@@ -279,7 +253,8 @@ def _merged(left: Rows | None, right: Rows | None) -> Batch:
     if not left or not right:
         return batch
     indexes = sorted(range(len(batch.order)), key=batch.order.__getitem__)
-    return Batch(*(column and list(map(column.__getitem__, indexes)) for column in batch))
+    pick = itemgetter(*indexes) if len(indexes) > 1 else list
+    return Batch(*(column and list(pick(column)) for column in batch))
 
 
 def _inner_results(batch: Batch, pairs: Pairs) -> tuple[Rows, list[Any]]:

@@ -7,12 +7,13 @@ are stored, because any of them can move up when another is updated or deleted. 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, compress
+from itertools import accumulate, chain, compress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from streamlog.streams.rows.formats import Format
+from streamlog.streams.rows.groupwise import LISTS, MAX, fold_groups, number_keys
 from streamlog.streams.rows.ordering import Order
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import Node, Operate
@@ -68,57 +69,65 @@ class StreamTop(UpdatingStep):
             rows, deadlines = self.in_time(rows, deadlines)
             if not len(rows):
                 return Updates([], [], [])
-        ends = dict(zip(rows.keys, deadlines, strict=True))
-        if self._lifetime.keep_ms is not None:
-            ends.update(sorted(zip(rows.keys, deadlines, strict=True), key=lambda pair: pair[1]))
-        states = self.store.entries.values_of(ends)
-        groups: list[bytes] = []
-        data: list[Any] = []
-        spans: dict[bytes, slice] = {}
-        for group, state in compress(zip(ends, states, strict=True), states):
-            deadline_ms, own = _unpack(state)
-            spans[group] = slice(len(data), len(data) + len(own))
-            groups += [group] * len(own)
-            data += own
-            if deadline_ms > ends[group]:
-                ends[group] = deadline_ms
-        stored = len(data)
+        numbers: dict[Any, int] = {}
+        own_numbers = number_keys(numbers, rows.keys)
+        groups = list(numbers)
+        ends = fold_groups(MAX, own_numbers, len(groups), deadlines)
+        stored_numbers, data, spans = self._stored(groups, ends)
         values = self._format.decode(data) + rows.shown
-        chosen = self._chosen(groups + rows.keys, values)
-        changed = [group for group in ends if group not in spans or max(chosen[group]) >= stored]
+        chosen = self._chosen(stored_numbers + own_numbers, len(groups), values)
+        is_changed = [True] * len(groups)
+        for number in spans:
+            is_changed[number] = max(chosen[number]) >= len(data)
         # Retention counts from a group's last row, even if that row is not among the first.
-        written = changed if self._lifetime.keep_ms is None else list(ends)
-        lists = list(map(chosen.__getitem__, written))
-        added = [index for index in chain.from_iterable(lists) if index >= stored]
-        encoded = dict(enumerate(data))
-        encoded.update(zip(added, self._format.encode(list(map(values.__getitem__, added))), strict=True))
-        states = [
-            _pack((ends[group], [encoded[index] for index in own]))
-            for group, own in zip(written, lists, strict=True)
-        ]
-        self.put(written, states, rows.newest_ms)
+        is_written = is_changed if self._lifetime.keep_ms is None else [True] * len(groups)
+        indexes = list(chain.from_iterable(compress(chosen, is_written)))
+        borders = list(accumulate(map(len, compress(chosen, is_written)), initial=0))
+        slices = list(map(slice, borders, borders[1:]))
+        kept = list(map(values.__getitem__, indexes))
+        lists = map(self._format.encode(kept).__getitem__, slices)
+        states = list(map(_pack, zip(compress(ends, is_written), lists, strict=True)))
+        self.put(list(compress(groups, is_written)), states, rows.newest_ms)
         if self._lifetime.is_limited:
-            self.deadlines.extend(ends.items())
-        olds = [values[spans[group]] if group in spans else None for group in changed]
-        return Updates(changed, olds, [[values[index] for index in chosen[group]] for group in changed])
+            self.deadlines.extend(zip(groups, ends, strict=True))
+        olds: list[Any] = [None] * len(groups)
+        for number, span in spans.items():
+            olds[number] = values[span]
+        news = list(map(kept.__getitem__, compress(slices, compress(is_changed, is_written))))
+        return Updates(list(compress(groups, is_changed)), list(compress(olds, is_changed)), news)
 
-    def _chosen(self, groups: list[bytes], values: list[Any]) -> dict[bytes, list[int]]:
-        """Return the indexes of the rows to keep for each group, in order."""
+    def _stored(self, groups: list[bytes], ends: list[int]) -> tuple[list[int], list[Any], dict[int, slice]]:
+        """Read the state of some groups, and raise `ends` to their deadlines.
+
+        Returns:
+            The index of the group and the bytes of each stored row, and the range of each group's rows.
+        """
+        states = self.store.entries.values_of(groups)
+        numbers: list[int] = []
+        data: list[Any] = []
+        spans: dict[int, slice] = {}
+        for number in compress(range(len(groups)), states):
+            deadline_ms, own = _unpack(states[number])
+            spans[number] = slice(len(data), len(data) + len(own))
+            numbers += [number] * len(own)
+            data += own
+            if deadline_ms > ends[number]:
+                ends[number] = deadline_ms
+        return numbers, data, spans
+
+    def _chosen(self, numbers: list[int], count: int, values: list[Any]) -> list[list[int]]:
+        """Return the indexes of the rows to keep for each of `count` groups, given the group of each row."""
         ranking = self._ranking
-        limit = ranking.limit if ranking.numbering == ROW_NUMBER else len(values)
-        chosen: dict[bytes, list[int]] = {}
         indexes = ranking.order.indexes(values)
-        for index, group in zip(indexes, map(groups.__getitem__, indexes), strict=True):
-            own = chosen.get(group)
-            if own is None:
-                chosen[group] = [index]
-            elif len(own) < limit:
-                own.append(index)
-        if ranking.numbering != ROW_NUMBER:
+        ranked: list[list[int]] = fold_groups(LISTS, list(map(numbers.__getitem__, indexes)), count, indexes)
+        if ranking.numbering == ROW_NUMBER:
+            for own in compress(ranked, map(ranking.limit.__lt__, map(len, ranked))):
+                del own[ranking.limit :]
+        else:
             keys = ranking.order.keys(values)
-            for own in chosen.values():
+            for own in ranked:
                 del own[len(ranking.numbers(map(keys.__getitem__, own))) :]
-        return chosen
+        return ranked
 
 
 class FinalTop(StreamTop):
