@@ -6,11 +6,14 @@ import random
 from collections import Counter
 from dataclasses import dataclass
 from decimal import Decimal
+from unittest import mock
 
 import pytest
 
 from streamlog.errors import ConfigError
 from streamlog.streams import Streams, col, session, tumbling
+from streamlog.streams.running.engine import Engine
+from streamlog.streams.steps import joining_streams
 from streamlog.testing.topology import TopologyDriver
 from tests.streams.driving import WAYS, drive, last_values
 
@@ -249,6 +252,48 @@ def test_joins_with_a_condition_and_without_a_time_limit(way, partitions):
     )
     assert Counter(tuple(pair) for _, pair in found["all"]) == Counter((a[0], b[0]) for a, b in pairs)
     assert Counter(tuple(pair) for _, pair in found["near"]) == Counter(near)
+
+
+@pytest.mark.parametrize("word", ["join", "outer_join"])
+def test_join_results_do_not_depend_on_the_chunks_of_a_batch(monkeypatch, word):
+    def build(app):
+        left, right = (app.stream(topic, key="str", value="json") for topic in "LR")
+        getattr(left, word)(right, within="30ms").to("out")
+        return ["out"]
+
+    rng = random.Random(1)
+    script = [
+        (rng.choice("LLR"), n, rng.choice(["a", "b", None]), 100 + n * 10 - rng.randrange(60))
+        for n in range(80)
+    ]
+    expected = drive(build, script, "all at once")
+    monkeypatch.setattr(joining_streams, "CHUNK_RECORDS", 3)
+    monkeypatch.setattr(joining_streams, "PAIRS_MAX", 2)
+    assert drive(build, script, "all at once") == expected
+
+
+@pytest.mark.parametrize("store", ["memory", "disk"])
+def test_aborted_transaction_leaves_no_trace(store):
+    def run(failures):
+        app = Streams(":memory:", "app", store=store)
+        stream = app.stream("in", key="str", value="json")
+        stream.top(3, by=col.price).to("top")
+        stream.to_table().top(2, by=col.price).to("rows")
+        stream.distinct(col.price, within="500ms").to("distinct")
+        stream.left_join(stream, within="300ms", where=lambda one, other: one["id"] < other["id"]).to("pairs")
+        with TopologyDriver(app) as driver:
+            for number, (topic, value, key, time) in enumerate(bids(1, 20)):
+                driver.send(topic, value, key=key, timestamp=time, run=False)
+                if number in failures:  # the results and changelogs have been sent when this fails
+                    with (
+                        mock.patch.object(Engine, "_with_progress", side_effect=OSError),
+                        pytest.raises(OSError),
+                    ):
+                        driver.run()
+                driver.run()
+            return [driver.read(topic) for topic in ("top", "rows", "distinct", "pairs")]
+
+    assert run(failures={0, 7, 8, 15}) == run(failures=())
 
 
 def test_table_row_that_fails_the_condition_is_no_match():

@@ -23,7 +23,7 @@ from streamlog.sql.persistent.row_expressions import Computed, Shape
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import Bytes, Format, format_of, json_column
 from streamlog.streams.rows.ordering import Order, SortColumn
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.rows import has_none, types_in
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.regrouping import Grouping, Regrouped, encoded_keys, regrouped
 
@@ -70,7 +70,7 @@ class RowFormat(Format):
     def _regular(self, rows: list[tuple[Any, ...]]) -> Bytes | None:
         """Encode rows, or return None if decoding would not give the same values."""
         for kind, values in zip(self._kinds, zip(*rows, strict=True), strict=False):
-            if not (_NATIVE if kind is None else {kind, NoneType}).issuperset(map(type, values)):
+            if not (_NATIVE if kind is None else {kind, NoneType}).issuperset(types_in(values)):
                 return None
             if kind in (datetime, time) and any(map(_time_zone, filter(None, values))):
                 return None

@@ -13,6 +13,8 @@ from itertools import chain, repeat
 from operator import ne, neg
 from typing import Any, Final, NamedTuple
 
+from streamlog.streams.rows.rows import types_in
+
 _NUMBER, _NAN, _STRING, _OTHER, _NULL = range(1, 6)
 """The classes of values, in ascending order. None can also come first."""
 _ORDERED: Final = frozenset({int, str, bytes, date, datetime})
@@ -38,7 +40,7 @@ class Order:
         indexes = list(range(len(rows)))
         for column in reversed(self._columns):
             values = column.compute(rows)
-            kinds = set(map(type, values))
+            kinds = types_in(values)
             if (len(kinds) == 1 and kinds <= _ORDERED) or _are_numbers(values, kinds):
                 indexes.sort(key=values.__getitem__, reverse=column.is_descending)
             else:
@@ -59,7 +61,7 @@ def _are_numbers(values: Sequence[Any], kinds: set[type]) -> bool:
 
 def _key_columns(values: Sequence[Any], column: SortColumn) -> Sequence[Any]:
     """Return the results of `_key` as two columns."""
-    if not _are_numbers(values, set(map(type, values))):
+    if not _are_numbers(values, types_in(values)):
         return list(zip(*map(_key, values, repeat(column)), strict=True))
     if column.is_descending:
         return repeat(-_NUMBER, len(values)), map(neg, values)

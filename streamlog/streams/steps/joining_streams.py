@@ -28,22 +28,27 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows, has_none
+from streamlog.streams.rows.rows import Rows, has_none, joined
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
 from streamlog.streams.steps.join_candidates import Rule, join_candidates
 from streamlog.streams.steps.joining_tables import SIDES, Pairwise, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.moving import settled
 from streamlog.streams.tasks.deadlines import FOREVER
-from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, Buffered, JoinBuffer, Unmatched, timestamp_of
+from streamlog.streams.tasks.join_buffer import Buffered, JoinBuffer, Unmatched, timestamp_of
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
     from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
-PAIRS_MAX: Final = 1_000
-"""The number of candidate pairs whose condition is tested at a time. So few stay in the CPU cache."""
+CHUNK_RECORDS: Final = 1_000
+PAIRS_MAX: Final = 2_000
+"""The number of candidate pairs whose condition is tested at a time."""
+Added = tuple[int, list[bytes], list[Buffered], list[int]]
+"""The arguments of `JoinBuffer.keep`."""
+Result = tuple[Any, Any, Any, int, int, Any]
+"""The key, left value, right value, timestamp, position in the batch and headers of a result."""
 
 
 class Side(NamedTuple):
@@ -100,25 +105,33 @@ class StreamJoin:
         self._joiner, self._condition = joiner, condition
 
     def __call__(self, left: Rows | None, right: Rows | None) -> Rows | None:
-        buffer, batch = self._buffer, _merged(left, right)
-        records = buffer.begin(batch.timestamps, batch.values)
+        buffer = self._buffer
+        buffer.begin()
+        added: list[Added] = []
+        results = [self._join(batch, added) for batch in _chunks(left, right)]
+        buffer.catch_up()
+        results.append(self._results(list(self._overdue(self._task.last_order))))
+        for one in added:
+            buffer.keep(*one)
+        buffer.end()
+        results = [rows for rows in results if len(rows)]
+        return joined(results) if results else None
+
+    def _join(self, batch: Batch, added: list[Added]) -> Rows:
+        """Return the results of some records, and extend `added` by those that were inserted into the buffer."""
+        records = self._buffer.numbered(batch.timestamps, batch.values)
         is_buffered = [True] * len(records)
         pairs = Pairs([], [], [], [])
         for indexes, others in self._candidates(batch, records, is_buffered):
             check_cancelled()  # the number of pairs in a batch can be quadratic
             for column, more in zip(pairs, self._matching(batch, indexes, others), strict=True):
                 column += more
-        if all(side.reach_ms is None for side in self._sides):
-            # A record that is not buffered must not advance stream time, which could then not be restored.
-            buffer.observe(max(compress(batch.timestamps, is_buffered), default=-1))
-            buffer.catch_up()
-            results = _inner_results(batch, pairs)
-        else:
-            results = self._outer_results(batch, records, is_buffered, pairs)
-        self._keep(batch, records, is_buffered)
-        if not len(results[0]):
-            return None
-        return self._joiner.applied(self._task, *results, self._node)
+        added += self._added(batch, records, is_buffered)
+        if any(side.reach_ms is not None for side in self._sides):
+            return self._results(self._with_unmatched(batch, records, is_buffered, pairs))
+        # A record that is not buffered must not advance stream time, which could then not be restored.
+        self._buffer.observe(max(compress(batch.timestamps, is_buffered), default=-1))
+        return self._joiner.applied(self._task, _left_rows(batch, pairs), pairs.rights, self._node)
 
     def _candidates(
         self, batch: Batch, records: list[Buffered], is_buffered: list[bool]
@@ -144,16 +157,13 @@ class StreamJoin:
     def _matching(self, batch: Batch, indexes: list[int], others: list[Buffered]) -> Pairs:
         """Return the candidate pairs that satisfy the condition."""
         is_right = list(map(batch.sides.__getitem__, indexes))
-        owns = list(map(batch.values.__getitem__, indexes))
-        if not any(is_right):
-            lefts, rights = owns, self._buffer.values(RIGHT, others)
-        elif all(is_right):
-            lefts, rights = self._buffer.values(LEFT, others), owns
-        else:
-            found = iter(self._buffer.values(LEFT, list(compress(others, is_right))))
-            lefts = [next(found) if side else own for side, own in zip(is_right, owns, strict=True)]
-            found = iter(self._buffer.values(RIGHT, list(compress(others, map(not_, is_right)))))
-            rights = [own if side else next(found) for side, own in zip(is_right, owns, strict=True)]
+        is_left = list(map(not_, is_right))
+        lefts, rights = list(map(batch.values.__getitem__, indexes)), self._buffer.values(others, is_left)
+        is_swapped: Sequence[int] = is_right
+        if 2 * sum(is_right) > len(indexes):  # usually one side has far more records
+            lefts, rights, is_swapped = rights, lefts, is_left
+        for at in compress(range(len(indexes)), is_swapped):
+            lefts[at], rights[at] = rights[at], lefts[at]
         pairs = Pairs(indexes, others, lefts, rights)
         if self._condition is None:
             return pairs
@@ -161,25 +171,18 @@ class StreamJoin:
         is_true, _ = self._condition.results(self._task, rows, rights, self._node)
         return pairs if all(is_true) else Pairs(*(list(compress(column, is_true)) for column in pairs))
 
-    def _outer_results(
+    def _with_unmatched(
         self, batch: Batch, records: list[Buffered], is_buffered: list[bool], pairs: Pairs
-    ) -> tuple[Rows, list[Any]]:
-        """Return the same as `_inner_results`, with the unmatched records at the points where they are final."""
+    ) -> list[Result]:
+        """Return the pairs of an outer join, and the unmatched records at the points where they are final."""
         buffer, at = self._buffer, 0
-        output: list[tuple[Any, ...]] = []
-
-        def emit_overdue(position: int) -> None:
-            for record, (side, key, headers) in buffer.overdue():
-                (value,) = buffer.values(side, [record])
-                both = (None, value) if side else (value, None)
-                output.append((key, *both, record.timestamp, position, headers))
-
+        output: list[Result] = []
         for index, (side, key, timestamp, value, position) in enumerate(zip(*batch[:-1], strict=True)):
             if key is not None and not is_buffered[index]:
                 continue
             if key is not None and timestamp > buffer.next_now_ms:
                 buffer.observe(timestamp)
-                emit_overdue(position)
+                output += self._overdue(position)
             headers, first = batch.headers[index] if batch.headers else (), at
             while at < len(pairs.indexes) and pairs.indexes[at] == index:
                 newest_ms = max(timestamp, pairs.others[at].timestamp)
@@ -191,38 +194,38 @@ class StreamJoin:
             if key is not None and buffer.can_match(side, timestamp):
                 buffer.await_match(records[index], Unmatched(side, key, headers))
             else:
-                output.append(
-                    (key, *((None, value) if side else (value, None)), timestamp, position, headers)
-                )
-        buffer.catch_up()
-        emit_overdue(self._task.last_order)
-        keys, lefts, rights, timestamps, order, all_headers = (
-            map(list, zip(*output, strict=True)) if output else ([],) * 6
-        )
-        return Rows(
-            keys, lefts, None, timestamps, order, headers=all_headers if any(all_headers) else None
-        ), rights
+                left, right = (None, value) if side else (value, None)
+                output.append((key, left, right, timestamp, position, headers))
+        return output
 
-    def _keep(self, batch: Batch, records: list[Buffered], is_buffered: list[bool]) -> None:
-        """Store the batch's records, and count those that were dropped."""
+    def _overdue(self, position: int) -> Iterator[Result]:
+        """Yield the records of an outer join that can no longer find a match."""
+        for record, (side, key, headers) in self._buffer.overdue():
+            (value,) = self._buffer.values([record], [side])
+            yield key, None if side else value, value if side else None, record.timestamp, position, headers
+
+    def _results(self, output: list[Result]) -> Rows:
+        if not output:
+            return Rows([], [], None, [], [])
+        keys, lefts, rights, timestamps, order, headers = map(list, zip(*output, strict=True))
+        rows = Rows(keys, lefts, None, timestamps, order, headers=headers if any(headers) else None)
+        return self._joiner.applied(self._task, rows, rights, self._node)
+
+    def _added(self, batch: Batch, records: list[Buffered], is_buffered: list[bool]) -> Iterator[Added]:
+        """Yield the buffered records of each side, and count those that were dropped."""
         is_complete = all(is_buffered)
         for number, side in enumerate(self._sides):
             is_own: list[Any] = batch.sides if number else list(map(not_, batch.sides))
             if not is_complete:
-                dropped = [
-                    key
-                    for key, one, kept in zip(batch.keys, is_own, is_buffered, strict=True)
-                    if one and not kept
-                ]
-                self._count(side, dropped)
-                is_own = [one and kept for one, kept in zip(is_own, is_buffered, strict=True)]
-            keys, own, values, timestamps = (
-                list(compress(column, is_own))
-                for column in (batch.keys, records, batch.values, batch.timestamps)
-            )
-            if own:
-                self._buffer.keep(number, keys, own, side.lifetime.deadlines(keys, values, timestamps))
-        self._buffer.end()
+                flags = list(zip(is_own, is_buffered, strict=True))
+                self._count(side, list(compress(batch.keys, [own and not kept for own, kept in flags])))
+                is_own = [own and kept for own, kept in flags]
+            if any(is_own):
+                keys, own, values, timestamps = (
+                    list(compress(column, is_own))
+                    for column in (batch.keys, records, batch.values, batch.timestamps)
+                )
+                yield number, keys, own, side.lifetime.deadlines(keys, values, timestamps)
 
     def _count(self, side: Side, keys: list[Any]) -> None:
         faults, keyless = self._task.faults, keys.count(None)
@@ -236,6 +239,17 @@ def _keep_ms(side: Side) -> int:
     """Return the retention of a side if it is the same for all its records, or else `FOREVER`."""
     until, keep_ms = side.lifetime
     return FOREVER if until is not None or keep_ms is None else keep_ms
+
+
+def _chunks(left: Rows | None, right: Rows | None) -> Iterator[Batch]:
+    """Divide a batch into chunks, whose values stay in the CPU cache during the many passes over them."""
+    orders = [rows.order for rows in (left, right) if rows]
+    if sum(map(len, orders)) <= CHUNK_RECORDS:
+        yield from [_merged(left, right)] if orders else []
+        return
+    starts = sorted({0, *(position for order in orders for position in order[CHUNK_RECORDS::CHUNK_RECORDS])})
+    for start, end in zip(starts, [*starts[1:], FOREVER], strict=True):
+        yield _merged(*(rows and rows.between(start, end) for rows in (left, right)))
 
 
 def _merged(left: Rows | None, right: Rows | None) -> Batch:
@@ -257,8 +271,8 @@ def _merged(left: Rows | None, right: Rows | None) -> Batch:
     return Batch(*(column and list(pick(column)) for column in batch))
 
 
-def _inner_results(batch: Batch, pairs: Pairs) -> tuple[Rows, list[Any]]:
-    """Return the results with their left values, and their right values."""
+def _left_rows(batch: Batch, pairs: Pairs) -> Rows:
+    """Return a row for each pair, with its left value."""
 
     def picked(column: list[Any]) -> list[Any]:
         return list(map(column.__getitem__, pairs.indexes))
@@ -268,7 +282,7 @@ def _inner_results(batch: Batch, pairs: Pairs) -> tuple[Rows, list[Any]]:
         return [own if own > other else other for own, other in times]
 
     headers = picked(batch.headers) if batch.headers else []
-    rows = Rows(
+    return Rows(
         lambda: picked(batch.keys),
         pairs.lefts,
         None,
@@ -276,7 +290,6 @@ def _inner_results(batch: Batch, pairs: Pairs) -> tuple[Rows, list[Any]]:
         lambda: picked(batch.order),
         headers=headers if any(headers) else None,
     )
-    return rows, pairs.rights
 
 
 def add_join(

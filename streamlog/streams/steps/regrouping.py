@@ -16,7 +16,7 @@ import msgspec
 
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import Bytes, Format, json_column, written_keys
-from streamlog.streams.rows.rows import Rows, has_none
+from streamlog.streams.rows.rows import Rows, has_none, types_in
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, Operate
 from streamlog.streams.steps.computing import computed
 from streamlog.streams.tasks.store import WINDOW_MARK
@@ -176,7 +176,7 @@ def _groups(task: Task, grouping: Grouping, rows: Rows, node: Node) -> Bytes:
 
 def encoded_keys(keys: list[Any]) -> Bytes:
     """Encode keys like `written_keys`, with fast paths for integers and bytes."""
-    kinds = set(map(type, keys))
+    kinds = types_in(keys)
     if kinds <= {bytes, type(None)}:
         return keys
     return json_column(keys) if kinds == {int} else written_keys(keys)

@@ -19,11 +19,11 @@ could make the record unmatched again.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import compress, count, groupby, repeat
+from itertools import compress, count, filterfalse, groupby, islice, repeat
 from operator import attrgetter, not_
 from typing import Any, Final, NamedTuple
 
@@ -122,19 +122,24 @@ class JoinBuffer(StreamTime):
     def __len__(self) -> int:
         return self._size
 
-    def begin(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[Buffered]:
-        """Start a batch, and number its records. The caller inserts them into `sides`, and then calls `keep`."""
+    def begin(self) -> None:
+        """Start a batch."""
         self._first_number = self._next_number
-        self._next_number += len(values)
-        return list(map(Buffered, timestamps, range(self._first_number, self._next_number), values))
 
-    def values(self, side: int, records: Sequence[Buffered]) -> list[Any]:
-        """Return the values of some records of one side. Call this before `keep`."""
-        first = self._first_number
-        older = list({record: None for record in records if record.number < first})
+    def numbered(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[Buffered]:
+        """Create the next records of the batch. The caller inserts them into `sides`, and later calls `keep`."""
+        first, self._next_number = self._next_number, self._next_number + len(values)
+        return list(map(Buffered, timestamps, range(first, self._next_number), values))
+
+    def values(self, records: Sequence[Buffered], sides: Iterable[int]) -> list[Any]:
+        """Return the values of some records, given the side of each. Call this before `keep`."""
+        first, decoded = self._first_number, dict[Buffered, Any]()
+        older = [pair for pair in dict(zip(records, sides, strict=False)).items() if pair[0].number < first]
         if not older:
             return list(map(value_of, records))
-        decoded = dict(zip(older, self._formats[side].decode(list(map(value_of, older))), strict=True))
+        for side, format in enumerate(self._formats):
+            if own := [record for record, its_side in older if its_side == side]:
+                decoded.update(zip(own, format.decode(list(map(value_of, own))), strict=True))
         return list(map(decoded.get, records, map(value_of, records)))
 
     def keep(self, side: int, keys: list[bytes], records: list[Buffered], expires_ms: list[int]) -> None:
@@ -155,10 +160,12 @@ class JoinBuffer(StreamTime):
             return
         encoded = self._formats[side].encode(list(map(value_of, records)))
         deque(map(setattr, records, repeat("value"), encoded), maxlen=0)
-        keys = list(map(dict(zip(keys, keys, strict=True)).__getitem__, keys))  # equal keys share one object
+        last_ms = max(expires_ms)
+        if last_ms == FOREVER:  # equal keys share one object
+            keys = list(map(dict(zip(keys, keys, strict=True)).__getitem__, keys))
         size = sum(map(len, filter(None, encoded))) + sum(map(len, keys)) + 1
         step = max(1, min(BLOCK_RECORDS, len(records) * BLOCK_BYTES // size))
-        if min(expires_ms) < FOREVER == max(expires_ms):  # these must not keep the others from expiring
+        if min(expires_ms) < FOREVER == last_ms:  # these must not keep the others from expiring
             order = sorted(range(len(records)), key=lambda index: expires_ms[index] == FOREVER)
             keys, records = [keys[index] for index in order], [records[index] for index in order]
             expires_ms = [expires_ms[index] for index in order]
@@ -241,14 +248,15 @@ class JoinBuffer(StreamTime):
 
     def _remove(self, side: int, keys: list[bytes], records: list[Buffered]) -> None:
         by_key, removed = self.sides[side], set(records)
-        newest_ms = max(map(timestamp_of, records))
         for key, number in Counter(keys).items():
             own = by_key[key]
             if len(own) == number:
                 del by_key[key]
+            elif removed.issuperset(own[:number]):
+                del own[:number]
             else:
-                end = bisect_right(own, newest_ms, key=timestamp_of)
-                own[:end] = [record for record in own[:end] if record not in removed]
+                end = next(islice(compress(count(1), map(removed.__contains__, own)), number - 1, None))
+                own[:end] = filterfalse(removed.__contains__, own[:end])
         for record in records if self._unmatched else ():
             self._unmatched.pop(record, None)
         self._size -= len(records)

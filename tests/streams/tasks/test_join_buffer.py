@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import repeat
+
 import pytest
 
 from streamlog.streams.rows.formats import format_of
@@ -18,19 +20,20 @@ def new_buffer():
 
 
 def values(buffer, side, key=KEY):
-    buffer.begin([], [])
-    return buffer.values(side, buffer.sides[side].get(key, []))
+    buffer.begin()
+    return buffer.values(buffer.sides[side].get(key, []), repeat(side))
 
 
 def overdue(buffer):
-    buffer.begin([], [])
-    return [buffer.values(one.side, [record])[0] for record, one in buffer.overdue()]
+    buffer.begin()
+    return [buffer.values([record], [one.side])[0] for record, one in buffer.overdue()]
 
 
 def add(buffer, side, key, timestamp, value="", expires_ms=None, is_unmatched=False):
     """Process a batch of one record, and return its changelog records."""
     buffer.observe(timestamp)
-    (record,) = buffer.begin([timestamp], [value])
+    buffer.begin()
+    (record,) = buffer.numbered([timestamp], [value])
     buffer.sides[side].setdefault(key, []).append(record)
     if is_unmatched:
         buffer.await_match(record, Unmatched(side, key, ()))
@@ -83,7 +86,7 @@ def test_changelog_of_an_earlier_release_is_restored_in_any_number_of_parts(size
 def test_record_of_an_earlier_release_stays_settled():
     changelog = [(b"k@#@5#0L", b"?first", 5), (b"k@#@5#1L", b"?second", 5)]
     buffer = restored(changelog)
-    buffer.begin([], [])
+    buffer.begin()
     buffer.settle(buffer.sides[LEFT][KEY][0])
     changelog += finish(buffer) + add(buffer, LEFT, KEY, 5, "third", is_unmatched=True)
     buffer = restored(changelog)
@@ -107,7 +110,7 @@ def test_expired_records_are_removed_from_memory_and_from_the_changelog():
 
 def test_batch_is_written_as_few_records_and_rows_without_a_deadline_do_not_keep_others():
     buffer, count = new_buffer(), 2_500
-    records = buffer.begin([5] * count, ["value"] * count)
+    records = buffer.numbered([5] * count, ["value"] * count)
     buffer.sides[LEFT][KEY] = list(records)
     buffer.keep(LEFT, [KEY] * count, records, [FOREVER if number % 100 else 10 for number in range(count)])
     assert len(finish(buffer)) == 4
