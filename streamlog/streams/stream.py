@@ -15,7 +15,7 @@ from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.expressions import Column, Selector, col, of_key_and_value
-from streamlog.streams.rows.formats import Format, written_keys
+from streamlog.streams.rows.formats import Format, uses_registry, written_keys
 from streamlog.streams.rows.rows import Rows, merged
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.computing import computed
@@ -618,7 +618,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         Args:
             topic: The name of the topic, or a function or expression that computes it from each value. A
                 record for which it returns None is not written.
-            key: Has no effect. Keys are written as they were read, or as `rekey` encoded them.
+            key: A serde of the schema registry to convert the keys to. Other formats have no effect: keys are
+                written as they were read, or as `rekey` encoded them.
             value: The format of the values, as in `Streams.stream`. By default they keep the format in which
                 they were read. Computed strings are written as UTF-8, bytes unchanged, and other values as
                 JSON.
@@ -630,7 +631,13 @@ class Stream(SuggestsNames, Generic[K, V]):
         if others:
             raise unknown_argument(Stream.to, others)
         format = self.value_format if value is None else self.program.format(value, "value")
-        self.program.add(sink(self.node, topic, format, converts=value is not None))
+        if any(map(uses_registry, (format, key, self.key_format))):
+            from streamlog.streams.steps.schema_sink import schema_sink
+
+            keys = self.program.format(key, "key") if uses_registry(key) else None
+            self.program.add(schema_sink(self.node, topic, format, value is not None, self.key_format, keys))
+        else:
+            self.program.add(sink(self.node, topic, format, converts=value is not None))
         if isinstance(topic, str):
             self.program.outputs.setdefault(topic, partitions)
 
