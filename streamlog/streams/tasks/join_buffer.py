@@ -1,7 +1,8 @@
 """The store of a stream-stream join: the records of both sides that may still find a match.
 
-Records stay serialized in memory, which takes less than half the space of their objects. The records that a
-batch adds to one side are written as a few changelog records, and are later removed together:
+Records stay serialized in memory, which takes less than half the space of their objects. Only the values of a
+custom serde stay decoded, because it need not preserve them. The records that a batch adds to one side are written
+as a few changelog records, and are later removed together:
 
     key     <number>B
     value   a `Block` in MessagePack, or a tombstone once all its records have expired
@@ -21,7 +22,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from heapq import heappop, heappush
 from itertools import compress, count, filterfalse, groupby, islice, repeat
 from operator import attrgetter, not_
@@ -49,7 +51,7 @@ class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
 
     Attributes:
         number: Distinguishes the records of one side that have the same key and timestamp, in order of arrival.
-        value: The value during the batch that adds the record, and its bytes afterwards.
+        value: The value during the batch that adds the record, and usually its bytes afterwards.
     """
 
     timestamp: int
@@ -108,6 +110,7 @@ class JoinBuffer(StreamTime):
         """
         super().__init__()
         self._formats, self._keep_ms, self._reach_ms = [format.exact for format in formats], keep_ms, reach_ms
+        self._stays_decoded = [type(format) is Format for format in self._formats]
         self.sides: tuple[dict[bytes, list[Buffered]], ...] = ({}, {})
         self._size = 0
         self._blocks: dict[int, Block] = {}
@@ -138,7 +141,8 @@ class JoinBuffer(StreamTime):
         if not older:
             return list(map(value_of, records))
         for side, format in enumerate(self._formats):
-            if own := [record for record, its_side in older if its_side == side]:
+            own = [record for record, its_side in older if its_side == side]
+            if own and not self._stays_decoded[side]:
                 decoded.update(zip(own, format.decode(list(map(value_of, own))), strict=True))
         return list(map(decoded.get, records, map(value_of, records)))
 
@@ -158,12 +162,12 @@ class JoinBuffer(StreamTime):
             expires_ms = list(compress(expires_ms, is_kept))
         if not records:
             return
-        encoded = self._formats[side].encode(list(map(value_of, records)))
-        deque(map(setattr, records, repeat("value"), encoded), maxlen=0)
+        size = sum(map(len, keys)) + 1
+        if not self._stays_decoded[side]:
+            size += sum(map(len, filter(None, _convert(records, self._formats[side].encode))))
         last_ms = max(expires_ms)
         if last_ms == FOREVER:  # equal keys share one object
             keys = list(map(dict(zip(keys, keys, strict=True)).__getitem__, keys))
-        size = sum(map(len, filter(None, encoded))) + sum(map(len, keys)) + 1
         step = max(1, min(BLOCK_RECORDS, len(records) * BLOCK_BYTES // size))
         if min(expires_ms) < FOREVER == last_ms:  # these must not keep the others from expiring
             order = sorted(range(len(records)), key=lambda index: expires_ms[index] == FOREVER)
@@ -237,7 +241,11 @@ class JoinBuffer(StreamTime):
     def _encoded(self, block: Block) -> Change:
         found = map(self._unmatched.get, block.records) if self._unmatched else ()
         unmatched = tuple((index, one.headers) for index, one in enumerate(found) if one is not None)
-        value = _pack(msgspec.structs.replace(block, unmatched=unmatched))
+        records = block.records
+        if records and self._stays_decoded[block.side]:
+            records = list(map(copy, records))
+            _convert(records, self._formats[block.side].encode)
+        value = _pack(msgspec.structs.replace(block, records=records, unmatched=unmatched))
         newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))
         return Change([b"%dB" % block.number], [value], [newest_ms])
 
@@ -289,8 +297,13 @@ class JoinBuffer(StreamTime):
                     self._restore_block(_unpack_block(value))
         self.pass_time(max(timestamps))
 
-    def _restore_block(self, block: Block) -> None:
+    def _add_restored(self, block: Block) -> None:
+        if block.records and self._stays_decoded[block.side]:
+            _convert(block.records, self._formats[block.side].decode)
         self._add(block)
+
+    def _restore_block(self, block: Block) -> None:
+        self._add_restored(block)
         for key, record in zip(block.keys, block.records, strict=True):
             self._insert(block.side, key, record)
         for index, headers in block.unmatched:
@@ -325,7 +338,7 @@ class JoinBuffer(StreamTime):
             if block.records:
                 block.number = self._lowest_number = self._lowest_number - 1
                 block.expires_ms = max(map(timestamp_of, block.records)) + self._keep_ms
-                self._add(block)
+                self._add_restored(block)
 
     def _insert(self, side: int, key: bytes, record: Buffered) -> None:
         records = self.sides[side].setdefault(key, [])
@@ -342,3 +355,10 @@ class JoinBuffer(StreamTime):
         index = bisect_left(records, (timestamp, number), key=_position)
         is_found = index < len(records) and _position(records[index]) == (timestamp, number)
         return records[index] if is_found else None
+
+
+def _convert(records: list[Buffered], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
+    """Encode or decode the values of records in place, and return them."""
+    values = convert(list(map(value_of, records)))
+    deque(map(setattr, records, repeat("value"), values), maxlen=0)
+    return values

@@ -6,6 +6,7 @@ from itertools import repeat
 
 import pytest
 
+from streamlog.client.serde import Serde
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, JoinBuffer, Unmatched
@@ -116,3 +117,11 @@ def test_batch_is_written_as_few_records_and_rows_without_a_deadline_do_not_keep
     assert len(finish(buffer)) == 4
     add(buffer, RIGHT, KEY, 11)
     assert len(values(buffer, LEFT)) == count - count // 100
+
+
+def test_values_of_a_custom_serde_are_converted_only_by_a_restart():
+    formats = [format_of(Serde(lambda value: value.upper().encode(), bytes.decode), "value", "nonce")] * 2
+    buffer, restarted = (JoinBuffer(formats, KEEP_MS, (KEEP_MS, KEEP_MS)) for _ in range(2))
+    changelog = [(b"k@#@4#0L", b"=OLD", 4), *add(buffer, LEFT, KEY, 5, "new")]
+    restarted.restore(*zip(*changelog, strict=True))
+    assert (values(buffer, LEFT), values(restarted, LEFT)) == (["new"], ["OLD", "NEW"])
