@@ -51,7 +51,9 @@ def owner(route, place, sync):
     """Create the topic or table, and report the CPU time and the number of commits for each line of input."""
     if route == "sqlite":
         connection = open_database(place, sync)
-        connection.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)")
+        connection.executescript(
+            "PRAGMA journal_mode=WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)"
+        )
     else:
         cluster = open_route("exclusive" if route == "kafka" else route, place, sync)
         cluster.create_topic("t", exist_ok=True)
@@ -257,13 +259,18 @@ def overhead(options):
     exclusive = found["exclusive", 1]["cpu_us"]
     for route, label in (("first", "first opener"), ("successor", "successor's new producer")):
         cpu_us = found[route, 1]["cpu_us"]
-        show(f"{label} / exclusive, CPU", f"{cpu_us / exclusive:.2f} ({cpu_us:.1f} us a send)", "at most 1.03")
+        show(
+            f"{label} / exclusive, CPU", f"{cpu_us / exclusive:.2f} ({cpu_us:.1f} us a send)", "at most 1.03"
+        )
 
 
 def transactions(options):
     found = alternate(options.slices, "full", "transaction", ("exclusive", 1), ("guest", 1))
     show("commits for a guest's small transaction", f"{found['guest', 1]['commits']:.2f}", "1")
-    show("transactions/s, guest and exclusive", f"{found['guest', 1]['rate']:,.0f} and {found['exclusive', 1]['rate']:,.0f}")
+    show(
+        "transactions/s, guest and exclusive",
+        f"{found['guest', 1]['rate']:,.0f} and {found['exclusive', 1]['rate']:,.0f}",
+    )
 
 
 def reading(options, count=200_000):

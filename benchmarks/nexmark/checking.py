@@ -10,10 +10,10 @@ import duckdb
 from benchmarks.nexmark.queries import Query
 
 _MACROS = (
-    "date_format(time, pattern) AS strftime(time, CASE pattern WHEN 'HH:mm' THEN '%H:%M' "
+    "date_format(stamp, pattern) AS strftime(stamp, CASE pattern WHEN 'HH:mm' THEN '%H:%M' "
     "WHEN 'yyyy-MM-dd' THEN '%Y-%m-%d' END)",
-    "split_index(text, delimiter, index) AS string_split(text, delimiter)[index + 1]",
-    "count_char(text, letter) AS length(text) - length(replace(text, letter, ''))",
+    "split_index(whole, mark, n) AS string_split(whole, mark)[n + 1]",
+    "count_char(whole, letter) AS length(whole) - length(replace(whole, letter, ''))",
 )
 
 

@@ -24,7 +24,9 @@ TIMEOUT_S = 1.0
 PATTERN_SIZE_MAX: Final = 100_000
 """The maximum length of a pattern with its counted repetitions written out, as `regex` does in memory."""
 _UNTIMED_STEPS_MAX: Final = 1e8
-_CACHED_STRINGS_MAX: Final = 20_000
+_CACHED_STRINGS_MAX: Final = 50_000
+"""The limit for all patterns together. Each checks it once for every `_CHECKED_STRINGS` that it adds."""
+_CHECKED_STRINGS: Final = 100
 _CACHED_LENGTH_MAX: Final = 200
 
 _TOKENS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\[])*\]|\{(\d+)(?:,\d*)?\}|.", re.DOTALL)
@@ -135,14 +137,21 @@ class _Extracted(dict[str, "str | None"]):
         else:
             result = _limited_extract(self._pattern, text, self._group)
         if len(text) <= _CACHED_LENGTH_MAX:
-            if len(self) >= _CACHED_STRINGS_MAX:
-                self.clear()
+            if not len(self) % _CHECKED_STRINGS:
+                _limit_extractors()
             self[text] = result
         return result
 
 
 _limited_extract: Final = _time_limited(_extract)
 _extractors: Final[WeakValueDictionary[tuple[str, int], _Extracted]] = WeakValueDictionary()
+
+
+def _limit_extractors() -> None:
+    caches = [cache for reference in _extractors.valuerefs() if (cache := reference())]
+    if sum(map(len, caches)) >= _CACHED_STRINGS_MAX:
+        for cache in caches:
+            cache.clear()
 
 
 def extractor(pattern: str, group: int = 0) -> Mapping[str, str | None] | None:

@@ -80,12 +80,14 @@ def test_an_unknown_group_is_counted_for_every_row():
     assert (results, [problem.count for problem in nulls.values()]) == ("[None, None, None]", [3])
 
 
-def test_the_cache_of_a_regular_expression_is_bounded(monkeypatch):
-    monkeypatch.setattr(regular_expressions, "_CACHED_STRINGS_MAX", 10)
-    results = regular_expressions.extractor(r"\d+")
-    assert [results[f"n{number}"] for number in range(25)] == list(map(str, range(25)))
-    assert results["x" * 1000 + "7"] == "7"
-    assert len(results) == 5
+def test_the_caches_of_all_regular_expressions_share_a_limit(monkeypatch):
+    monkeypatch.setattr(regular_expressions, "_CACHED_STRINGS_MAX", 500)
+    caches = [regular_expressions.extractor(rf"\d+|x{{{count}}}y") for count in range(4)]
+    for results in caches:
+        assert [results[f"n{number}"] for number in range(450)] == list(map(str, range(450)))
+        assert 0 < sum(map(len, caches)) <= 600
+    assert results[long := "x" * 1000 + "7"] == "7"
+    assert long not in results
 
 
 def test_a_user_defined_function_replaces_the_fast_form(monkeypatch):
