@@ -23,6 +23,12 @@ if TYPE_CHECKING:
 
 DROPPED: Final = ""
 """The key in `Status.skipped` for records that were not written to a dead-letter topic."""
+LATE: Final = "(late)"
+"""The key in `Status.skipped` for rows that arrived after their window had closed. No topic has this name."""
+_REASONS: Final = {
+    DROPPED: "",
+    LATE: " that arrived too late; increase GRACE PERIOD or the watermark's delay",
+}
 
 
 class Status(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -51,7 +57,7 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
         skipped = [
             problem.warning(
                 f"{prefix}skipped {plural(problem.count, 'record')}"
-                + ("" if topic == DROPPED else f", see topic {topic}")
+                + _REASONS.get(topic, f", see topic {topic}")
             )
             for topic, problem in self.skipped.items()
         ]
