@@ -284,7 +284,7 @@ class ClosingByKey:
         self._last_end_ms = -1
         self._restore_count = 0
 
-    def __call__(self, rows: Rows | None) -> tuple[list[bytes], list[Any], list[int]]:
+    def __call__(self, rows: Rows | None) -> tuple[list[Any], list[Any], list[int]]:
         """Apply the batch's updates, and return the keys, results and ends of the windows that have closed."""
         self._load_restored()
         for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):

@@ -124,9 +124,13 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
                 return part.keys, [*whole]
         keys, values = [], []
         for key, new, old in zip(part.keys, added, removed, strict=True):
-            news, olds = packer.pieces(new), packer.pieces(old)
+            additions, retractions = packer.pieces(new), packer.pieces(old)
             # Retractions come last, because they may refer to values that the same batch has added.
-            sides = [*zip(news[:-1], repeat(None)), (news[-1], olds[0]), *zip(repeat(None), olds[1:])]
+            sides = [
+                *zip(additions[:-1], repeat(None)),
+                (additions[-1], retractions[0]),
+                *zip(repeat(None), retractions[1:]),
+            ]
             keys += [key] * len(sides)
             values += [_encode((starts, *both, None)) for both in sides]
         return keys, [*values]

@@ -13,9 +13,9 @@ import msgspec
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.awaiting import blocking
-from streamlog.streams.rows.expressions import Column, Selector, col
+from streamlog.streams.rows.expressions import Selector, col
 from streamlog.streams.rows.groupwise import COUNT, MAX, MIN, SUM, fold_groups
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.number_column import NumberColumn
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.tagging import copied
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
@@ -38,20 +38,6 @@ def _plus(one: Any, other: Any) -> Any:
     except TypeError:
         one, other = _same_types(one, other)
         return one + other
-
-
-class _Numbers(Column):
-    """An argument that must be a number. It is checked here, where the error can name the record."""
-
-    __slots__ = ()
-
-    def of(self, values: list[Any]) -> list[Any]:
-        found = super().of(values)
-        sum([one for one in found if one is not None] if has_none(found) else found)
-        return found
-
-    def fill(self, results: list[Any], values: Iterator[Any]) -> None:
-        results.extend(None if one is None else 0 + one for one in map(self._function, values))
 
 
 class _Count(Aggregate):
@@ -91,7 +77,7 @@ class _Count(Aggregate):
 
 class _Sum(_Count):
     name = "sum_"
-    column = _Numbers
+    column = NumberColumn
 
     def gather(self, values: list[Any]) -> Any:
         return sum(values)
@@ -148,7 +134,7 @@ class _Max(_Min):
 class _Average(Aggregate):
     name = "average"
     commutes = True
-    column = _Numbers
+    column = NumberColumn
 
     def gather(self, values: list[Any]) -> list[Any]:
         return [sum(values), len(values)]

@@ -1,0 +1,23 @@
+"""The argument of an aggregate that adds its values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from streamlog.streams.rows.expressions import Column
+from streamlog.streams.rows.rows import has_none
+
+
+class NumberColumn(Column):
+    """An argument that must be a number. It is checked here, where the error can name the record."""
+
+    __slots__ = ()
+
+    def of(self, values: list[Any]) -> list[Any]:
+        found = super().of(values)
+        sum([one for one in found if one is not None] if has_none(found) else found)
+        return found
+
+    def fill(self, results: list[Any], values: Iterator[Any]) -> None:
+        results.extend(None if one is None else 0 + one for one in map(self._function, values))
