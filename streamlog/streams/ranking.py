@@ -184,7 +184,7 @@ def _top(
     table = program.table(
         top(rows, ranking, f"{name}-rows", repr(arguments), lifetime), key_format, None, windows
     )
-    return kept_as(table, name) if is_named else table  # type: ignore[no-any-return]
+    return kept_as(table, name) if is_named else table
 
 
 def decoded_keys(of: Any, keys: Bytes) -> list[Any]:

@@ -27,6 +27,7 @@ import msgspec
 from streamlog.errors import ConfigError
 
 if TYPE_CHECKING:
+    from streamlog.client.state_store import StateStore
     from streamlog.streams.rows.event_time import TimeRule
     from streamlog.streams.rows.expressions import Column
     from streamlog.streams.rows.formats import Format
@@ -76,6 +77,8 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For a stream join, how long records are kept."""
     is_internal: bool = False
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
+    make_on_disk: Callable[[StateStore], Any] | None = None
+    """Replaces `make` if the application keeps its state on disk."""
 
     @property
     def keep_ms(self) -> int | None:

@@ -20,6 +20,7 @@ Source: Kafka KStreamKStreamJoin.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import compress
 from operator import itemgetter, not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -169,7 +170,7 @@ class StreamJoin:
             return pairs
         rows = Rows([], lefts, None, [], lambda: list(map(batch.order.__getitem__, indexes)))
         is_true, _ = self._condition.results(self._task, rows, rights, self._node)
-        return pairs if all(is_true) else Pairs(*(list(compress(column, is_true)) for column in pairs))
+        return pairs if all(is_true) else Pairs(*_selected(pairs, is_true))
 
     def _with_unmatched(
         self, batch: Batch, records: list[Buffered], is_buffered: list[bool], pairs: Pairs
@@ -221,9 +222,8 @@ class StreamJoin:
                 self._count(side, list(compress(batch.keys, [own and not kept for own, kept in flags])))
                 is_own = [own and kept for own, kept in flags]
             if any(is_own):
-                keys, own, values, timestamps = (
-                    list(compress(column, is_own))
-                    for column in (batch.keys, records, batch.values, batch.timestamps)
+                keys, own, values, timestamps = _selected(
+                    (batch.keys, records, batch.values, batch.timestamps), is_own
                 )
                 yield number, keys, own, side.lifetime.deadlines(keys, values, timestamps)
 
@@ -233,6 +233,10 @@ class StreamJoin:
             faults.drop(keyless)
         if len(keys) > keyless:
             faults.drop_late(len(keys) - keyless, repr(self._node), self._buffer.next_now_ms, False)
+
+
+def _selected(columns: Sequence[list[Any]], is_chosen: list[Any]) -> list[list[Any]]:
+    return [list(compress(column, is_chosen)) for column in columns]
 
 
 def _keep_ms(side: Side) -> int:
@@ -263,7 +267,7 @@ def _merged(left: Rows | None, right: Rows | None) -> Batch:
             headers = (rows.headers or [()] * len(rows)) if has_headers else ()
             columns = [side] * len(rows), rows.keys, rows.timestamps, rows.shown, rows.order, headers
             for column, more in zip(batch, columns, strict=True):
-                column += more  # type: ignore[arg-type]
+                column += more
     if not left or not right:
         return batch
     indexes = sorted(range(len(batch.order)), key=batch.order.__getitem__)
@@ -310,11 +314,13 @@ def add_join(
     def open(task: Task) -> Operate:
         return StreamJoin(task, node, sides, joiner, condition)
 
+    make = partial(JoinBuffer, formats, keep_ms, reach_ms)
     spec = StoreSpec(
         store,
         formats[0],
         key_format,
-        make=lambda: JoinBuffer(formats, keep_ms, reach_ms),
+        make=make,
+        make_on_disk=make if keep_ms == FOREVER else None,
         join_ms=None if keep_ms == FOREVER else max(0, keep_ms),
     )
     node = Node(

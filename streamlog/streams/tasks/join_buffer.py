@@ -27,7 +27,7 @@ from copy import copy
 from heapq import heappop, heappush
 from itertools import compress, count, filterfalse, groupby, islice, repeat
 from operator import attrgetter, not_
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -36,6 +36,9 @@ from streamlog.streams.rows.formats import Bytes, Format
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.store import Change
 from streamlog.streams.tasks.stream_time import StreamTime
+
+if TYPE_CHECKING:
+    from streamlog.client.state_store import StateStore
 
 LEFT, RIGHT = 0, 1
 BLOCK_RECORDS: Final = 1_000
@@ -51,7 +54,8 @@ class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
 
     Attributes:
         number: Distinguishes the records of one side that have the same key and timestamp, in order of arrival.
-        value: The value during the batch that adds the record, and usually its bytes afterwards.
+        value: The value during the batch that adds the record, and usually its bytes afterwards. It is None
+            if those are on disk.
     """
 
     timestamp: int
@@ -99,7 +103,9 @@ class JoinBuffer(StreamTime):
             block has not expired yet.
     """
 
-    def __init__(self, formats: Sequence[Format], keep_ms: int, reach_ms: Sequence[int]) -> None:
+    def __init__(
+        self, formats: Sequence[Format], keep_ms: int, reach_ms: Sequence[int], disk: StateStore | None = None
+    ) -> None:
         """Create an empty buffer.
 
         Args:
@@ -107,8 +113,12 @@ class JoinBuffer(StreamTime):
             keep_ms: The longest time for which an unmatched record, or one from an earlier release, is retained.
             reach_ms: For each side, how long after its timestamp a record can find a match, including the
                 grace period.
+            disk: Where to keep the serialized values of records that never expire. By default they are in memory.
         """
         super().__init__()
+        self.disk = disk
+        self._unmoved: list[Block] = []
+        """The blocks whose values are yet to be moved to disk."""
         self._formats, self._keep_ms, self._reach_ms = [format.exact for format in formats], keep_ms, reach_ms
         self._stays_decoded = [type(format) is Format for format in self._formats]
         self.sides: tuple[dict[bytes, list[Buffered]], ...] = ({}, {})
@@ -143,7 +153,7 @@ class JoinBuffer(StreamTime):
         for side, format in enumerate(self._formats):
             own = [record for record, its_side in older if its_side == side]
             if own and not self._stays_decoded[side]:
-                decoded.update(zip(own, format.decode(list(map(value_of, own))), strict=True))
+                decoded.update(zip(own, format.decode(self._stored(own)), strict=True))
         return list(map(decoded.get, records, map(value_of, records)))
 
     def keep(self, side: int, keys: list[bytes], records: list[Buffered], expires_ms: list[int]) -> None:
@@ -233,6 +243,22 @@ class JoinBuffer(StreamTime):
         self._blocks[block.number] = block
         if block.expires_ms < FOREVER:
             heappush(self._expiry, (block.expires_ms, block.number))
+        elif self.disk is not None and not self._stays_decoded[block.side]:
+            self._unmoved.append(block)
+
+    def _move_to_disk(self) -> None:
+        records = [record for block in self._unmoved for record in block.records]
+        self._unmoved = []
+        if records and self.disk is not None:
+            self.disk.write([(b"%016x" % record.number, record.value) for record in records], [])
+            deque(map(setattr, records, repeat("value"), repeat(None)), maxlen=0)
+
+    def _stored(self, records: list[Buffered]) -> Bytes:
+        """Return the bytes of some records."""
+        disk = self.disk
+        if disk is None:
+            return list(map(value_of, records))
+        return [disk.get(b"%016x" % one.number) if one.value is None else one.value for one in records]
 
     def _write(self, block: Block) -> None:
         self._add(block)
@@ -245,6 +271,11 @@ class JoinBuffer(StreamTime):
         if records and self._stays_decoded[block.side]:
             records = list(map(copy, records))
             _convert(records, self._formats[block.side].encode)
+        elif self.disk is not None:
+            records = [
+                Buffered(*_position(one), data)
+                for one, data in zip(records, self._stored(records), strict=True)
+            ]
         value = _pack(msgspec.structs.replace(block, records=records, unmatched=unmatched))
         newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))
         return Change([b"%dB" % block.number], [value], [newest_ms])
@@ -282,11 +313,12 @@ class JoinBuffer(StreamTime):
     def commit(self) -> None:
         """Commit the current batch."""
         self._changes = []
+        self._move_to_disk()
         self.commit_time()
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
-        records = [(key or b"", *rest) for key, *rest in zip(keys, values, timestamps, strict=True)]
+        records = zip([key or b"" for key in keys], values, timestamps, strict=True)
         for is_block, run in groupby(records, lambda record: record[0].endswith(b"B")):
             if not is_block:
                 self._restore_singles(list(run))
@@ -295,6 +327,7 @@ class JoinBuffer(StreamTime):
                 self._drop(int(key[:-1]))
                 if value is not None:
                     self._restore_block(_unpack_block(value))
+        self._move_to_disk()
         self.pass_time(max(timestamps))
 
     def _add_restored(self, block: Block) -> None:
