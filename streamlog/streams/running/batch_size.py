@@ -1,13 +1,18 @@
-"""Chooses how many records a batch may hold, so that it takes about one commit interval to process."""
+"""Chooses how many records a batch may hold, from the time and the memory that they take."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 FIRST_RECORDS: Final = 32
 GROWTH: Final = 64
 OVERHEAD_FACTOR: Final = 3
 FAST_RECORD_US: Final = 10
+READ_BYTES: Final = 24 * 1024 * 1024
+READ_RECORDS_FLOOR: Final = 200
+SAMPLE_VALUES: Final = 64
+RECENT_VALUES: Final = 100_000
 
 
 class BatchSize:
@@ -42,3 +47,26 @@ class BatchSize:
             self.records = max(
                 1, min(records * budget_us // max(work_us, 1), GROWTH * max(records, FIRST_RECORDS))
             )
+
+
+class ReadAhead:
+    """Estimates how many records fit into `READ_BYTES`, from a sample of the latest values.
+
+    Attributes:
+        records: The number of records that may be read for one batch.
+    """
+
+    def __init__(self) -> None:
+        self.records = READ_BYTES
+        self._count = self._bytes = 0
+
+    def measure(self, values: Sequence[bytes | None]) -> None:
+        """Account for values that have been read."""
+        if not values:
+            return
+        if self._count > (most := min(self.records, RECENT_VALUES)):  # older values lose their weight
+            self._count, self._bytes = most, self._bytes * most // self._count
+        sample = values[:: len(values) // SAMPLE_VALUES + 1]
+        self._count += len(values)
+        self._bytes += sum(map(len, filter(None, sample))) * len(values) // len(sample)
+        self.records = max(READ_RECORDS_FLOOR, READ_BYTES * self._count // max(self._bytes, self._count))

@@ -3,7 +3,8 @@
     reader --> scheduler --> tasks --> outputs + changelogs + offsets: one transaction
 
 A batch holds the records that are available, up to `commit_records` and up to what the tasks can process in
-`commit_interval_ms`. A single record is therefore processed immediately, and a backlog in large batches.
+`commit_interval_ms`. A single record is therefore processed immediately, and a backlog in large batches. The
+reader also limits the bytes that it reads ahead.
 
 A batch that fails is not rolled back in memory. The engine restores the stores from their changelogs and
 resumes at the committed offsets, which is also correct if the outcome of the transaction is unknown.

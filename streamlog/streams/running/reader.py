@@ -13,6 +13,7 @@ from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import reads_values
+from streamlog.streams.running.batch_size import ReadAhead
 from streamlog.streams.tasks.intake import Buffer
 from streamlog.streams.tasks.progress import Progress, decode_progress
 from streamlog.streams.tasks.reordering import ReorderBuffer
@@ -75,6 +76,7 @@ class Reader:
             self._fields = ("key", HAS_VALUE, "timestamp")
         self.buffers: dict[TopicPartition, Buffer] = {}
         self.generation = 0
+        self._ahead = ReadAhead()
         self._revoked: set[TopicPartition] = set()
         """Revoked partitions are read again from the committed offset, even if they are assigned back."""
         self._is_assigning = False
@@ -146,7 +148,7 @@ class Reader:
         buffered = self.buffered
         if not buffered and self._timing.merged and (paused := self.consumer.paused()):
             self.consumer.resume(*paused)
-        room = records_max - buffered
+        room = min(records_max, self._ahead.records) - buffered
         until_ms = self._clock.monotonic_ms() + self._program.commit_interval_ms
         # Poll even if the buffers are full, because a rebalance may be what their records are waiting for.
         found = self._read(0.0 if buffered else timeout, max(room, 1))
@@ -161,7 +163,7 @@ class Reader:
         records do not arrive promptly.
         """
         timing, buffers, generation, empty_polls = self._timing, self.buffers, self.generation, 0
-        share = max(1, self._program.commit_records // len(buffers))
+        share = max(1, min(self._program.commit_records, self._ahead.records) // len(buffers))
         while generation == self.generation:
             hungry = [
                 tp
@@ -225,6 +227,8 @@ class Reader:
         if not buffer.has_records and columns.timestamps:
             self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
         self._on_read(columns)
+        if len(columns) > 1 and "value" in self._fields:
+            self._ahead.measure(columns.values or ())
         buffer.add(columns, None if rule is None else self._extract(rule, columns, self._wall_ms()))
 
     def _reassign(self, polled: Iterable[Columns]) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams
-from streamlog.streams.running.batch_size import BatchSize
+from streamlog.streams.running.batch_size import READ_BYTES, READ_RECORDS_FLOOR, BatchSize, ReadAhead
 from streamlog.streams.running.running import opened
 
 
@@ -61,3 +61,36 @@ def test_slow_step_commits_its_backlog_in_small_batches():
                     sizes.append(count)
         assert sizes == [32, 1, 10, 10]
         assert len(cluster.topic("out")[0].read()) == 53
+
+
+def test_large_values_reduce_the_read_ahead():
+    ahead = ReadAhead()
+    ahead.measure([b"x" * 100, None] * 25_000)
+    assert ahead.records > 100_000
+    for _ in range(10):
+        ahead.measure([b"x" * 10_000] * min(ahead.records, 100_000))
+    assert ahead.records == pytest.approx(READ_BYTES / 10_000, rel=0.01)
+    ahead.measure([b"x" * 1_000_000] * 2_000)
+    assert ahead.records == READ_RECORDS_FLOOR
+    for _ in range(30):
+        ahead.measure([None] * min(ahead.records, 100_000))
+    assert ahead.records > 100_000
+
+
+def test_a_backlog_of_large_records_is_read_in_parts(monkeypatch):
+    monkeypatch.setattr("streamlog.streams.running.batch_size.READ_BYTES", 300_000)
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("in")
+        with cluster.producer() as producer:
+            producer.send_columns("in", [b"x" * 1_000] * 1_000)
+            producer.flush()
+            app = Streams(cluster, "app", commit_interval_ms=60_000)
+            app.stream("in").map(len).to("out")
+            with opened(app.program) as engine:
+                counts = []
+                for _ in range(2):
+                    counts.append([])
+                    while not engine.is_caught_up(engine.ends()):
+                        counts[-1].append(engine.step())
+                    producer.send_columns("in", [b"x" * 1_000] * 1_000).result()
+    assert (sum(counts[1]), max(counts[1])) == (1_000, 300)
