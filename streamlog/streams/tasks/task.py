@@ -63,6 +63,8 @@ def written(changes: Sequence[Change], topic: str, partition: int | None = None)
 
 def new_store(spec: StoreSpec, open_disk: Callable[[], StateStore] | None) -> Any:
     """Create an empty store for one partition."""
+    if spec.make_on_disk is not None and open_disk is not None:
+        return spec.make_on_disk(open_disk())
     if spec.make is not None:
         return spec.make()
     disk = None if open_disk is None else open_disk()
