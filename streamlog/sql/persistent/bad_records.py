@@ -26,7 +26,7 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.conversions import Problem, Problems, combined
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.status import DROPPED, Status
+from streamlog.sql.persistent.status import DROPPED, LATE, Status
 from streamlog.streams.rows.faults import Faults
 from streamlog.streams.running.topics import OUTPUT
 
@@ -170,6 +170,11 @@ class QueryFaults(Faults):
                 raise SerializationError(
                     f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
                 )
+
+    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
+        super().drop_late(count, windows, stream_ms, are_kept)
+        problem = Problem(count, f"stream time was {stream_ms} ms", None)
+        self._skipped = combined(self._skipped, {LATE: problem})
 
     def _stops(self, error: Exception) -> bool:
         return self._policy.on_error == "raise" or (self._policy == Policy() and _is_from_function(error))

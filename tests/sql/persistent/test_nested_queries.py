@@ -163,6 +163,14 @@ def test_watermark_and_statement_set_the_grace_period_of_a_window_clause(cluster
     assert list(cluster.sql("SELECT n FROM later")) == []
 
 
+def test_late_records_are_reported_with_the_result(cluster):
+    cluster.sql(f"CREATE TABLE counts AS SELECT COUNT(*) AS n FROM bids GROUP BY TUMBLE(t, {TEN})")
+    assert not cluster.sql("SELECT * FROM counts").warnings
+    bid(cluster, 1, "ann", 1, 5)
+    result = cluster.sql("SELECT * FROM counts ORDER BY n")
+    assert list(result) == [(2,), (3,)] and "1 record that arrived too late" in result.warnings[0].message
+
+
 def test_result_table_can_be_looked_up_by_its_key(cluster):
     cluster.sql(
         "CREATE TABLE totals AS SELECT who, SUM(price) AS total FROM (SELECT * FROM bids) GROUP BY who"
