@@ -1,14 +1,15 @@
-"""The interface between the client classes and a cluster. It has three interchangeable implementations:
+"""The interface between the client classes and a cluster. It has four interchangeable implementations:
 
     open(path)               cluster/cluster.py            BrokerCluster  brokers in this process
     open(path, mode="r")     cluster/readonly/reader.py    ClusterReader  any directory, read-only
+    open(path, shared=True)  cluster/sharing/guest.py      Guest          brokers in another process
     connect("kafka://...")   backends/kafka/connection.py  Connection     Apache Kafka, through librdkafka
 
-    Cluster, Topic, Partition, ConsumerGroup --> Backend  all three
+    Cluster, Topic, Partition, ConsumerGroup --> Backend  all of them
     Consumer --> ConsumerEngine --> ConsumerBackend       consuming/backend.py: a LogBackend or librdkafka
-    Producer, Transaction --> ProducerBackend             producing/backend.py: a BrokerCluster or librdkafka
+    Producer, Transaction --> ProducerBackend             producing/backend.py: a directory or librdkafka
 
-The first two also implement `LogBackend`, because their logs are read in this process. Writing and joining a
+The first three also implement `LogBackend`, because their logs are read in this process. Writing and joining a
 group require running brokers, so `ClusterReader` rejects both with ReadOnlyError.
 
 `client.admin` has the interfaces for administration and for creating clients.
@@ -59,7 +60,7 @@ class Backend(Protocol):
 
     @property
     def own_name(self) -> str:
-        """An ID that distinguishes this process from other clients of a remote cluster, or "" if local."""
+        """An ID that distinguishes this process from others that use the cluster, or "" if there are none."""
 
     @property
     def is_foreign(self) -> bool:
@@ -67,7 +68,7 @@ class Backend(Protocol):
 
     @property
     def is_replicated(self) -> bool:
-        """Whether leadership can move, so that calls are retried during a failover (`client.retrying`)."""
+        """Whether a leader or a directory's owner can change, so that calls are retried (`client.retrying`)."""
 
     def check_usable(self) -> None:
         """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
