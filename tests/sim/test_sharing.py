@@ -54,7 +54,10 @@ class Process:
 
     def write(self):
         simulation, values = self.world.simulation, (b"%b %d" % (self.name, n) for n in itertools.count())
-        options = {"unsafe": {"acks": 1, "retries": 0}, "transactions": {"transactional_id": self.name.decode()}}
+        options = {
+            "unsafe": {"acks": 1, "retries": 0},
+            "transactions": {"transactional_id": self.name.decode()},
+        }
         is_safe = self.role == "unsafe" and self.world.brokers > 1
         producer = self.cluster.producer(**({} if is_safe else options.get(self.role, {})))
         while not self.is_ending:

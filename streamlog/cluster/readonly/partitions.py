@@ -161,6 +161,10 @@ class PollingWatcher(Watcher):
     def ready(self, queue: Any) -> None:
         self._queue = queue
 
+    @property
+    def has_partitions(self) -> bool:
+        return bool(self._seen)
+
     def watch(self, source: Watched, subject: Any) -> Watch:
         watch = super().watch(source, subject)
         self._seen[watch] = None

@@ -109,7 +109,7 @@ class ClusterReader:
         self._refresh_lock = self.runtime.lock()
         self._watch_lock = self.runtime.turn_lock()
         self._image = ClusterImage()
-        self._image_offset = 0
+        self.image_offset = 0
         self._image_mark = -1
         self._partitions: dict[int, ReaderPartition] = {}
         self._meters: dict[str, TopicMeters] = {}
@@ -262,7 +262,7 @@ class ClusterReader:
         with self._refresh_lock:
             if mark != self._image_mark:
                 with stores.metadata.snapshot() as snapshot:
-                    self._image_offset = load_image(snapshot, self._image, self._image_offset)
+                    self.image_offset = load_image(snapshot, self._image, self.image_offset)
                 self._image_mark = mark
         return self._image
 
@@ -314,11 +314,17 @@ class ClusterReader:
         log_id = image.partitions[number].log_id
         partition = self._partitions.get(log_id)
         if partition is None:
-            config = TopicConfig.with_overrides(image.config, self.config)
-            partition = self._partitions.setdefault(
-                log_id, ReaderPartition(self, image, number, config, self._topic_meters(topic))
-            )
+            partition = self._partitions.setdefault(log_id, self.new_partition(image, number))
         return partition
+
+    def new_partition(self, topic: TopicImage, number: int) -> ReaderPartition:
+        config = TopicConfig.with_overrides(topic.config, self.config)
+        return ReaderPartition(self, topic, number, config, self._topic_meters(topic.name))
+
+    def drop_partition(self, partition: Partition) -> None:
+        """Make the next lookup create a new object for a partition."""
+        if self._partitions.get(partition.log_id) is partition:
+            self._partitions.pop(partition.log_id, None)
 
     any_replica = partition  # a reader has one view of a partition, regardless of its leader
 
@@ -369,7 +375,7 @@ class ClusterReader:
         view, snapshot = self.with_stores(read)
         if view is None:
             snapshot.close()
-            self._partitions.pop(partition.log_id, None)
+            self.drop_partition(partition)
             raise NotLeaderOrFollowerError(
                 f"{partition.topic}-{partition.number} no longer exists: the cluster's owner deleted the "
                 "topic",

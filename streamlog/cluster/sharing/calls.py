@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests import api
 from streamlog.cluster import coordinator_client
@@ -40,7 +42,11 @@ def execute(brokers: BrokerCluster, call: Call) -> Any:
     if known is None:
         raise InvalidRequestError(f"unknown call {call.name[:100]!r}")
     brokers.check_usable()
-    return known.function(brokers, call.is_repeat, *call.arguments)
+    try:
+        arguments = msgspec.convert(call.arguments, known.arguments)
+    except msgspec.ValidationError as error:
+        raise InvalidRequestError(f"invalid arguments for {call.name}: {error}") from None
+    return known.function(brokers, call.is_repeat, *arguments)
 
 
 def is_quick(brokers: BrokerCluster, call: Call) -> bool:
@@ -60,7 +66,7 @@ def _create_topic(
     brokers: BrokerCluster, _: bool, name: str, topic_id: str, partitions: int, factor: int, config: Any
 ) -> None:
     try:
-        brokers.ask_controller(api.CreateTopic(name, partitions, factor, config, topic_id=str(topic_id)))
+        brokers.ask_controller(api.CreateTopic(name, partitions, factor, config, topic_id=topic_id))
     except TopicAlreadyExistsError:
         if getattr(brokers.topics.get(name), "topic_id", None) != topic_id:
             raise
@@ -118,8 +124,7 @@ def _groups(brokers: BrokerCluster, _: bool) -> list[str]:
 
 
 def _committed(brokers: BrokerCluster, _: bool, group_id: str, keys: list[Any] | None) -> Any:
-    partitions = None if keys is None else [TopicPartition(*key) for key in keys]
-    return brokers.coordinator.committed(group_id, partitions)
+    return brokers.coordinator.committed(group_id, keys)
 
 
 # -- brokers -------------------------------------------------------------------------------------------------
@@ -145,7 +150,7 @@ def _elect_leaders(brokers: BrokerCluster, is_repeat: bool, keys: list[Any] | No
     from streamlog.broker.controller.controller import ElectLeaders
 
     with suppress(*[ElectionNotNeededError] if is_repeat else []):
-        brokers.control(ElectLeaders(None if keys is None else [tuple(key) for key in keys], election))
+        brokers.control(ElectLeaders(keys, election))
 
 
 def _alter_config(brokers: BrokerCluster, _: bool, changes: Any, broker_id: int | None) -> None:
@@ -165,25 +170,29 @@ def _alter_client_quotas(
 class _Known(NamedTuple):
     function: Callable[..., Any]
     """Called with the brokers, whether the call is a repeat, and the call's arguments."""
+    arguments: Any = tuple[()]
+    """Their types. `Any` is for a user's value that the controller validates, with a better message."""
     only_reads: bool = False
 
 
+_Changes = dict[str, str | None]
+
 CALLS: Final = {
     "producer_ids": _Known(producer_ids),
-    "create_topic": _Known(_create_topic),
-    "delete_topic": _Known(_delete_topic),
-    "create_partitions": _Known(_create_partitions),
-    "alter_topic": _Known(_alter_topic),
-    "delete_records": _Known(_delete_records),
-    "ensure_topic": _Known(_ensure_topic),
-    "high_watermarks": _Known(_high_watermarks, only_reads=True),
-    "group": _Known(_group, only_reads=True),
+    "create_topic": _Known(_create_topic, tuple[str, str, Any, Any, dict[str, str]]),
+    "delete_topic": _Known(_delete_topic, tuple[str, str]),
+    "create_partitions": _Known(_create_partitions, tuple[str, str, Any]),
+    "alter_topic": _Known(_alter_topic, tuple[str, str, _Changes]),
+    "delete_records": _Known(_delete_records, tuple[str, str, int, int]),
+    "ensure_topic": _Known(_ensure_topic, tuple[bool]),
+    "high_watermarks": _Known(_high_watermarks, tuple[list[TopicPartition]], only_reads=True),
+    "group": _Known(_group, tuple[str], only_reads=True),
     "groups": _Known(_groups),
-    "committed": _Known(_committed, only_reads=True),
-    "add_broker": _Known(_add_broker),
-    "reassign": _Known(_reassign),
-    "elect_leaders": _Known(_elect_leaders),
-    "alter_config": _Known(_alter_config),
-    "alter_client_quotas": _Known(_alter_client_quotas),
+    "committed": _Known(_committed, tuple[str, list[TopicPartition] | None], only_reads=True),
+    "add_broker": _Known(_add_broker, tuple[int]),
+    "reassign": _Known(_reassign, tuple[str, str, dict[Any, list[Any] | None]]),
+    "elect_leaders": _Known(_elect_leaders, tuple[list[tuple[str, Any]] | None, Any]),
+    "alter_config": _Known(_alter_config, tuple[_Changes, Any]),
+    "alter_client_quotas": _Known(_alter_client_quotas, tuple[dict[Any, Any], Any, Any]),
     "clean": _Known(lambda brokers, _: brokers.housekeeping.run_now()),
 }

@@ -182,7 +182,7 @@ class Guest(GuestReader):
         if status.leaders_version != before.leaders_version:
             self.leaders_version += 1
             self.heartbeats.leaders_changed()
-        if status.metadata_version != before.metadata_version and self._image_offset:
+        if status.metadata_version != before.metadata_version and self.image_offset:
             with suppress(StreamlogError):  # the next lookup raises it
                 self.image()  # producers compare their topics with the image, but never refresh it
 

@@ -3,6 +3,9 @@
 A leader stores its high watermark late, so the stored one is not enough for a replicated partition. If all
 replicas are in sync, their stores show what is replicated. Otherwise the owner is asked.
 
+A partition object belongs to one leader epoch, like a leader's replica in the owner. A consumer that switches
+to the next one therefore detects truncation after an unclean election (KIP-320).
+
 LMDB allows one environment per file in a process, so the stores belong to the process's one reader of the
 directory, which all its guests and read-only clusters use.
 """
@@ -14,14 +17,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from streamlog.broker.partitions.partition import load_epochs
 from streamlog.cluster.dynamic_config import effective
 from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.reader import ClusterReader
-from streamlog.errors import ClosedError, LeaderNotAvailableError
+from streamlog.errors import ClosedError, LeaderNotAvailableError, NotLeaderOrFollowerError
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.readonly.partitions import ReaderPartition
     from streamlog.cluster.readonly.stores import Stores
     from streamlog.config import ClusterConfig
     from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
@@ -72,8 +77,8 @@ class GuestReader(ClusterReader):
         """The options that the cluster was opened with, and the changes by `alter_config`."""
         image, given = self.image(), self.given_config
         offset, base, config = self._effective
-        if offset != self._image_offset or base is not given:
-            offset = self._image_offset
+        if offset != self.image_offset or base is not given:
+            offset = self.image_offset
             config = effective(given, image.broker_configs)
             self._effective = offset, given, config
         return config
@@ -81,15 +86,40 @@ class GuestReader(ClusterReader):
     @property
     def metadata_version(self) -> int:
         self.image()
-        return self._image_offset
+        return self.image_offset
 
     def topic(self, name: str) -> TopicImage:
         return self.image().topic(name)
 
+    def partition(self, topic: str, number: int) -> ReaderPartition:
+        """Return a partition in its current leader epoch."""
+        partition = super().partition(topic, number)
+        if partition.state.leader_epoch < self.image().partition(topic, number).leader_epoch:
+            self.drop_partition(partition)
+            return super().partition(topic, number)
+        return partition
+
+    any_replica = partition
+
+    def new_partition(self, topic: TopicImage, number: int) -> ReaderPartition:
+        partition, image = super().new_partition(topic, number), topic.partitions[number]
+        if image.leader_epoch or len(image.replicas) > 1:
+            view, snapshot = super().open_view(partition)
+            with snapshot:
+                epochs = load_epochs(snapshot, image.log_id, view)
+            partition.epochs = epochs.entered(view.leader_epoch, view.log_end_offset)
+        return partition
+
     def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
         if self.has_replicas:
             self._update_watermarks([partition])
-        return super().open_view(partition)
+        view, snapshot = super().open_view(partition)
+        if view.leader_epoch != partition.state.leader_epoch:
+            snapshot.close()
+            raise NotLeaderOrFollowerError(
+                f"{partition.name} has a new leader", topic=partition.topic, partition=partition.number
+            )
+        return view, snapshot
 
     def views(self, partitions: Sequence[Any]) -> list[ReplicaState | None]:
         if self.has_replicas:

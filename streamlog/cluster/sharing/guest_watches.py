@@ -128,13 +128,13 @@ class GuestWatcher(PollingWatcher):
         if watch in watch.source.watches:
             super().unwatch(watch)
             self._watches.remove(watch.source)
-        if not self._seen:
+        if not self.has_partitions:
             self._watches.forget(self)
 
     def wait(self, timeout_ms: int | None) -> bool:
         if self.ready:
             return True
-        if self._seen:
+        if self.has_partitions:
             self._watches.sleep(self)
         return self.waiter.wait(SLEEP_MS_MAX if timeout_ms is None else min(timeout_ms, SLEEP_MS_MAX))
 

@@ -6,7 +6,7 @@ An exclusive owner runs a plain `Server` while it has handlers. A shared owner r
 
 Invariants:
 
- 1. Only the server's thread touches sessions. Other threads, in which Ctrl-C may strike, use `later`.
+ 1. Only the server's thread touches sessions. Other threads, which Ctrl-C may interrupt, use `later`.
  2. The thread never waits for a peer. While a peer does not read, nothing is read from it either.
  3. A malformed frame closes only its own connection.
 """
@@ -67,6 +67,7 @@ class Server:
         self._unflushed: dict[Session, None] = {}
         self._tasks: deque[Callable[[], object]] = deque()
         self._is_woken = False
+        self._accepts_from_ms: int | None = None
         self._thread: int | None = None
         self._task: Task | None = None
         self._decode = frames.decoder(frames.ToHost)
@@ -116,7 +117,14 @@ class Server:
                 self.runtime.waiter().wait(FAILURE_PAUSE_MS)
 
     def _step(self) -> None:
-        for source in self._poller.wait(0 if self._is_woken else self._timeout_ms()):
+        timeout_ms = 0 if self._is_woken else self._timeout_ms()
+        if self._accepts_from_ms is not None:
+            if self.runtime.clock.monotonic_ms() >= self._accepts_from_ms:
+                self._accepts_from_ms = None
+                self._poller.add(self._listener)
+            elif timeout_ms is None or timeout_ms > FAILURE_PAUSE_MS:
+                timeout_ms = FAILURE_PAUSE_MS
+        for source in self._poller.wait(timeout_ms):
             if source is self._listener:
                 self._accept()
             elif source in self._sessions:
@@ -141,7 +149,15 @@ class Server:
                 session.connection.flush()
 
     def _accept(self) -> None:
-        while (connection := self._listener.accept()) is not None:
+        while True:
+            try:
+                connection = self._listener.accept()
+            except OSError:  # too many open files; new peers wait, and the others are still served
+                self._poller.remove(self._listener)
+                self._accepts_from_ms = self.runtime.clock.monotonic_ms() + FAILURE_PAUSE_MS
+                return
+            if connection is None:
+                return
             connection.frame_bytes_max, connection.pauses_when_blocked = frames.FIRST_FRAME_BYTES_MAX, True
             self._sessions[connection] = Session(connection)
             self._poller.add(connection)

@@ -9,7 +9,12 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.producer import backend_of as producer_backend
 from streamlog.cluster.sharing import sockets
-from streamlog.errors import ConfigError, TopicAlreadyExistsError, UnsupportedOperationError
+from streamlog.errors import (
+    ConfigError,
+    LogTruncationError,
+    TopicAlreadyExistsError,
+    UnsupportedOperationError,
+)
 from streamlog.testing import Simulation
 from tests.waiting import until
 
@@ -59,6 +64,24 @@ def test_acknowledged_record_is_visible_while_a_replica_is_down(directory, simul
         owner.brokers[broker].crash()
         producer.send("t", b"x").result()
         assert guest.topic("t")[0].high_watermark == count
+
+
+def test_consumer_detects_truncation_after_an_unclean_election(directory, simulation):
+    owner, guest = directory.owner(brokers=3, runtime=simulation), directory.guest(runtime=simulation)
+    leader, follower = owner.create_topic("t", 1, 2, unclean_leader_election_enable=True)[0].replicas
+    producer, consumer = owner.producer(), guest.consumer(auto_offset_reset="none")
+    consumer.assign([("t", 0)])
+    consumer.seek(("t", 0), 0)
+    producer.send("t", b"kept").result()
+    owner.brokers[follower].stop()
+    producer.send("t", b"lost").result()
+    assert len(consumer.poll(1)) == 2
+    owner.brokers[leader].crash()
+    owner.brokers[follower].start()
+    owner.producer().send_many("t", [(None, b"new")] * 3).result()
+    with pytest.raises(LogTruncationError) as raised:
+        consumer.poll(1)
+    assert raised.value.next_offset == 1
 
 
 def test_sleeping_consumer_is_woken_without_polling(directory, simulation):

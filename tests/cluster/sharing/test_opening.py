@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 import stat
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -34,7 +36,7 @@ def test_exclusive_and_shared_openers_reject_each_other(directory):
         streamlog.open(directory.path)
     assert raised.value.pid == remote.pid
     remote.run("cluster.close(); cluster = streamlog.open(sys.argv[1])")
-    with pytest.raises(ClusterLockedError, match="exclusively.*shared=True"):
+    with pytest.raises(ClusterLockedError, match=r"exclusively.*shared=True"):
         directory.owner()
     assert not (directory.path / "guests").exists()
 
@@ -220,16 +222,34 @@ def test_malformed_frame_closes_only_its_own_connection(directory, monkeypatch, 
     assert backend_of(guest).welcome is welcome
 
 
+def test_host_keeps_serving_while_it_cannot_accept_connections(directory, monkeypatch):
+    directory.owner()
+    guest, failures, accept = directory.guest(), [], sockets.SocketListener.accept
+
+    def exhausted(listener):
+        if "t" in guest.topics:
+            return accept(listener)
+        failures.append(None)
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(sockets.SocketListener, "accept", exhausted)
+    with ThreadPoolExecutor() as pool:
+        opening = pool.submit(directory.guest)
+        until(lambda: failures)
+        guest.create_topic("t")
+        assert opening.result().topics == ["t"]
+
+
 def test_exclusive_cluster_imports_nothing_for_sharing(tmp_path):
     program = """if True:
-        import sys, streamlog
+        import re, sys, streamlog
         with streamlog.open(sys.argv[1], sync="off") as cluster, cluster.producer(transactional_id="x") as producer:
             cluster.create_topic("t")
             with producer.transaction():
                 producer.send("t", b"x")
             with cluster.consumer_group("g", ["t"]).consumer(stop_at_end=True) as consumer:
                 list(consumer)
-        print([name for name in sys.modules if "shar" in name.replace("shard", "") or "guest" in name or name == "socket"])
+        print([name for name in sys.modules if re.search("shar[ie]|guest|^socket$", name)])
     """
     done = subprocess.run(
         [sys.executable, "-c", program, tmp_path], capture_output=True, text=True, check=True

@@ -2,11 +2,27 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
 import streamlog
 from streamlog.backends.local.relay import NoListenerError, answering, ask
 from streamlog.errors import ClusterLockedError, InvalidRequestError, StreamlogTimeoutError
+
+FORKING_OWNER = """
+import os
+from streamlog.backends.local.relay import answering
+cluster.close()
+cluster = streamlog.open(sys.argv[1])
+answering(cluster, len)
+started, starting = os.pipe()
+if not os.fork():
+    os.write(starting, b"x")
+    os.read(0, 1)  # until the test ends
+    os._exit(0)
+os.read(started, 1)
+"""
 
 
 def test_exclusive_owner_answers_while_it_has_handlers(tmp_path):
@@ -16,6 +32,33 @@ def test_exclusive_owner_answers_while_it_has_handlers(tmp_path):
         with pytest.raises(NoListenerError):
             ask(tmp_path, {"n": 1})
         assert not (tmp_path / "OWNER").exists()
+
+
+def test_exclusive_owner_replaces_a_stale_socket_and_survives_garbage(tmp_path, monkeypatch):
+    with streamlog.open(tmp_path / ("d" * 200), sync="off") as cluster:
+        monkeypatch.chdir(cluster.path)
+        with socket.socket(socket.AF_UNIX) as stale:
+            stale.bind("OWNER")
+        with pytest.raises(NoListenerError):
+            ask(cluster.path, {})
+        stop = answering(cluster, len)
+        with socket.socket(socket.AF_UNIX) as silent, socket.socket(socket.AF_UNIX) as garbled:
+            silent.connect("OWNER")
+            garbled.connect("OWNER")
+            garbled.sendall(b"GET / HTTP/1.1\r\n\r\n")
+            assert garbled.recv(100) == b""
+            assert ask(cluster.path, {"a": 1}) == [1]
+        stop()
+
+
+def test_child_of_a_dead_exclusive_owner_does_not_keep_the_socket_open(directory):
+    remote = directory.remote()
+    remote.run(FORKING_OWNER)
+    assert ask(directory.path, {}) == [0]
+    remote.process.kill()
+    remote.process.wait()
+    with pytest.raises(NoListenerError):
+        ask(directory.path, {})
 
 
 def test_exclusive_owner_with_a_handler_admits_no_guests(directory):
