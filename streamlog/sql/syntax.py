@@ -274,9 +274,9 @@ class Query(Node, frozen=True):
     FINAL emits each window once, after it has closed.
     """
     grace_ms: int | None = None
-    """How far out of order the records of a continuous query can be, unless a window or join specifies it."""
+    """The default grace period of a continuous query."""
     retention_ms: int | None = None
-    """How long a continuous query keeps the state that no window or time range limits."""
+    """The lifetime of the state of a continuous query that no window or time range limits."""
 
 
 # -- statements ------------------------------------------------------------------------------------------

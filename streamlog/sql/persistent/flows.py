@@ -58,7 +58,7 @@ class Flow(msgspec.Struct):
     In a table, it only says that rows stop changing when records with such timestamps would be late.
     """
     grace_ms: int = GRACE_MS
-    """How far a record's timestamp can be behind the stream time of the next step without being late."""
+    """The time by which a record's timestamp can be behind the stream time of the next step without being late."""
     bounds: frozenset[str] = frozenset()
     """Those of `times` that are the bounds of windows, and never NULL."""
     has_missing_times: bool = False
@@ -77,7 +77,7 @@ class Step(msgspec.Struct, frozen=True):
     name: str
     """The name of the step's store, and the prefix for its other stores and repartition topics."""
     retention_ms: int | None = None
-    """How long state that never becomes obsolete is kept after its last change. None means indefinitely."""
+    """The lifetime, after its last change, of state that never becomes obsolete. None means indefinitely."""
     is_final: bool = False
     """Whether the statement has EMIT FINAL."""
 
