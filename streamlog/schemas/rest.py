@@ -81,7 +81,11 @@ class Request:
 
     def _shown(self, schema: RegisteredSchema) -> dict[str, Any]:
         document = document_of(schema) | ({"deleted": True} if schema.deleted else {})
-        if schema.type == "PROTOBUF" and self._query.get("format") == "serialized":
+        # Confluent's Python client caches the response to its descriptor, and cannot parse text.
+        was_serialized = schema.type == "PROTOBUF" and not set(" ;{").intersection(
+            self._body.get("schema", " ")
+        )
+        if was_serialized or (schema.type == "PROTOBUF" and self._query.get("format") == "serialized"):
             parsed: Any = self._registry.decoder.parsed(schema)
             document["schema"] = parsed.serialized
         return document

@@ -421,7 +421,7 @@ def test_show_describe_explain_and_print(cluster):
         ("CREATE STREAM s (a INT PRIMARY KEY)", "the key of a stream is declared with KEY"),
         ("CREATE STREAM s (a INTT)", "unknown type INTT; did you mean INT?"),
         ("CREATE STREAM s (a INT) WITH (partitons=3)", "did you mean partitions?"),
-        ("CREATE STREAM s (a INT) WITH (value_format='AVRO')", "allowed: JSON, DELIMITED, KAFKA, NONE"),
+        ("CREATE STREAM s (a INT) WITH (value_format='XML')", "allowed: JSON, DELIMITED, KAFKA, NONE"),
         ("CREATE STREAM s AS SELECT page, COUNT(*) FROM clicks GROUP BY page", "this query produces a table"),
         ("CREATE STREAM s AS SELECT page FROM clicks LIMIT 3", "LIMIT is not supported"),
         ("INSERT INTO clicks VALUES ('ann', '/')", "2 values for 3 columns"),

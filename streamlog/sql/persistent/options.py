@@ -56,9 +56,7 @@ def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str,
 def _checked(name: str, value: Any) -> Any:
     """Return the canonical form of an option's value, or raise ValueError."""
     if name.endswith(_OF_REGISTRY):
-        raise ValueError(
-            f"{name} is not supported; the subject's latest schema is used, or declare the columns"
-        )
+        raise ValueError(f"{name} is not supported; omit it to use the latest schema in Schema Registry")
     if name not in OPTIONS:
         near = closest(name, OPTIONS)
         hint = f"did you mean {near}?" if near else f"allowed: {', '.join(OPTIONS)}"
