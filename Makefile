@@ -1,6 +1,6 @@
 # `make check` is what must be green before a commit. Tools: pip install -e '.[dev]'
 
-.PHONY: speedups sanitized check lint test races storm long sim mutations clients bench docs format ci
+.PHONY: speedups sanitized check lint test races storm long sim mutations clients browser bench docs format ci
 
 speedups:
 	python hatch_build.py
@@ -37,6 +37,9 @@ mutations:
 
 clients:
 	pytest -q -m "long or not long" tests/integration/clients
+
+browser:
+	pytest -q -m browser tests/ui
 
 bench:
 	pytest -q benchmarks -m "benchmark or not benchmark" --benchmark-only

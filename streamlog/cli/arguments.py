@@ -28,6 +28,7 @@ SYNC_MODES: Final = ("full", "normal", "off")
 COMMANDS: Final = {
     "demo": "demo.log_demo",
     "demo cluster": "demo.cluster_demo",
+    "demo ui": "demo.ui_demo",
     "topics": "commands.topics",
     "produce": "commands.produce",
     "consume": "commands.consume",
@@ -36,6 +37,7 @@ COMMANDS: Final = {
     "groups": "commands.groups",
     "streams": "commands.streams",
     "serve": "commands.serve",
+    "ui": "commands.ui",
     "quotas": "commands.quotas",
     "transactions": "commands.transactions",
     "perf": "commands.perf",
@@ -53,6 +55,7 @@ EPILOG: Final = """\
 Getting started:
   streamlog demo                                     run a short demo
   streamlog demo cluster                             run a broker failover demo
+  streamlog demo ui                                  explore a live shop in the web console
   streamlog topics create logs --partitions 4        create a topic in ./streamlog-data
   streamlog produce logs app.log                     write each line of a file as a record
   streamlog consume logs --group billing             read from the group's committed offsets

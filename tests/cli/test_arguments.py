@@ -38,7 +38,7 @@ def test_global_options_are_accepted_before_or_after_the_command() -> None:
         (["topics", "--create", "--topic", "t"], ["did you mean `streamlog topics create`?"]),
         (["consume", "--topic", "t"], ["unknown option '--topic'; give the topic as a positional argument"]),
         (["consume", "t", "-c10"], ["unknown option '-c'; did you mean '--max'?"]),
-        (["zzz"], ["unknown command 'zzz'", "valid commands: demo, demo cluster, topics"]),
+        (["zzz"], ["unknown command 'zzz'", "valid commands: demo, demo cluster, demo ui"]),
         (["topics", "create"], ["TOPIC", "streamlog topics create --help"]),
         (["produce", "t", "--compresion", "zstd"], ["--compresion", "did you mean '--compression'?"]),
         (["produce", "t", "--part", "1"], ["--part", "streamlog produce --help"]),

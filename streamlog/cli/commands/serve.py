@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
+from streamlog.cli.commands.ui import add_permissions
 from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
@@ -77,6 +78,7 @@ def add_parser(commands: Commands) -> None:
 
 
 def _add_security(parser: argparse.ArgumentParser) -> None:
+    _add_console(parser)
     security = parser.add_argument_group("authentication, authorization and TLS")
     security.add_argument(
         "--users",
@@ -108,6 +110,14 @@ def _add_security(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def _add_console(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--ui", action="store_true", help="also serve the web console, on 127.0.0.1")
+    parser.add_argument(
+        "--ui-port", metavar="PORT", type=whole(0), help="the console's port (default: any free port)"
+    )
+    add_permissions(parser)
+
+
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.wire.security.users import read_users  # only this command needs cryptography
 
@@ -118,6 +128,10 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 "specify only one"
             )
         arguments.dir = arguments.directory
+    if not arguments.ui and (
+        arguments.ui_port is not None or arguments.allow_changes or arguments.allow_faults
+    ):
+        raise UsageError("--ui-port, --allow-changes and --allow-faults apply to the web console; add --ui")
     given = ClusterConfig.overrides(dict(arguments.cluster_config))
     options = {
         "advertised_host": arguments.advertised_host,
@@ -134,9 +148,12 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         writing(arguments, create=True, owner="required") as cluster,
         cluster.listen(arguments.host, arguments.port, **options) as listener,
         _registry(cluster, arguments, options["users"]) as registry,
+        _console(cluster, arguments) as console,
     ):
         if terminal.json:
             document = {"directory": arguments.dir, "bootstrap_servers": listener.bootstrap_servers}
+            if console is not None:
+                document["ui_url"] = console.url
             terminal.document(
                 document if registry is None else {**document, "schema_registry_url": registry.url}
             )
@@ -147,12 +164,21 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             )
             if registry is not None:
                 terminal.line(f"schema registry at {registry.url}")
+            if console is not None:
+                terminal.line(f"web console at {console.url}")
         terminal.flush()
         try:
             ThreadedRuntime().waiter().wait(None)
         except (KeyboardInterrupt, Terminated):
             pass  # the normal way to stop the server
     return 0
+
+
+def _console(cluster: Any, arguments: argparse.Namespace) -> Any:
+    """Return a context manager for the web console, which yields None without --ui."""
+    if not arguments.ui:
+        return nullcontext()
+    return cluster.ui(arguments.ui_port or 0, arguments.allow_changes, arguments.allow_faults)
 
 
 def _registry(cluster: Any, arguments: argparse.Namespace, users: object) -> Any:

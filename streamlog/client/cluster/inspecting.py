@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Protocol
 
-from streamlog.errors import UnsupportedOperationError
-
 if TYPE_CHECKING:
     from typing_extensions import Self
 
@@ -93,18 +91,10 @@ class InspectingMixin:
         from importlib import import_module
 
         self._check_open()
-        try:
-            module = import_module(CONSOLE)
-        except ModuleNotFoundError as error:
-            if error.name not in ("flask", "waitress", "jinja2", "markupsafe", "werkzeug"):
-                raise
-            raise UnsupportedOperationError(
-                "the web console requires the 'ui' extra: pip install 'streamlog-embedded[ui]'"
-            ) from error
-        key, callbacks = object(), self._called_before_closing
-        console: Console = module.Console(
+        key, callbacks, directory = object(), self._called_before_closing, self._backend.directory
+        console: Console = import_module(CONSOLE).Console(
             self,
-            self._backend.directory.location,
+            ":memory:" if directory.in_memory else directory.location,
             port=port,
             allow_changes=allow_changes,
             allow_faults=allow_faults,

@@ -1,0 +1,280 @@
+"""Find the records in ranges of offsets that match a filter, and read them.
+
+Like SQL, a scan sees only committed records. A `WHERE` filter is evaluated by SQL itself.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
+from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog import Cluster
+
+POLL_RECORDS_MAX: Final = 5_000
+RUN_GAP: Final = 20
+"""Offsets that are at most this far apart are fetched with one read."""
+RUN_MAX: Final = 200
+MARKER_MS: Final = 1_000
+_WHERE: Final = re.compile(r"\s*where\s+(.*)", re.IGNORECASE | re.DOTALL)
+
+Ranges = Mapping[int, tuple[int, int]]
+"""A start offset and an exclusive end offset for each partition."""
+Matches = dict[int, list[tuple[int, int]]]
+"""The offset and timestamp of each matching record, by partition, in order of offsets."""
+
+
+class Filter(msgspec.Struct, frozen=True):
+    """A condition on records. At most one attribute is set."""
+
+    text: str = ""
+    where: str = ""
+    key: bytes | None = None
+
+    @classmethod
+    def parse(cls, typed: str) -> Filter:
+        """Interpret what the user typed: a SQL condition if it starts with WHERE, and otherwise text."""
+        found = _WHERE.fullmatch(typed)
+        return cls(where=found[1].strip().rstrip(";")) if found else cls(text=typed.strip())
+
+    def __bool__(self) -> bool:
+        return bool(self.text or self.where or self.key is not None)
+
+
+def sql_source(cluster: Cluster, topic: str) -> str:
+    """Return the SQL name of a topic's records.
+
+    A stream with the topic's name is used for its declared columns. A table would hide replaced records.
+    """
+    for kind in ("STREAMS", "TABLES"):
+        for row in cluster.sql(f"SHOW {kind}", read_only=True):
+            if row.name.upper() == topic.upper() and (kind == "TABLES" or row.topic != topic):
+                return f"TOPIC '{topic}'"
+    return f'"{topic}"'
+
+
+class Scanner:
+    """Scans one topic. Use it as a context manager, in one thread."""
+
+    def __init__(self, cluster: Cluster, topic: str, filter: Filter, cancellation: Cancellation) -> None:
+        self._cluster, self._topic, self._filter, self._cancellation = cluster, topic, filter, cancellation
+        self._consumer: Consumer | None = None
+        self._source: str | None = None
+        self._times: dict[tuple[int, int], float] = {}
+        self.warnings: dict[str, None] = {}
+        escaped = (msgspec.json.encode(filter.text)[1:-1], filter.text.encode("unicode_escape"))
+        self._needles = {one.lower() for one in (filter.text.encode(), *escaped)}
+        if not filter.text.isascii():
+            self._needles.add("".join(map(_json_escaped, filter.text)).encode().lower())
+
+    def __enter__(self) -> Scanner:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._consumer is not None:
+            self._consumer.close()
+
+    @property
+    def consumer(self) -> Consumer:
+        if self._consumer is None:
+            self._consumer = self._cluster.consumer(
+                client_id="streamlog-ui",
+                isolation_level="read_committed",
+                auto_offset_reset="earliest",
+                fetch_max_wait_ms=20,
+            )
+        return self._consumer
+
+    def first_at(self, partitions: Iterable[int], timestamp: int) -> dict[int, int | None]:
+        """Return the offset of each partition's first record at or after a time."""
+        self._check_cancelled()
+        times = {TopicPartition(self._topic, number): max(0, timestamp) for number in partitions}
+        firsts: dict[int, int | None] = {}
+        for tp, found in self.consumer.offsets_for_times(times).items():
+            firsts[tp.partition] = None if found is None else found.offset
+            # The index also has transaction markers, whose timestamps are the time of writing. If the
+            # records have earlier event times, it finds the first marker for every time.
+            is_suspect = found is not None and found.timestamp > timestamp + MARKER_MS
+            if found is not None and is_suspect and self._time_at(tp.partition, found.offset) < timestamp:
+                end = self.consumer.end_offsets([tp])[tp]
+                time_at = partial(self._time_at, tp.partition)
+                first = bisect_left(range(end), timestamp, min(found.offset, end), key=time_at)
+                firsts[tp.partition] = first if time_at(first) < math.inf else None
+        return firsts
+
+    def _time_at(self, number: int, offset: int) -> float:
+        """Return the timestamp of the first record at or after an offset, or infinity if there is none."""
+        if (number, offset) not in self._times:
+            self._check_cancelled()
+            records = self._cluster.topic(self._topic)[number].read(offset, 1)
+            self._times[number, offset] = records[0].timestamp if records else math.inf
+        return self._times[number, offset]
+
+    def scan(self, ranges: Ranges) -> Matches:
+        """Return the matches in the ranges."""
+        ranges = {number: one for number, one in ranges.items() if one[0] < one[1]}
+        matches: Matches = {number: [] for number in ranges}
+        if self._filter.where:
+            for numbers, start, end in _aligned(ranges):
+                for number, offset, timestamp in self._select(numbers, start, end):
+                    if number in numbers and ranges[number][0] <= offset < ranges[number][1]:
+                        matches[number].append((offset, timestamp))
+            return {number: sorted(found) for number, found in matches.items()}
+        for part in self._parts(ranges):
+            times = part.timestamps or ()
+            matches[part.partition] += [(part.offsets[row], times[row]) for row in self._matching(part)]
+        return matches
+
+    def fetch(self, number: int, offsets: Sequence[int]) -> Iterator[Record]:
+        """Yield the records at ascending offsets, omitting any that have been deleted."""
+        partition, first = self._cluster.topic(self._topic)[number], 0
+        for index, offset in enumerate(offsets, 1):
+            start = offsets[first]
+            if index == len(offsets) or offsets[index] - offset > RUN_GAP or offset - start >= RUN_MAX:
+                self._check_cancelled()
+                wanted, first = set(offsets[first:index]), index
+                try:
+                    records = partition.read(start, offset - start + 1)
+                except OffsetOutOfRangeError:
+                    records = partition.read(0, offset - start + 1)
+                yield from (record for record in records if record.offset in wanted)
+
+    def columns(self, positions: Sequence[tuple[int, int]]) -> dict[tuple[int, int], dict[str, Any]]:
+        """Return the columns that SQL finds in the records at (partition, offset), such as those of log lines."""
+        numbers, offsets = (", ".join(map(str, sorted(set(one)))) for one in zip(*positions, strict=True))
+        try:
+            rows = self._sql(
+                "rowpartition, rowoffset, *", f"rowpartition IN ({numbers}) AND rowoffset IN ({offsets})"
+            )
+        except SqlError:
+            return {}
+        names = [
+            (at, name) for at, name in enumerate(rows.columns) if at > 1 and name not in ("key", "rowkey")
+        ]
+        if [name for _, name in names] == ["value"]:
+            return {}
+        return {(row[0], row[1]): {name: row[at] for at, name in names} for row in rows}
+
+    def _check_cancelled(self) -> None:
+        if self._cancellation.is_set:
+            raise QueryCancelledError("the search was cancelled")
+
+    def _sql(self, columns: str, condition: str) -> Any:
+        self._source = self._source or sql_source(self._cluster, self._topic)
+        text = f"SELECT {columns} FROM {self._source} WHERE {condition}"
+        return self._cluster.sql(text, read_only=True, cancellation=self._cancellation)
+
+    def _select(self, numbers: list[int], start: int, end: int) -> Iterable[Sequence[int]]:
+        position = (
+            f"rowoffset BETWEEN {start} AND {end - 1} AND rowpartition IN ({', '.join(map(str, numbers))})"
+        )
+        try:
+            rows = self._sql("rowpartition, rowoffset, rowtime", f"(\n{self._filter.where}\n) AND {position}")
+        except SqlError as error:
+            raise _in_condition(error, self._filter.where) from None
+        if not rows.is_finite or len(rows.columns) != 3:
+            raise SqlError("the filter must be one condition, such as WHERE total > 100")
+        if len(self.warnings) < 3:
+            self.warnings.update(dict.fromkeys(map(str, rows.warnings)))
+        found: Iterable[Sequence[int]] = rows
+        return found
+
+    def _parts(self, ranges: Ranges) -> Iterator[Columns]:
+        if not ranges:
+            return
+        consumer = self.consumer
+        remaining = {TopicPartition(self._topic, number): one for number, one in ranges.items()}
+        consumer.assign(list(remaining))
+        consumer.resume(*remaining)
+        for tp, (start, _) in remaining.items():
+            consumer.seek(tp, start)
+        fields = ["timestamp", "key", "value", "headers"][
+            : 4 if self._filter.text else 2 if self._filter else 1
+        ]
+        count = min(POLL_RECORDS_MAX, max(end - start for start, end in ranges.values()))
+        while remaining:
+            self._check_cancelled()
+            parts = consumer.poll_columns(0.02, count, fields)
+            for part in parts:
+                yield part.between(0, bisect_left(part.offsets, ranges[part.partition][1]))
+            for tp in [TopicPartition(self._topic, part.partition) for part in parts] or list(remaining):
+                if tp in remaining and consumer.position(tp) >= remaining[tp][1]:
+                    consumer.pause(tp)
+                    del remaining[tp]
+
+    def _matching(self, part: Columns) -> Iterable[int]:
+        """Return the indexes of the records that match a text or key filter."""
+        if self._filter.key is not None:
+            return [row for row, key in enumerate(part.keys or ()) if key == self._filter.key]
+        if not self._filter.text:
+            return range(len(part))
+        keys, values, headers = part.keys or [], part.values or [], part.headers or ()
+        has_headers = any(headers)
+        if has_headers or any(one and one[0] == 0 for one in (*keys[:1], *keys[-1:], *values)):
+            keys, values = self._decoded(keys, values, headers)
+        columns = [keys, values]
+        if has_headers:
+            columns.append(
+                [b"\n".join(name.encode() + b"=" + (one or b"") for name, one in row) for row in headers]
+            )
+        found: set[int] = set()
+        for column in columns:
+            if self._contains(b"\n".join(filter(None, column))):
+                found.update(row for row, one in enumerate(column) if one and self._contains(one))
+        return sorted(found)
+
+    def _decoded(self, *columns: Sequence[Any]) -> tuple[list[bytes | None], list[bytes | None]]:
+        """Return the keys and values, with those that have a registered schema converted to JSON."""
+        records = [
+            Record(key=key, value=value, headers=own) for key, value, own in zip(*columns, strict=True)
+        ]
+        try:
+            records = self._cluster.schemas.to_json(records)
+        except StreamlogError as error:
+            self.warnings[f"Records with a schema were searched without decoding them: {error}"] = None
+        return [record.key for record in records], [record.value for record in records]
+
+    def _contains(self, data: bytes) -> bool:
+        lower, text = data.lower(), self._filter.text
+        if any(needle in lower for needle in self._needles):
+            return True
+        return not text.isascii() and text.casefold() in data.decode(errors="replace").casefold()
+
+
+def _json_escaped(character: str) -> str:
+    """Return a character as JSON writes it when it is limited to ASCII."""
+    units = character.encode("utf-16-be").hex(" ", 2).split()
+    return character if character.isascii() else "".join(f"\\u{unit}" for unit in units)
+
+
+def _aligned(ranges: Ranges) -> Iterator[tuple[list[int], int, int]]:
+    """Group partitions with similar ranges, because a statement reads the same offsets in all partitions."""
+    numbers: list[int] = []
+    low = high = shortest = 0
+    for number, (start, end) in sorted(ranges.items(), key=lambda item: item[1]):
+        if numbers and max(high, end) - low > min(shortest, end - start) * 1.05 + 2_000:
+            yield numbers, low, high
+            numbers = []
+        if not numbers:
+            low, high, shortest = start, end, end - start
+        numbers.append(number)
+        high, shortest = max(high, end), min(shortest, end - start)
+    if numbers:
+        yield numbers, low, high
+
+
+def _in_condition(error: SqlError, condition: str) -> SqlError:
+    """Rewrite an error in the generated statement so that it refers only to the user's condition."""
+    message = re.sub(r"^line \d+, column \d+: ", "", str(error))
+    if error.line is not None and error.line > 2 + condition.count("\n"):
+        message = f"the condition is incomplete\n  {condition}\n  {' ' * len(condition)}^"
+    return SqlError(message)

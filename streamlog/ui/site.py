@@ -1,0 +1,99 @@
+"""The state that all pages of one console share, and the rules for changing the cluster."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Final, NamedTuple
+
+import streamlog
+from streamlog import Cluster
+from streamlog.runtime import ThreadedRuntime
+from streamlog.ui.jobs import Jobs
+from streamlog.ui.sampling.sampler import Sampler
+
+NOTICES_MAX: Final = 20
+OpenForChanges = Callable[[], AbstractContextManager[Cluster]]
+
+
+class Notice(NamedTuple):
+    """The confirmation of a change, which the next page shows."""
+
+    id: str
+    text: str
+
+
+class Site:
+    """One console's cluster, permissions, tokens, samples and jobs."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        location: str,
+        *,
+        allow_changes: bool = False,
+        allow_faults: bool = False,
+        open_for_changes: OpenForChanges | None = None,
+    ) -> None:
+        """Create the state. Sampling starts with `sampler.start()`.
+
+        Args:
+            cluster: The cluster to read.
+            location: Its directory or URL.
+            allow_changes: Whether pages may change records, topics, groups, schemas and connectors.
+            allow_faults: Whether pages may inject faults.
+            open_for_changes: If the cluster has `mode="r"`, a function that opens it for one change.
+        """
+        self.cluster, self.location = cluster, location
+        self.allow_changes, self.allow_faults = allow_changes, allow_faults
+        self.is_kafka = location.startswith("kafka://")
+        # Not the cluster's runtime: that may have a manual clock and a seed, and tokens must be unpredictable.
+        self.runtime = ThreadedRuntime()
+        self.token, self.form_token = self.new_id(128), self.new_id(128)
+        self.sampler = Sampler(cluster, self.runtime, self.is_kafka)
+        self.jobs = Jobs(self.runtime)
+        self.faults: deque[str] = deque(maxlen=20)
+        """The Python statement of each fault that a page has injected."""
+        self.statements: tuple[str, ...] = ()
+        """The SQL history, newest first."""
+        self.trials: dict[str, dict[str, Any]] = {}
+        """The recent compatibility trials of schemas, by id."""
+        self.notices: deque[Notice] = deque(maxlen=NOTICES_MAX)
+        self.exports: set[streamlog.Cancellation] = set()
+        self._open_for_changes = open_for_changes or (lambda: streamlog.open(cluster.path, shared=True))
+        self._changing = self.runtime.lock()
+
+    def new_id(self, bits: int = 48) -> str:
+        return f"{self.runtime.random.getrandbits(bits):0{bits // 4}x}"
+
+    @property
+    def changes_denied(self) -> str | None:
+        """The reason why pages may not change anything, or None."""
+        if self.allow_changes:
+            return None
+        return "This console is read-only. Start it with --allow-changes or allow_changes=True."
+
+    @property
+    def faults_denied(self) -> str | None:
+        """The reason why pages may not inject faults, or None."""
+        if not self.cluster.is_owner:
+            return "Only the process that runs the brokers can inject faults."
+        if self.allow_faults:
+            return None
+        return "Faults are disabled. Start the console with --allow-faults or allow_faults=True."
+
+    @contextmanager
+    def changing(self) -> Iterator[Cluster]:
+        """Provide a writable cluster. A directory is open for writing only during the block."""
+        if not hasattr(self.cluster, "owner"):  # only a cluster with mode="r" has this attribute
+            yield self.cluster
+            return
+        with self._changing, self._open_for_changes() as writable:
+            yield writable
+
+    def close(self) -> None:
+        for export in self.exports.copy():
+            export.cancel()
+        self.jobs.close()
+        self.sampler.stop()

@@ -1,0 +1,54 @@
+"""Connectors: their state and errors, and pausing, resuming and restarting them."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response, request
+
+from streamlog.connectors import without_passwords
+from streamlog.errors import ReadOnlyError
+from streamlog.ui.formatting import visible
+from streamlog.ui.views import health
+from streamlog.ui.views.pages import action, back, choice, current_site, page, paged, render
+
+blueprint = Blueprint("connectors", __name__)
+
+
+@page(blueprint, "/connectors")
+def connectors() -> Response:
+    probe = current_site().sampler.components
+    components = probe.result
+    rows, paging = paged(components.connectors)
+    described = [
+        {
+            "name": one.name,
+            "kind": one.kind,
+            "description": without_passwords(node.detail)
+            if (node := components.nodes.get(f"{one.kind}:{one.name}"))
+            else None,
+            "state": one.state,
+            "color": health.color_of(one.state),
+            "topics": one.topics,
+            "records": one.records,
+            "refused": one.refused,
+            "lag": one.lag,
+            "error": None if one.error is None else visible(without_passwords(one.error), 2_000),
+            "pid": one.pid,
+            "dead_letters": one.dead_letters,
+        }
+        for one in rows
+    ]
+    reason = probe.problem or components.problems.get("connectors")
+    return render("connectors.html", {"connectors": described, "paging": paging, "unknown_because": reason})
+
+
+@action(blueprint, "/connectors/control")
+def control() -> str:
+    site, name = current_site(), request.form.get("name", "")
+    verb = choice("verb", ("pause", "resume", "restart"))
+    try:
+        getattr(site.cluster.connectors, verb)(name)
+    except ReadOnlyError:  # no worker has the connector, so its state has to be stored
+        with site.changing() as cluster:
+            getattr(cluster.connectors, verb)(name)
+    site.sampler.refresh(site.sampler.components)
+    return back("/connectors")

@@ -1,0 +1,286 @@
+"""The message browser: seek, filter, follow and export the records of a topic.
+
+The URL holds all state. `cursor` has the ranges of offsets to search, which keeps a list unchanged while the
+user inspects its records.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterator
+from itertools import accumulate, chain
+from typing import Final
+
+from flask import Blueprint, Response, request
+from werkzeug.exceptions import BadRequest, TooManyRequests
+
+from streamlog import Cancellation
+from streamlog.ui import charts
+from streamlog.ui.browsing import export
+from streamlog.ui.browsing.histogram import Bars, Histogram
+from streamlog.ui.browsing.scanning import Filter, Ranges, Scanner
+from streamlog.ui.browsing.search import Entry, Follow, Found, Listing, Search, length
+from streamlog.ui.formatting import DAY_MS, parse_time
+from streamlog.ui.sampling.partitions import TopicSample
+from streamlog.ui.views.pages import (
+    action,
+    back,
+    choice,
+    current_site,
+    download,
+    here,
+    is_json,
+    is_poll,
+    page,
+    parse_integer,
+    render,
+)
+from streamlog.ui.views.records import record_detail
+from streamlog.ui.views.topics import find_topic, heading
+
+WAIT_MS: Final = 250
+JSON_WAIT_MS: Final = 5_000
+HISTOGRAM_MS: Final = 5_000
+FILTER_CHARACTERS_MAX: Final = 4_000
+EXPORTS_MAX: Final = 2
+COLUMNS_MAX: Final = 200
+_RANGE: Final = re.compile(r"(\d{1,9}):(\d{1,18})-(\d{1,18})")
+
+blueprint = Blueprint("messages", __name__)
+
+
+def _filter() -> Filter:
+    typed, key = request.args.get("q", ""), request.args.get("key")
+    if len(typed) > FILTER_CHARACTERS_MAX:
+        raise BadRequest(f"The filter has {len(typed):,} characters; the limit is {FILTER_CHARACTERS_MAX:,}.")
+    if key is None:
+        return Filter.parse(typed)
+    try:
+        return Filter(key=bytes.fromhex(key.removeprefix("0x")))
+    except ValueError:
+        raise BadRequest("Invalid key: expected hexadecimal digits.") from None
+
+
+def _clipped(ranges: Ranges, bounds: Ranges) -> Ranges:
+    """Return the parts of the ranges that are within the bounds."""
+    pairs = {number: (ranges[number], bounds[number]) for number in sorted(ranges.keys() & bounds.keys())}
+    return {n: (max(a[0], b[0]), max(a[0], b[0], min(a[1], b[1]))) for n, (a, b) in pairs.items()}
+
+
+def _between(topic: str, ranges: Ranges, since: str, until: str) -> Ranges:
+    """Narrow the ranges to those from the first record at one time to the first record at another."""
+    if not since and not until:
+        return ranges
+    with Scanner(current_site().cluster, topic, Filter(), Cancellation()) as scanner:
+        starts, ends = (scanner.first_at(ranges, parse_time(one)) if one else {} for one in (since, until))
+    bounds = {}
+    for number, (start, end) in ranges.items():
+        first, last = starts.get(number, start), ends.get(number, end)
+        bounds[number] = (end if first is None else first, end if last is None else last)
+    return _clipped(ranges, bounds)
+
+
+def _selected(topic: TopicSample) -> Ranges:
+    """Return the committed offsets in the partitions and the period that the URL selects."""
+    wanted = {parse_integer("partition", one) for one in request.args.getlist("partition") if one}
+    if wanted and max(wanted) >= len(topic.partitions):
+        raise BadRequest(f"Topic {topic.name} has no partition {max(wanted)}.")
+    ranges = {
+        one.number: (one.log_start_offset, max(one.log_start_offset, one.last_stable_offset))
+        for one in topic.partitions
+        if one.log_start_offset is not None and one.last_stable_offset is not None
+        if not wanted or one.number in wanted
+    }
+    return _between(topic.name, ranges, request.args.get("since", ""), request.args.get("until", ""))
+
+
+def _from_start(topic: str, ranges: Ranges, start: str) -> Ranges:
+    at = request.args.get("at", "")
+    if start == "offset":
+        offset = parse_integer("offset", at)
+        return _clipped(ranges, {number: (offset, end) for number, (_, end) in ranges.items()})
+    return _between(topic, ranges, at or "?", "") if start == "time" else ranges
+
+
+def _cursor(ranges: Ranges) -> str:
+    return (
+        ",".join(f"{number}:{start}-{end}" for number, (start, end) in ranges.items() if start < end) or "end"
+    )
+
+
+def _at_cursor(ranges: Ranges) -> Ranges:
+    cursor = request.args.get("cursor")
+    if not cursor:
+        return ranges
+    found = [] if cursor == "end" else [_RANGE.fullmatch(one) for one in cursor.split(",")]
+    if None in found:
+        raise BadRequest("Invalid cursor: expected ranges such as 0:100-200,1:0-50.")
+    return _clipped({int(one[1]): (int(one[2]), int(one[3])) for one in found if one}, ranges)
+
+
+def _listing(topic: str, filter: Filter, ranges: Ranges, start: str) -> Listing:
+    """Find or start the job for the current URL, and give it a moment to produce results."""
+    site, is_opened = current_site(), not is_poll() and "cursor" not in request.args
+    arguments = site.runtime, site.cluster, topic, filter, ranges
+    wait_ms = JSON_WAIT_MS if is_json() else WAIT_MS
+    if request.args.get("follow"):
+        key = ("follow", topic, filter, tuple(ranges))
+        follow = site.jobs.get(key, lambda: Follow(*arguments), lambda job: is_opened or job.is_cancelled)
+        follow.update(wait_ms)
+        return follow
+    is_forward = start != "newest"
+    search = site.jobs.get(
+        ("search", topic, filter, is_forward, _cursor(ranges)),
+        lambda: Search(*arguments, is_forward),
+        lambda job: is_opened and (job.is_done or job.is_cancelled),
+    )
+    search.wait(wait_ms)
+    return search
+
+
+def _histogram(topic: str, ranges: Ranges) -> Histogram:
+    site, args = current_site(), request.args
+    key = ("histogram", topic, tuple(ranges), args.get("since"), args.get("until"))
+    previous = site.jobs.find(key)
+
+    def create() -> Histogram:
+        reusable = previous if isinstance(previous, Histogram) and is_poll() else None
+        return Histogram(site.runtime, site.cluster, topic, ranges, reusable)
+
+    def is_outdated(job: Histogram) -> bool:
+        is_old = site.runtime.clock.monotonic_ms() - job.started_ms > max(HISTOGRAM_MS, 50 * job.elapsed_ms)
+        is_opened = not is_poll() and "cursor" not in args
+        return job.is_done and job.ranges != ranges and (is_opened or ("follow" in args and is_old))
+
+    histogram = site.jobs.get(key, create, is_outdated)
+    histogram.wait(JSON_WAIT_MS if is_json() else 0 if is_poll() else 25)
+    return histogram
+
+
+def _lit(bars: Bars, found: Found, before: int, is_searched: bool, is_forward: bool) -> tuple[float, float]:
+    """Return the period to emphasize: that of the searched offsets, or else that of the listed records."""
+    if not is_searched:
+        times = [entry.timestamp for entry in found.entries]
+        return (min(times), max(times)) if times else (0, -1)
+    first = before if is_forward else sum(bars.counts) - before - found.scanned
+    ends = list(accumulate(bars.counts))
+    lit = [at for at, end in enumerate(ends) if end > first and end - bars.counts[at] < first + found.scanned]
+    return (bars.start_ms + lit[0] * bars.step_ms, bars.start_ms + lit[-1] * bars.step_ms) if lit else (0, -1)
+
+
+def _columns(entries: list[Entry], is_narrow: bool) -> tuple[dict[str, str], list[str]]:
+    """Return the type of each field of the records, and the fields to show."""
+    kinds: dict[str, str] = {}
+    widths: dict[str, int] = {}
+    for entry in entries:
+        for name, cell in (entry.fields or {}).items():
+            if kinds.get(name, "null") == "null" and (name in kinds or len(kinds) < COLUMNS_MAX):
+                kinds[name] = cell.kind
+                widths[name] = min(32, max(len(name) + 6, len(cell.text))) + 3
+    if "columns" in request.args:
+        return kinds, [name for name in request.args.getlist("columns") if name in kinds]
+    used = accumulate(widths[name] for name in kinds)
+    return kinds, [
+        name for name, width in zip(kinds, used, strict=True) if width <= (62 if is_narrow else 112)
+    ]
+
+
+@page(blueprint, "/topics/<name>/messages", is_sampled=False)
+def messages(name: str) -> Response:
+    topic, filter = find_topic(name), _filter()
+    start, is_following = (
+        choice("from", ("newest", "oldest", "offset", "time")),
+        bool(request.args.get("follow")),
+    )
+    selected = _selected(topic)
+    ranges = _at_cursor(_from_start(name, selected, start))
+    job = _listing(name, filter, ranges, start)
+    is_running, found = not job.is_done, job.found
+    histogram = _histogram(name, selected)
+    is_drawing, bars = not histogram.is_done, histogram.bars
+    detail = record_detail(topic, request.args["record"]) if request.args.get("record") else None
+    kinds, shown = _columns(found.entries, detail is not None)
+    data = {
+        "topic": heading(topic),
+        "records": found.entries,
+        "columns": kinds,
+        "search": {
+            "id": job.id,
+            "is_running": is_running,
+            "is_cancelled": job.is_cancelled,
+            "error": None if job.error is None else str(job.error),
+            "matches": found.matches,
+            "scanned": found.scanned,
+            "total": length(ranges),
+            "skipped": job.skipped if isinstance(job, Follow) else None,
+            "elapsed_ms": job.elapsed_ms,
+            "warnings": [*_omissions(topic), *found.warnings],
+            "next": here(cursor=_cursor(found.rest), record=None)
+            if length(found.rest) and not is_following
+            else None,
+        },
+        "histogram": bars,
+        "record": detail,
+    }
+    chart = None
+    if bars is not None and not is_json():
+        is_searched, before = bool(filter) and not is_following, length(selected) - length(ranges)
+        lit = _lit(bars, found, before, is_searched, start != "newest")
+        chart = charts.histogram(bars.start_ms, bars.step_ms, bars.counts, lit)
+    pinned = None if is_following else _cursor(ranges)
+    today = current_site().runtime.clock.wall_ms() // DAY_MS
+    return render(
+        "messages.html",
+        data,
+        is_live=is_running or is_drawing,
+        poll_url=here(cursor=pinned),
+        list_url=here(cursor=pinned, record=None),
+        shown=shown,
+        filter=filter,
+        start=start,
+        is_following=is_following,
+        is_drawing=is_drawing,
+        has_dates=any(entry.timestamp // DAY_MS != today for entry in found.entries),
+        chart=chart,
+    )
+
+
+def _omissions(topic: TopicSample) -> Iterator[str]:
+    if offline := [str(one.number) for one in topic.partitions if one.high_watermark is None]:
+        yield f"Partitions without a leader are not shown: {', '.join(offline[:20])}."
+    if pending := sum((one.high_watermark or 0) - (one.last_stable_offset or 0) for one in topic.partitions):
+        yield f"The newest {pending:,} offsets are hidden until an open transaction ends."
+
+
+@action(blueprint, "/cancel", needs=None)
+def cancel() -> str:
+    current_site().jobs.cancel(request.form.get("job", ""))
+    return back("/")
+
+
+@blueprint.get("/topics/<name>/export")
+def export_records(name: str) -> Response:
+    site, topic, filter = current_site(), find_topic(name), _filter()
+    kind = choice("format", ("jsonl", "csv"))
+    if topic.records is None:
+        raise BadRequest("The export would be incomplete, because a partition has no leader.")
+    ranges = _from_start(name, _selected(topic), choice("from", ("newest", "oldest", "offset", "time")))
+    if len(site.exports) >= EXPORTS_MAX:
+        raise TooManyRequests(f"{EXPORTS_MAX} exports are already running. Try again when one has finished.")
+
+    def pieces() -> Generator[bytes]:
+        cancellation = Cancellation()
+        site.exports.add(cancellation)
+        try:
+            with Scanner(site.cluster, name, filter, cancellation) as scanner:
+                scanner.scan({0: (0, 1)} if filter.where else {})  # report an invalid filter as an error page
+                yield b""
+                rows = (export.record_row(site.cluster, one) for one in export.matching(scanner, ranges))
+                yield from (export.as_csv if kind == "csv" else export.as_json_lines)(export.COLUMNS, rows)
+        finally:
+            site.exports.discard(cancellation)
+
+    body = pieces()
+    response = download(chain([next(body)], body), f"{name}.{kind}")
+    response.call_on_close(body.close)
+    return response

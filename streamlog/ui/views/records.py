@@ -1,0 +1,222 @@
+"""Single records: their details, their download, and the form that produces or edits one."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from flask import Blueprint, Response, request
+from werkzeug.exceptions import BadRequest, NotFound
+
+from streamlog import Cluster, Record
+from streamlog.errors import OffsetOutOfRangeError, StreamlogError
+from streamlog.ui.browsing import values
+from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
+from streamlog.ui.formatting import size, visible
+from streamlog.ui.sampling.partitions import TopicSample
+from streamlog.ui.views.pages import (
+    action,
+    choice,
+    confirmed,
+    current_site,
+    download,
+    integer,
+    page,
+    render,
+    url,
+)
+from streamlog.ui.views.topics import check_online, find_topic, heading
+
+HEADERS_MAX: Final = 100
+EDITED_BYTES_MAX: Final = 1_000_000
+KEY_BYTES_MAX: Final = 1_000
+"""The longest key that fits in the URL of a search for the same key."""
+SEND_MS: Final = 10_000
+FORMATS: Final = ("text", "json", "hex", "null", "schema")
+_POSITION: Final = re.compile(r"(\d{1,9})@(\d{1,18})")
+
+blueprint = Blueprint("records", __name__)
+
+
+def find_record(topic: TopicSample, position: str) -> Record:
+    """Return the record at a position such as 2@100, or raise NotFound."""
+    found = _POSITION.fullmatch(position)
+    if found is None:
+        raise BadRequest(
+            f"Invalid record {position[:50]!r}: expected a partition and an offset, such as 2@100."
+        )
+    number, offset = int(found[1]), int(found[2])
+    check_online(topic, number)
+    with suppress(OffsetOutOfRangeError):
+        for record in current_site().cluster.topic(topic.name)[number].read(offset, 1):
+            if record.offset == offset:
+                return record
+    raise NotFound(f"{topic.name}-{number} has no record at offset {offset}. It may have been deleted.")
+
+
+def _described(value: Value, subject: str) -> dict[str, Any]:
+    text, is_truncated = values.full_text(value)
+    is_hex = value.format == "Binary" or choice("view", ("decoded", "hex")) == "hex"
+    if is_hex and value.raw:
+        text, is_truncated = "\n".join(values.hex_lines(value.raw)), len(value.raw) > values.HEX_BYTES_MAX
+    return {
+        "format": value.format,
+        "size_bytes": None if value.raw is None else len(value.raw),
+        "pieces": list(values.highlighted(text)) if value.json and not is_hex else [("", text)],
+        "is_hex": is_hex,
+        "is_truncated": is_truncated,
+        "problem": value.problem,
+        "schema": None if value.schema_id is None else _schema(value.schema_id, subject),
+    }
+
+
+def _schema(schema_id: int, subject: str) -> dict[str, Any]:
+    schemas = current_site().cluster.schemas
+    with suppress(StreamlogError):
+        schema = schemas.by_id(schema_id)
+        version = schemas.lookup(subject, schema.schema, schema.type, schema.references).version
+        return {"id": schema_id, "subject": subject, "version": version}
+    return {"id": schema_id, "subject": None, "version": None}
+
+
+def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
+    """Describe one record. If it has been deleted, the result has only `position` and `missing`."""
+    site = current_site()
+    try:
+        record = find_record(topic, position)
+    except NotFound as error:
+        return {"position": position, "missing": error.description}
+    headers = [
+        (visible(name, 80), None if value is None else preview(decode_plain(value), 400))
+        for name, value in record.headers[:HEADERS_MAX]
+    ]
+    committed = [
+        group.name
+        for group in site.sampler.groups.result.values()
+        if topic.name in group.topics
+        for one in group.partitions
+        if (one.topic, one.partition) == (topic.name, record.partition)
+        and (one.committed or 0) > record.offset
+    ]
+    has_short_key = record.key is not None and len(record.key) <= KEY_BYTES_MAX
+    return {
+        "position": position,
+        "missing": None,
+        "timestamp": record.timestamp,
+        "key": _described(decode(site.cluster, record, is_key=True), f"{topic.name}-key"),
+        "key_hex": f"0x{record.key.hex()}" if has_short_key else None,
+        "value": _described(decode(site.cluster, record), f"{topic.name}-value"),
+        "headers": headers,
+        "header_count": len(record.headers),
+        "committed_by": committed,
+    }
+
+
+@blueprint.get("/topics/<name>/download")
+def download_part(name: str) -> Response:
+    record, part = (
+        find_record(find_topic(name), request.args.get("record", "")),
+        choice("part", ("value", "key")),
+    )
+    content = getattr(record, part)
+    if content is None:
+        raise NotFound(f"The record has no {part}.")
+    return download(content, f"{name}-{record.partition}-{record.offset}.{part}")
+
+
+# -- producing -----------------------------------------------------------------------------------------------
+
+
+def _editable(value: Value, has_subject: bool) -> tuple[str, str]:
+    """Return a key or value as form text and its format, such that sending it unchanged loses nothing."""
+    if value.raw is None:
+        return "", "null"
+    if len(value.raw) > EDITED_BYTES_MAX:
+        raise BadRequest(f"Keys and values above {size(EDITED_BYTES_MAX)} cannot be edited.")
+    if value.schema_id is not None and value.json is not None and has_subject:
+        return msgspec.json.format(value.json, indent=2).decode(), "schema"
+    if (
+        value.format == "Binary" or value.schema_id is not None or b"\r" in value.raw
+    ):  # forms change line endings
+        return value.raw.hex(" "), "hex"
+    return value.raw.decode(), "json" if value.format == "JSON" else "text"
+
+
+def _header_line(name: str, value: bytes | None) -> str:
+    if value is not None and "=" not in name and name[:1] != "[":
+        line = f"{name}={value.decode(errors='surrogateescape')}"
+        if line.isprintable():
+            return line
+    return msgspec.json.encode([name, None if value is None else value.hex()]).decode()
+
+
+@page(blueprint, "/topics/<name>/produce", is_sampled=False)
+def produce_form(name: str) -> Response:
+    site, topic = current_site(), find_topic(name)
+    subjects = {
+        part: f"{name}-{part}" in site.sampler.components.result.subjects for part in ("key", "value")
+    }
+    form: dict[str, Any] = {
+        "partition": None,
+        "key": ("", "null"),
+        "value": ("", "schema" if subjects["value"] else "text"),
+        "headers": "",
+    }
+    if request.args.get("record"):
+        record = find_record(topic, request.args["record"])
+        for part in subjects:
+            form[part] = _editable(decode(site.cluster, record, is_key=part == "key"), subjects[part])
+        replaced = {f"__{part}_schema_id" for part in subjects if form[part][1] == "schema"}
+        lines = [_header_line(*header) for header in record.headers if header[0] not in replaced]
+        form.update(partition=record.partition, headers="\n".join(lines))
+    data = {"topic": heading(topic), "form": form, "subjects": subjects}
+    return render("produce.html", data, is_live=False)
+
+
+def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
+    text, kind = request.form.get(part, "").replace("\r\n", "\n"), choice(f"{part}_format", FORMATS)
+    if part == "key" and not text and "key_format" not in request.form:
+        return None
+    if kind == "null":
+        if text.strip():
+            raise BadRequest(f"The {part} is not empty, but its format is null. Choose a format or clear it.")
+        return None
+    if kind == "schema":
+        return cluster.schemas.json_encoder(f"{topic}-{part}")(text)
+    try:
+        if kind == "json":
+            msgspec.json.decode(text, type=msgspec.Raw)
+        return bytes.fromhex(text) if kind == "hex" else text.encode()
+    except (ValueError, RecursionError) as error:
+        raise BadRequest(
+            f"The {part} is not valid {'hexadecimal' if kind == 'hex' else 'JSON'}: {error}"
+        ) from None
+
+
+def _header(line: str) -> tuple[str, bytes | None]:
+    try:
+        if line.startswith("["):
+            name, digits = msgspec.json.decode(line, type=tuple[str, str | None])
+            return name, None if digits is None else bytes.fromhex(digits)
+        name, text = line.split("=", 1)
+    except ValueError:
+        raise BadRequest(
+            f'Invalid header {line[:50]!r}: expected name=value, or ["name", "hex digits"].'
+        ) from None
+    return name, text.encode()
+
+
+@action(blueprint, "/topics/<name>/produce")
+def produce(name: str) -> str:
+    site, topic, number = current_site(), find_topic(name), integer("partition")
+    if number is not None:
+        check_online(topic, number)
+    key, value = (_encoded(site.cluster, name, part) for part in ("key", "value"))
+    headers = [_header(line) for line in re.split(r"\r?\n", request.form.get("headers", "")) if line.strip()]
+    timeouts = {"max_block_ms": SEND_MS, "request_timeout_ms": SEND_MS // 2, "delivery_timeout_ms": SEND_MS}
+    with site.changing() as cluster, cluster.producer(timeouts, client_id="streamlog-ui") as producer:
+        sent = producer.send(name, value, key=key, partition=number, headers=headers).result()
+    position = f"{sent.partition}@{sent.offset}"
+    return confirmed(f"Sent {name}-{position}.", url(f"/topics/{name}/messages", record=position))

@@ -1,0 +1,143 @@
+"""Changes to topics, groups, connectors, dead letters, schemas and brokers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import streamlog
+from streamlog import connectors
+from streamlog.ui.views.topics import redacted
+from tests.ui.consoles import FIELDS, Client, avro, client_of
+from tests.waiting import until
+
+
+@pytest.fixture
+def console(shop: Path) -> Iterator[Client]:
+    with streamlog.open(shop, sync="off") as cluster, client_of(cluster, allow_changes=True) as client:
+        yield client
+
+
+def test_topic_is_created_changed_and_deleted_by_name(cluster: streamlog.Cluster, client: Client) -> None:
+    assert "Created topic t." in client.page(client.post("/topics/create", name="t", partitions="2").location)
+    client.post("/topics/t/partitions", partitions="3")
+    client.post("/topics/t/options", option="retention.ms", value="60000")
+    client.post("/topics/t/options", 400, option="retention.ms", value="soon")
+    client.post("/topics/create", 400, name="huge", partitions="99999999")
+    assert (len(cluster.topic("t")), cluster.topic("t").config_overrides) == (3, {"retention.ms": "60000"})
+    client.post("/topics/t/delete", 400, confirm="T")
+    assert cluster.topics == ["t"]
+    client.post("/topics/t/delete", confirm="t")
+    assert cluster.topics == []
+
+
+def test_passwords_in_options_are_redacted() -> None:
+    assert redacted("ssl.keystore.password", "hunter2") == redacted("sasl.jaas.config", "x") == "***"
+    assert "hunter2" not in redacted("remote.url", "postgresql://shop:hunter2@db/orders")
+
+
+def test_reset_commits_what_the_preview_showed(console: Client) -> None:
+    group = console.site.cluster.consumer_group("billing")
+    page = console.page("/group?name=billing&to=shift&value=-4", "Reads 4 offsets again")
+    assert set(group.offsets().values()) == {15}
+    console.post("/group/reset?name=billing", offsets=re.search(r'name="offsets" value="(.*?)"', page)[1])
+    assert set(group.offsets().values()) == {11}
+    assert "Invalid shift" in console.json("/group?name=billing&to=shift&value=x")["reset"]["error"]
+    console.post("/group/delete?name=billing", 400)
+    console.post("/group/delete?name=billing", confirm="billing")
+    assert "billing" not in console.site.cluster.groups
+
+
+def test_letters_are_grouped_and_resent_once(console: Client) -> None:
+    def resend(**form: str) -> int:
+        console.post("/letters/resend", topic="orders-dead", **form)
+        console.sample()
+        return sum(one.high_watermark > 0 and len(one.read()) for one in console.site.cluster.topic("orders"))
+
+    (group,) = console.json("/letters")["groups"]
+    assert (group["error"], group["pattern"], group["count"]) == ("ValueError", "order … is too cheap", 3)
+    assert resend(letter="0@1") == 31 and console.json("/letters")["topics"] == {"orders-dead": 2}
+    assert resend(group=group["id"]) == 33 and console.json("/letters")["groups"] == []
+    assert resend() == 33
+
+
+def test_letters_of_a_streams_application_have_their_error(console: Client) -> None:
+    app = streamlog.Streams(console.site.cluster, "divider", dead_letters="failed")
+    app.stream("orders", value="json").map(lambda order: 1 / order["total"]).to("inverses")
+    app.run(stop_at_end=True)
+    console.sample()
+    (group,) = console.json("/letters?topic=failed")["groups"]
+    assert (group["error"], group["examples"][0]["origin"]) == ("ZeroDivisionError", "orders-0@0")
+    assert "division by zero" in group["pattern"]
+
+
+def test_failing_connector_is_reported_and_controlled(console: Client) -> None:
+    def unavailable(records: list[streamlog.Record]) -> None:
+        raise ConnectionError("postgresql://shop:hunter2@db/orders is down")
+
+    def state() -> str:
+        console.sample()
+        return next(one["state"] for one in console.json("/connectors")["connectors"] if one["name"] == "db")
+
+    with connectors.Worker(console.site.cluster) as worker:
+        worker.sink("db", unavailable, "orders")
+        until(lambda: state() == "RETRYING" and console.json("/")["problems"])
+        for url in ("/", "/connectors", "/flow?node=sink:db"):
+            assert "hunter2" not in console.page(url, "is down")
+        console.post("/connectors/control", name="db", verb="pause")
+        until(lambda: state() == "PAUSED")
+
+
+def test_schema_trial_reports_without_registering(console: Client) -> None:
+    def verdict(text: str) -> tuple[str, str]:
+        trial = console.json(console.post("/schema/check?subject=payments-value", schema=text).location)[
+            "trial"
+        ]
+        return trial["verdict"], " ".join(trial["messages"])
+
+    required = avro([*FIELDS, {"name": "zip", "type": "int"}])
+    optional = avro([*FIELDS, {"name": "zip", "type": "int", "default": 0}])
+    assert verdict(required)[0] == "Not compatible" and "zip" in verdict(required)[1]
+    assert (verdict(optional)[0], verdict("{")[0]) == ("Compatible", "Invalid")
+    console.post("/schema/register?subject=payments-value", 400, schema=required)
+    page = console.json(console.post("/schema/register?subject=payments-value", schema=optional).location)
+    assert page["versions"] == [1, 2, 3] and ["+", '      "name": "zip",'] in page["differences"]
+
+
+def test_python_lines_reproduce_the_faults() -> None:
+    def faults(cluster: streamlog.Cluster) -> object:
+        return [broker.state for broker in cluster.brokers], repr(cluster.network)
+
+    with streamlog.open(":memory:", brokers=3) as cluster, client_of(cluster, allow_faults=True) as client:
+        cluster.create_topic("t", partitions=3, replication_factor=3)
+        client.post("/brokers/fault", fault="crash", broker=1)
+        client.post("/brokers/fault", 400, fault="crash", broker=1)
+        client.post("/brokers/fault", 400, fault="crash", broker=7)
+        until(lambda: client.sample() or client.json("/")["under_replicated"] == 3)
+        assert "Broker 1 has been down" in client.json("/")["problems"][0]["headline"]
+        client.post("/brokers/fault", fault="cut-off", broker=2)
+        client.sample()
+        page = client.json("/brokers")
+        assert [broker["state"] for broker in page["brokers"]] == ["running", "down", "cut off"]
+        with streamlog.open(":memory:", brokers=3) as other:
+            exec("\n".join(page["faults"]), {"cluster": other})
+            assert faults(other) == faults(cluster)
+        client.post("/brokers/fault", fault="heal")
+
+
+def test_large_cluster_is_paged_and_its_flow_is_a_neighborhood(
+    cluster: streamlog.Cluster, client: Client
+) -> None:
+    for number in range(70):
+        cluster.create_topic(f"t{number:02}")
+    cluster.consumer_group("g", ["t07", "t08"]).reset_offsets("earliest")
+    client.sample()
+    assert [one["name"] for one in client.json("/topics?page=2")["topics"]] == [
+        f"t{n}" for n in range(50, 70)
+    ]
+    flow = client.json("/flow?node=topic:t07")
+    assert (flow["node_count"], {node["name"] for node in flow["nodes"]}) == (71, {"t07", "t08", "g"})
+    assert client.http.get("/jump?q=T07").location == "/topics/t07/messages"
