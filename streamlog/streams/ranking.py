@@ -143,11 +143,11 @@ def top_of_table(table: Table[Any, Any], arguments: Top, store: str | None) -> T
 
     def with_keys(rows: Rows) -> Rows:
         keys = decoded_keys(table, rows.keys)
-        olds, news = (
+        olds, afters = (
             [None if value is None else (key, value) for key, value in zip(keys, values, strict=True)]
             for values in (rows.olds or [None] * len(rows), rows.shown)
         )
-        return Rows(rows.keys, news, None, rows.timestamps, rows.order, olds)
+        return Rows(rows.keys, afters, None, rows.timestamps, rows.order, olds)
 
     def by(pair: Any) -> Any:
         return compared([pair])[0]

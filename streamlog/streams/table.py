@@ -108,9 +108,7 @@ class Table(SuggestsNames, Generic[K, V]):
         def open(task: Task) -> Operate:
             def side(rows: Rows, values: list[Any]) -> list[Any]:
                 """Apply the function to the old or the new values. None stays None."""
-                indexes: list[Any] = list(
-                    range(len(values))
-                )  # used as keys, to identify the rows that remain
+                indexes: Any = range(len(values))  # used as keys, to identify the rows that remain
                 given = list(zip(rows.keys, values, strict=True)) if with_key else values
                 some = Rows(indexes, given, None, rows.timestamps, rows.order)
                 if has_none(values):

@@ -104,7 +104,7 @@ def _result_rows(parent: Node, number: Number, is_single: bool) -> Node:
 
     def of_lists(rows: Rows) -> Rows:
         updates, counts = Updates([], [], []), []
-        keys, olds, news = updates
+        keys, olds, afters = updates
         for group, old, new in zip(rows.keys, rows.olds or [], rows.shown, strict=True):
             count = len(keys)
             pattern = (
@@ -113,7 +113,7 @@ def _result_rows(parent: Node, number: Number, is_single: bool) -> Node:
             if old is None:
                 keys += [pattern % position for position in range(1, len(new) + 1)]
                 olds += [None] * len(new)
-                news += number(new)
+                afters += number(new)
             else:
                 for position, (before, after) in enumerate(zip_longest(number(old), number(new or [])), 1):
                     if before != after:
@@ -122,7 +122,7 @@ def _result_rows(parent: Node, number: Number, is_single: bool) -> Node:
         timestamps, order = (
             list(chain.from_iterable(map(repeat, one, counts))) for one in (rows.timestamps, rows.order)
         )
-        return Rows(keys, news, None, timestamps, order, olds)
+        return Rows(keys, afters, None, timestamps, order, olds)
 
     operate = of_singles if is_single else of_lists
     node = Node(

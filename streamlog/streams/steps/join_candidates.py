@@ -12,7 +12,7 @@ _join_candidates = getattr(speedups, "join_candidates", None)
 
 
 class Rule(NamedTuple):
-    """How the records of one side are joined.
+    """The buffers and time limits for the records of one side.
 
     Attributes:
         own: The buffered records of this side, by key and in timestamp order.

@@ -56,17 +56,17 @@ class ChangesJoin(MembersStep):
                 self.write(side, changes)
                 self.write(1 - side, recounted)
         results, self._results = self._results, {}
-        olds, news = (self._joined([pairs[at] for pairs in results.values()]) for at in (0, 1))
-        is_changed = [old != new for old, new in zip(olds, news, strict=True)]
-        return Updates(*(list(compress(column, is_changed)) for column in (results, olds, news)))
+        olds, afters = (self._joined([pairs[at] for pairs in results.values()]) for at in (0, 1))
+        is_changed = [old != new for old, new in zip(olds, afters, strict=True)]
+        return Updates(*(list(compress(column, is_changed)) for column in (results, olds, afters)))
 
     def _join(self, side: int, group: bytes, changed: list[Member], recounted: Changes) -> None:
         """Join the changed rows of one group with the other side. Note whose number of matches has changed."""
         others = self.members(1 - side, group)
         counts = [other.matches for other in others]
         olds = [member.old for member in changed if member.old is not None]
-        news = [member for member in changed if member.row is not None]
-        for members, sign in ((olds, -1), (news, 1)):
+        afters = [member for member in changed if member.row is not None]
+        for members, sign in ((olds, -1), (afters, 1)):
             for member, other in self._matches(side, members, others):
                 self._change(side, group, member, other, sign)
                 other.matches += sign

@@ -52,12 +52,12 @@ class Updates(NamedTuple):
 
     keys: list[Any]
     olds: list[Any]
-    news: list[Any]
+    afters: list[Any]
 
     def add(self, key: bytes, old: Any, new: Any) -> None:
         self.keys.append(key)
         self.olds.append(old)
-        self.news.append(new)
+        self.afters.append(new)
 
 
 class KeyedStep:
@@ -134,8 +134,8 @@ class UpdatingStep(KeyedStep):
             timestamps += [newest_ms] * len(updates.keys)
             order += [position] * len(updates.keys)
         self.expire(self.deadlines.pop(self.store.catch_up()))
-        keys, olds, news = all_updates
-        return Rows(keys, news, None, timestamps, order, olds) if keys else None
+        keys, olds, afters = all_updates
+        return Rows(keys, afters, None, timestamps, order, olds) if keys else None
 
     def _batches(self, inputs: list[Rows | None]) -> Iterator[tuple[list[Rows | None], int]]:
         given = [rows for rows in inputs if rows is not None]

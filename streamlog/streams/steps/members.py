@@ -240,14 +240,14 @@ class SortedStep(MembersStep):
         changes = self.changes(0, rows)
         members = [member for changed in changes.values() for member in changed.values()]
         olds = iter(self._keys([member.old for member in members if member.old is not None]))
-        news = iter(self._keys([member for member in members if member.row is not None]))
+        afters = iter(self._keys([member for member in members if member.row is not None]))
         for group, changed in changes.items():
             keys = self._sorted.get(group)
             if keys is None:
                 stored = self.members(0, group)
                 keys = self._sorted[group] = sorted(self._keys(stored)) if stored else []
             removed = [next(olds) for member in changed.values() if member.old is not None]
-            added = [next(news) for member in changed.values() if member.row is not None]
+            added = [next(afters) for member in changed.values() if member.row is not None]
             if removed or added:
                 yield Reordering(group, changed, keys, removed, added)
             if not keys:
@@ -258,13 +258,13 @@ class SortedStep(MembersStep):
         return self._order.keys([member.row for member in members], [member.id for member in members])
 
     def rows_of(
-        self, change: Reordering, olds: list[bytes], news: list[bytes]
+        self, change: Reordering, olds: list[bytes], afters: list[bytes]
     ) -> tuple[list[Any], list[Any]]:
         """Return the rows with some IDs as they are before a change, and those with others as they are after it."""
         changed = change.changed
-        ids = [id for id in dict.fromkeys(olds + news) if id not in changed]
+        ids = [id for id in dict.fromkeys(olds + afters) if id not in changed]
         same = dict(zip(ids, self.stored_rows(change.group, ids), strict=True))
         return (
             [same[id] if id in same else changed[id].old.row for id in olds],  # type: ignore[union-attr]
-            [same[id] if id in same else changed[id].row for id in news],
+            [same[id] if id in same else changed[id].row for id in afters],
         )

@@ -50,7 +50,7 @@ class Functions(Protocol):
 
     order: Order
     reach: tuple[int | None, int | None]
-    """How many earlier and how many later rows a result depends on. None means any number."""
+    """The numbers of earlier and of later rows that a result depends on. None means any number."""
 
     def results(self, parts: list[Part]) -> list[Any]:
         """Return the result row for each wanted row of each part."""

@@ -93,8 +93,8 @@ class StreamTop(UpdatingStep):
         olds: list[Any] = [None] * len(groups)
         for number, span in spans.items():
             olds[number] = values[span]
-        news = list(map(kept.__getitem__, compress(slices, compress(is_changed, is_written))))
-        return Updates(list(compress(groups, is_changed)), list(compress(olds, is_changed)), news)
+        afters = list(map(kept.__getitem__, compress(slices, compress(is_changed, is_written))))
+        return Updates(list(compress(groups, is_changed)), list(compress(olds, is_changed)), afters)
 
     def _stored(self, groups: list[bytes], ends: list[int]) -> tuple[list[int], list[Any], dict[int, slice]]:
         """Read the state of some groups, and raise `ends` to their deadlines.

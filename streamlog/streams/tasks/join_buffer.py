@@ -64,7 +64,7 @@ class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
 
 
 class Unmatched(NamedTuple):
-    """What is needed to emit a record that has not found a match yet."""
+    """The side, key and headers of a record that has not found a match yet."""
 
     side: int
     key: bytes
@@ -84,8 +84,8 @@ class Block(msgspec.Struct, eq=False, array_like=True):
     number: int
     side: int
     expires_ms: int
-    keys: list[bytes]
-    records: list[Buffered]
+    keys: tuple[bytes, ...]  # unlike lists, such tuples are not visited by the garbage collector
+    records: tuple[Buffered, ...]
     unmatched: tuple[tuple[int, Headers], ...] = ()
     settled: tuple[tuple[int, bytes, int, int], ...] = ()
 
@@ -101,6 +101,7 @@ class JoinBuffer(StreamTime):
     Attributes:
         sides: For each side, the records of each key in timestamp order. They include expired records whose
             block has not expired yet.
+        needs_checkpoints: Whether any record can expire. Otherwise a checkpoint would only copy the changelog.
     """
 
     def __init__(
@@ -116,7 +117,7 @@ class JoinBuffer(StreamTime):
             disk: Where to keep the serialized values of records that never expire. By default they are in memory.
         """
         super().__init__()
-        self.disk = disk
+        self.disk, self.needs_checkpoints = disk, False
         self._unmoved: list[Block] = []
         """The blocks whose values are yet to be moved to disk."""
         self._formats, self._keep_ms, self._reach_ms = [format.exact for format in formats], keep_ms, reach_ms
@@ -188,14 +189,15 @@ class JoinBuffer(StreamTime):
         else:
             starts = list(range(0, len(records), step))
         for some in map(slice, starts, [*starts[1:], None]):
-            self._write(Block(self._new_number(), side, max(expires_ms[some]), keys[some], records[some]))
+            own = tuple(keys[some]), tuple(records[some])
+            self._write(Block(self._new_number(), side, max(expires_ms[some]), *own))
 
     def end(self) -> None:
         """Finish the batch: write which records were settled, and remove the blocks that have expired."""
         settled, self._settled = self._settled, []
         for start in range(0, len(settled), BLOCK_RECORDS):
             some = tuple(settled[start : start + BLOCK_RECORDS])
-            self._write(Block(self._new_number(), LEFT, self.newest_ms + self._keep_ms, [], [], (), some))
+            self._write(Block(self._new_number(), LEFT, self.newest_ms + self._keep_ms, (), (), (), some))
         keys: Bytes = []
         while self._expiry and self._expiry[0][0] < self.next_now_ms:
             expires_ms, number = heappop(self._expiry)
@@ -243,6 +245,7 @@ class JoinBuffer(StreamTime):
         self._blocks[block.number] = block
         if block.expires_ms < FOREVER:
             heappush(self._expiry, (block.expires_ms, block.number))
+            self.needs_checkpoints = True
         elif self.disk is not None and not self._stays_decoded[block.side]:
             self._unmoved.append(block)
 
@@ -253,7 +256,7 @@ class JoinBuffer(StreamTime):
             self.disk.write([(b"%016x" % record.number, record.value) for record in records], [])
             deque(map(setattr, records, repeat("value"), repeat(None)), maxlen=0)
 
-    def _stored(self, records: list[Buffered]) -> Bytes:
+    def _stored(self, records: Sequence[Buffered]) -> Bytes:
         """Return the bytes of some records."""
         disk = self.disk
         if disk is None:
@@ -267,7 +270,7 @@ class JoinBuffer(StreamTime):
     def _encoded(self, block: Block) -> Change:
         found = map(self._unmatched.get, block.records) if self._unmatched else ()
         unmatched = tuple((index, one.headers) for index, one in enumerate(found) if one is not None)
-        records = block.records
+        records: Sequence[Buffered] = block.records
         if records and self._stays_decoded[block.side]:
             records = list(map(copy, records))
             _convert(records, self._formats[block.side].encode)
@@ -285,7 +288,7 @@ class JoinBuffer(StreamTime):
         if block is not None and block.records:
             self._remove(block.side, block.keys, block.records)
 
-    def _remove(self, side: int, keys: list[bytes], records: list[Buffered]) -> None:
+    def _remove(self, side: int, keys: Sequence[bytes], records: Sequence[Buffered]) -> None:
         by_key, removed = self.sides[side], set(records)
         for key, number in Counter(keys).items():
             own = by_key[key]
@@ -349,7 +352,7 @@ class JoinBuffer(StreamTime):
 
     def _restore_singles(self, stored: list[tuple[Any, ...]]) -> None:
         """Apply records in the format of earlier releases."""
-        blocks = [Block(0, side, -1, [], []) for side in (LEFT, RIGHT)]
+        added: tuple[dict[Buffered, bytes], ...] = ({}, {})
         for name, flagged, timestamp in stored:
             if flagged is None:
                 continue
@@ -361,17 +364,18 @@ class JoinBuffer(StreamTime):
             if record is None:
                 record = Buffered(timestamp, number, value)
                 self._insert(side, key, record)
-                blocks[side].keys.append(key)
-                blocks[side].records.append(record)
+                added[side][record] = key
                 if flag != b"=":
                     self.await_match(record, Unmatched(side, key, headers))
             elif flag == b"=":  # a record was written a second time only when it was settled
                 self._unmatched.pop(record, None)
-        for block in blocks:
-            if block.records:
-                block.number = self._lowest_number = self._lowest_number - 1
-                block.expires_ms = max(map(timestamp_of, block.records)) + self._keep_ms
-                self._add_restored(block)
+        for side, own in enumerate(added):
+            if own:
+                self._lowest_number -= 1
+                expires_ms = max(map(timestamp_of, own)) + self._keep_ms
+                self._add_restored(
+                    Block(self._lowest_number, side, expires_ms, tuple(own.values()), tuple(own))
+                )
 
     def _insert(self, side: int, key: bytes, record: Buffered) -> None:
         records = self.sides[side].setdefault(key, [])
@@ -390,7 +394,7 @@ class JoinBuffer(StreamTime):
         return records[index] if is_found else None
 
 
-def _convert(records: list[Buffered], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
+def _convert(records: Sequence[Buffered], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
     """Encode or decode the values of records in place, and return them."""
     values = convert(list(map(value_of, records)))
     deque(map(setattr, records, repeat("value"), values), maxlen=0)

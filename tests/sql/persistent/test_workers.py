@@ -268,8 +268,17 @@ def test_stream_join_can_be_cancelled_within_a_batch(cluster, monkeypatch):
         "SELECT a.page FROM clicks a JOIN clicks b WITHIN 1 DAY ON a.page = b.page EMIT CHANGES"
     )
     cancellation = Cancellation()
-    monkeypatch.setattr(StreamJoin, "_emit", lambda *_: setattr(cancellation, "is_set", True))
+    calls, matching = [], StreamJoin._matching
+
+    def cancel(*arguments):
+        calls.append(arguments)
+        cancellation.is_set = True
+        return matching(*arguments)
+
+    monkeypatch.setattr("streamlog.streams.steps.joining_streams.PAIRS_MAX", 1)
+    monkeypatch.setattr(StreamJoin, "_matching", cancel)
     assert cancellation.run(lambda: next(iter(rows))) is None
+    assert len(calls) == 1
 
 
 def test_stopping_abandons_a_batch_that_a_function_holds_up(cluster, monkeypatch):

@@ -125,3 +125,14 @@ def test_values_of_a_custom_serde_are_converted_only_by_a_restart():
     changelog = [(b"k@#@4#0L", b"=OLD", 4), *add(buffer, LEFT, KEY, 5, "new")]
     restarted.restore(*zip(*changelog, strict=True))
     assert (values(buffer, LEFT), values(restarted, LEFT)) == (["new"], ["OLD", "NEW"])
+
+
+def test_values_that_never_expire_can_be_on_disk(cluster):
+    formats = [format_of("str", "value", "nonce")] * 2
+    buffer, again = (JoinBuffer(formats, FOREVER, (0, 0), cluster.state_store(name)) for name in "ab")
+    add(buffer, LEFT, KEY, 1, "", FOREVER)
+    add(buffer, LEFT, KEY, 2, "second", FOREVER)
+    again.restore(*zip(*checkpoint(buffer), strict=True))
+    for one in (buffer, again):
+        assert [record.value for record in one.sides[LEFT][KEY]] == [None, None]
+        assert values(one, LEFT) == ["", "second"]
