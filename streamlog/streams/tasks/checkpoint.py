@@ -201,7 +201,9 @@ class Checkpoints:
             self.save(fold)
 
     def save(self, fold: Fold) -> None:
-        """Write a checkpoint, unless the last one is almost up to date."""
+        """Write a checkpoint, unless the last one is almost up to date or it would only copy the log."""
+        if not getattr(fold.store, "needs_checkpoints", True):
+            return
         opened = self._open() if fold.grown >= LEAST_RECORDS or self._is_old(fold) else None
         if opened is None:
             return
