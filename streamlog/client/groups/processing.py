@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.foreign_types import is_pydantic
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import (
@@ -399,6 +400,8 @@ def results_of(result: object) -> list[Any]:
         return [result]
     if isinstance(result, (tuple, bytes, bytearray, memoryview, str, Mapping)):
         return [result]
+    if is_pydantic(type(result)):
+        return [result]  # iterating over a pydantic model would yield its fields as (key, value) outputs
     return [one for one in result if one is not None]
 
 

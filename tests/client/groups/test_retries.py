@@ -171,6 +171,14 @@ def test_largest_record_fits_in_a_dead_letter_and_can_be_resent(opened, way):
     assert calls.count(large) == 2
 
 
+def test_pydantic_model_is_one_output(opened):
+    pydantic = pytest.importorskip("pydantic")
+    model = pydantic.create_model("Invoice", cents=(int, ...), paid=(bool, False))
+    producer = {"value_serializer": lambda invoice: invoice.model_dump_json().encode()}
+    run("process", opened, lambda record: model(cents=int(record.value)), producer=producer)
+    assert committed(opened, "out")[0].value == b'{"cents":1,"paid":false}'
+
+
 def test_output_that_the_broker_rejects_becomes_a_dead_letter(opened):
     opened.topic("out").alter_config({"cleanup.policy": "compact"})
     run("process", opened, lambda record: (None if record.value == b"2" else b"k", b"v"), dead_letters="dead")
