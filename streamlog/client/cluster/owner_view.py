@@ -1,37 +1,77 @@
-"""Read what only the process that runs the brokers knows: their metrics, their events and their producers."""
+"""Read what only the process that runs the brokers knows: their metrics, their events and their producers.
+
+Other processes send a request to the owner of a shared directory, which calls `answer`. The relay for such
+requests is in a higher layer, so it is imported by name, like a plug-in.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import backend_of
-from streamlog.errors import UnsupportedOperationError
+import msgspec
+
+from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.errors import StorageError, StreamlogTimeoutError, UnsupportedOperationError
+from streamlog.metrics import Metrics
+from streamlog.runtime.activity import Event
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.metrics import Metrics
-    from streamlog.runtime.activity import Event
+
+RELAY: Final = "streamlog.backends.local.relay"
+TIMEOUT_MS: Final = 5_000
 
 
 def events(cluster: Cluster, since_ms: int) -> list[Event]:
-    """Implement `Cluster.events`."""
-    _check_owner(cluster, "events")
-    return backend_of(cluster).metrics.events.since(since_ms)
+    """Implement `Cluster.events`. A guest adds the events of its own connectors and queries."""
+    own = backend_of(cluster).metrics.events.since(since_ms)
+    if cluster.is_owner:
+        return own
+    of_owner = msgspec.convert(_ask_owner(cluster, "events", since_ms=since_ms), list[Event])
+    known = set(of_owner)
+    return sorted([*of_owner, *(one for one in own if one not in known)], key=lambda one: one.timestamp)
 
 
 def metrics(cluster: Cluster) -> Metrics:
     """Implement `Cluster.owner_metrics`."""
-    _check_owner(cluster, "metrics")
-    return cluster.metrics()
+    return cluster.metrics() if cluster.is_owner else Metrics(_ask_owner(cluster, "metrics"))
 
 
 def produced(cluster: Cluster) -> Iterable[tuple[str, str, int]]:
-    """Return the known number of records for each producer and topic."""
+    """Return the records by producer and topic: all that the owner has seen, or else those of this process."""
+    if not cluster.is_owner:
+        try:
+            return msgspec.convert(_ask_owner(cluster, "producers"), list[tuple[str, str, int]])
+        except (UnsupportedOperationError, StreamlogTimeoutError):
+            pass
     return backend_of(cluster).metrics.produced.totals()
 
 
-def _check_owner(cluster: Cluster, what: str) -> None:
-    backend = backend_of(cluster)
-    if backend.own_name or backend.directory.read_only:
-        raise UnsupportedOperationError(f"the brokers' {what} are known only to the process that runs them")
+def answer(cluster: Cluster, request: dict[str, Any]) -> Any:
+    """Answer a request from another process."""
+    registry = backend_of(cluster).metrics
+    if request.get("subject") == "events":
+        return registry.events.since(int(request["since_ms"]))
+    if request.get("subject") == "metrics":
+        return dict(cluster.metrics())
+    return list(registry.produced.totals())
+
+
+def _ask_owner(cluster: Cluster, subject: str, **arguments: object) -> Any:
+    directory = backend_of(cluster).directory
+    reason = "a Kafka broker does not report them to clients"
+    if directory.read_only or is_shared(cluster):
+        relay = import_module(RELAY)
+        reason = "no process has the directory open with shared=True"
+        try:
+            for found in relay.ask(
+                directory.location, {"subject": subject, **arguments}, TIMEOUT_MS, plugin=__name__
+            ):
+                return found
+        except relay.NoListenerError:
+            pass
+        except (StorageError, RuntimeError) as error:
+            reason = str(error)
+    raise UnsupportedOperationError(f"the brokers' {subject} are unknown: {reason}")

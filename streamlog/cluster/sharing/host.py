@@ -225,12 +225,12 @@ class Host(Server):
     def _send_results(
         self, session: Session, number: int, entries: list[routing.Entry], results: list[api.Produced]
     ) -> None:
-        self._send_status(session)
-        self.send(session, frames.Results(number, results))
         name = session.guest.producer_name
         for entry, produced in zip(entries, results, strict=True):
             if name is not None and produced.error is None:
                 self._brokers.metrics.produced.add(name, entry[0], entry[2].record_count)
+        self._send_status(session)
+        self.send(session, frames.Results(number, results))
 
     def _coordinate(self, session: Session, frame: frames.Coordinate) -> None:
         try:

@@ -9,6 +9,7 @@ import pytest
 import streamlog
 from streamlog import col
 from streamlog.errors import ConfigError, UnsupportedOperationError
+from tests.sharing import guest_of
 from tests.waiting import until
 
 
@@ -144,6 +145,20 @@ def test_events_and_metrics_of_an_unreachable_owner_are_unknown(shop, tmp_path):
         for call in (reader.events, reader.owner_metrics):
             with pytest.raises(UnsupportedOperationError):
                 call()
+
+
+def test_guest_reads_the_events_metrics_and_producers_of_the_owner(tmp_path):
+    with guest_of(tmp_path, sync="off") as guest:
+        guest.create_topic("orders")
+        with streamlog.open(tmp_path, shared=True, sync="off") as owner, owner.producer() as producer:
+            producer.send("orders", b"one")
+        assert not guest.is_owner
+        assert [event.message for event in guest.events()] == ["topic orders was created"]
+        name = "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec"
+        assert guest.owner_metrics().value(name, topic="orders") == 1
+        assert [(edge.target, edge.records) for edge in guest.flow().edges] == [("topic:orders", 1)]
+        with streamlog.open(tmp_path, mode="r") as reader:
+            assert reader.events() == guest.events()
 
 
 def cells(html):
