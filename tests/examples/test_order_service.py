@@ -1,0 +1,123 @@
+"""examples/order_service gives the right totals under uvicorn and gunicorn while its processes are killed."""
+
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+
+import pytest
+
+import streamlog
+from tests.waiting import until
+
+pytestmark = pytest.mark.storm
+
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "order_service"
+SERVERS = {
+    "uvicorn workers": "uvicorn web:app --workers 2 --fd {}",
+    "uvicorn reload": "uvicorn web:app --reload --fd {}",
+    "gunicorn preload": "gunicorn web:app -w 2 -k uvicorn.workers.UvicornWorker --preload -b fd://{}",
+}
+SECONDS = 120
+ORDERS = 120
+
+
+@contextmanager
+def running(folder, *arguments, **options):
+    """Run Python in its own process group, and kill the whole group afterwards."""
+    environment = {**os.environ, "SHOP_DATA": str(folder / "data"), "HOME": str(folder)}
+    process = subprocess.Popen(
+        [sys.executable, *arguments], cwd=folder, env=environment, start_new_session=True, **options
+    )
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def request(port, method, path, body=None, attempts=5):
+    """Send a request, and send it again if its worker dies before it responds."""
+    with closing(HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:
+        try:
+            connection.request(method, path, json.dumps(body), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            return response.status, json.loads(response.read())
+        except (ConnectionError, HTTPException):
+            if not attempts:
+                raise
+    return request(port, method, path, body, attempts - 1)
+
+
+def committed(cluster, topic):
+    with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as consumer:
+        partitions = [partition.topic_partition for partition in cluster.topic(topic)]
+        consumer.assign(partitions)
+        consumer.seek_to_beginning(partitions)
+        return list(consumer)
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_path):
+    folder = shutil.copytree(EXAMPLE, tmp_path / "shop", ignore=shutil.ignore_patterns("shop-data", "__*"))
+    generator = random.Random(7)
+    orders = {
+        str(number): {
+            "product": generator.choice(["tea", "coffee", "<b>mate</b>", "чай"]),
+            "quantity": generator.randint(1, 9),
+            "card": generator.choices(["visa", "flaky", "declined"], [20, 2, 1])[0],
+        }
+        for number in range(ORDERS)
+    }
+    with socket.create_server(("127.0.0.1", 0)) as listening, ExitStack() as stack:
+        port, descriptor = listening.getsockname()[1], listening.fileno()
+        command = SERVERS[server].format(descriptor).split()
+        stack.enter_context(running(folder, "-m", *command, pass_fds=[descriptor]))
+        listening.close()  # so that requests fail immediately if the server exits
+        assert request(port, "GET", "/sold") == (200, {})
+        assert request(port, "PUT", "/orders/x", {"product": "tea", "quantity": 0, "card": ""})[0] == 422
+        billing = stack.enter_context(running(folder, "billing.py"))
+
+        for number, (order_id, order) in enumerate(orders.items(), 1):
+            assert request(port, "PUT", f"/orders/{order_id}", order)[0] == 202
+            if number % 40 == 20:
+                workers = [request(port, "GET", "/health")[1] for _ in range(5)]
+                os.kill(max(workers, key=lambda worker: worker["is_owner"])["pid"], signal.SIGKILL)
+                if "reload" in server:  # it starts a new worker only when a file changes
+                    with open(folder / "web.py", "a") as source:
+                        source.write("\n")
+            elif number % 40 == 0:
+                billing.kill()
+                billing = stack.enter_context(running(folder, "billing.py"))
+        assert request(port, "PUT", "/orders/0", orders["0"])[0] == 202  # a client's retry
+
+        sold = Counter()
+        for order in orders.values():
+            sold[order["product"]] += order["quantity"]
+        until(lambda: request(port, "GET", "/sold") == (200, sold), "the totals are wrong", seconds=10)
+        assert [request(port, "GET", "/sold") for _ in range(10)] == [(200, sold)] * 10
+
+        with streamlog.open(folder / "data", mode="r") as cluster:
+            group = cluster.consumer_group("billing", ["orders"])
+            until(lambda: not any(group.lag().values()), "the orders were not billed", seconds=SECONDS)
+            stored = Counter(record.key.decode() for record in committed(cluster, "orders"))
+            invoices = [json.loads(record.value) for record in committed(cluster, "invoices")]
+            dead = Counter(record.key.decode() for record in committed(cluster, "orders.dead"))
+
+    declined = {order_id for order_id, order in orders.items() if order["card"] == "declined"}
+    assert stored.keys() == orders.keys() and declined
+    assert dead == {order_id: stored[order_id] for order_id in declined}
+    assert Counter((one["order_id"], one["cents"]) for one in invoices) == {
+        (order_id, order["quantity"] * 250): stored[order_id]
+        for order_id, order in orders.items()
+        if order_id not in declined
+    }
