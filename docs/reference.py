@@ -232,6 +232,12 @@ ADVICE = {
         "poll."
     ),
     "ConfigError": "The message lists the valid values and suggests a likely correction.",
+    "IncompatibleSchemaError": "Change the fields that `.messages` names, or the subject's compatibility level.",
+    "InvalidSchemaError": "Correct the schema, and register its references first.",
+    "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
+    "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",
+    "SchemaRegistryError": "Fix the cause given in the message.",
+    "SchemaRegistryUnavailableError": "Retry when the registry is reachable. Groups, streams and sinks retry automatically.",
     "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
     "CoordinatorLoadInProgressError": "Retry. Consumers and groups retry automatically.",
     "CoordinatorNotAvailableError": "Retry.",
