@@ -267,10 +267,8 @@ def overhead(options):
 def transactions(options):
     found = alternate(options.slices, "full", "transaction", ("exclusive", 1), ("guest", 1))
     show("commits for a guest's small transaction", f"{found['guest', 1]['commits']:.2f}", "1")
-    show(
-        "transactions/s, guest and exclusive",
-        f"{found['guest', 1]['rate']:,.0f} and {found['exclusive', 1]['rate']:,.0f}",
-    )
+    rates = [f"{found[route, 1]['rate']:,.0f}" for route in ("guest", "exclusive")]
+    show("transactions/s, guest and exclusive", " and ".join(rates))
 
 
 def reading(options, count=200_000):

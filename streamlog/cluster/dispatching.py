@@ -51,6 +51,7 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
     TransactionAbortableError,
+    UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import drop_frames
 from streamlog.runtime import Service, interrupts_lock_holder
@@ -455,6 +456,8 @@ class Dispatcher:
         is_retriable = error.retriable or self._can_retry_out_of_order(item, error)
         if not is_retriable or item.attempts > retrying.retries or not item.delivery.produce.acks:
             return False
+        if isinstance(error, UnknownTopicOrPartitionError) and not self._cluster.has_replicas:
+            return False  # a lone broker's metadata is never stale, so a guest fails as the owner would
         if now_ms >= item.delivery.deadline_ms:
             return False
         # A new leader is usually known within milliseconds. Other errors get the configured backoff.

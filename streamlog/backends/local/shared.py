@@ -213,10 +213,8 @@ class SharedDirectory:
         connection = self._transport.connect(self.location) if read_owner(self.location).shared else None
         if connection is not None:
             self._ownerless_since_ms = None
-        elif self.local is None and not self._defers_to_program():
-            self._try_to_own()
-            if self.local is not None and self.guest is not None:
-                return self._transport.connect(self.location)
+        elif self.local is None and not self._defers_to_program() and self._try_to_own() and self.guest:
+            return self._transport.connect(self.location)  # the guest of its own host
         return connection
 
     def _defers_to_program(self) -> bool:
@@ -227,7 +225,7 @@ class SharedDirectory:
             self._ownerless_since_ms = now_ms
         return now_ms - self._ownerless_since_ms < PRECEDENCE_MS
 
-    def _try_to_own(self) -> None:
+    def _try_to_own(self) -> bool:
         guest = self.guest
         if guest is not None and (identity(self.location) != self._key or read_format(self.location) is None):
             raise NotAStreamlogDirectoryError(
@@ -235,7 +233,7 @@ class SharedDirectory:
             )
         with self._lock:
             if guest is not None and guest.closed:
-                return
+                return False
             try:
                 directory = ClusterDirectory.open(
                     self.location,
@@ -247,20 +245,20 @@ class SharedDirectory:
                 owner = live_owner(self.location)
                 if owner is not None and owner.pid is not None and not owner.shared:
                     raise locked_error(self.location, wants_to_share=True) from None
-                return
+                return False
             self._start_brokers(directory)
+            return True
 
     def _own_terms(self) -> Terms:
         guest = self.guest
-        if guest is None or not guest.link.admission.done:
+        if guest is None or guest.welcome is None:
             return self.terms
-        welcome: Any = guest.welcome
-        return msgspec.structs.replace(welcome.terms, adopts=self.terms.adopts)
+        return msgspec.structs.replace(guest.welcome.terms, adopts=self.terms.adopts)
 
     def _agreed_terms(self) -> Terms:
         """Return the terms for the brokers. A new process must accept those of the guests that are left."""
         terms = self._own_terms()
-        is_new = self.guest is None or not self.guest.link.admission.done
+        is_new = self.guest is None or self.guest.welcome is None
         for other in guests.live_guests(self.location):
             if other.terms is not None:
                 if is_new:
@@ -382,7 +380,9 @@ class SharedDirectory:
 
     def _leave(self) -> None:
         guest = self.guest
-        steps = [] if guest is None else [partial(guest.asks.join, FINISHING_MS), guest.close]
+        steps: list[Callable[[], object]] = (
+            [] if guest is None else [partial(guest.asks.join, FINISHING_MS), guest.close]
+        )
         call_all([*steps, self._stop_brokers, self._release_reader])
 
     def _release_reader(self) -> None:

@@ -181,7 +181,8 @@ class Link:
             routing.advance(local)
 
     def _send_unsent(self) -> list[tuple[int, StreamlogError]]:
-        connection, failed = self._connection, []
+        connection = self._connection
+        failed: list[tuple[int, StreamlogError]] = []
         if connection is None or connection.is_blocked:
             return []
         for number, pending in list(self._unsent.items()):
@@ -251,8 +252,6 @@ class Link:
         """Wait until a request is done, and return whether it is."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         self.receive_for(pending, timeout_ms)
-        if pending.done:
-            return True
         waiter = pending.waiter = pending.waiter or self._runtime.waiter()
         while not pending.done:
             left_ms = deadline_ms - self._clock.monotonic_ms()

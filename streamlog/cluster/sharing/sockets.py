@@ -173,7 +173,10 @@ class SocketConnection:
         unsent = self._unsent
         while unsent and not self.is_broken:
             try:
-                sent = self.socket.sendmsg(list(islice(unsent, FRAMES_PER_SEND_MAX)), (), self._flags)
+                if len(unsent) == 1:
+                    sent = self.socket.send(unsent[0], self._flags)
+                else:
+                    sent = self.socket.sendmsg(list(islice(unsent, FRAMES_PER_SEND_MAX)), (), self._flags)
             except BlockingIOError:
                 return
             while sent:

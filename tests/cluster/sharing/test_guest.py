@@ -13,6 +13,7 @@ from streamlog.errors import (
     ConfigError,
     LogTruncationError,
     TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
 from streamlog.testing import Simulation
@@ -242,6 +243,19 @@ def test_listening_and_faults_need_the_owner(directory):
     for call in (guest.listen, lambda: guest.network, guest.brokers[0].crash):
         with pytest.raises(UnsupportedOperationError, match="is_owner"):
             call()
+
+
+def test_record_for_a_deleted_topic_fails_without_retries(directory, simulation):
+    owner, guest = directory.owner(runtime=simulation), directory.guest(runtime=simulation)
+    owner.create_topic("t")
+    producer = guest.producer(linger_ms=10_000)
+    producer.send("t", b"first").result()
+    future = producer.send("t", b"lost")
+    owner.delete_topic("t")
+    assert isinstance(future.exception(), UnknownTopicOrPartitionError)
+    owner.create_topic("t")
+    assert producer.send("t", b"again").result().offset == 0
+    assert simulation.now_ms < 100
 
 
 def test_producer_sees_partitions_that_another_process_adds(directory, simulation):
