@@ -41,7 +41,7 @@ class Bound:
             return
         if self._model is None:
             writer = self._registry.writer(self._registry.get(self.subject))
-            encode = writer.codec.encode
+            encode: Callable[[Any], bytes] = writer.codec.encode
         else:
             writer = self._model.writer(self._registry, self.subject, self._register)
             encode = self._model.encoder(writer.codec)

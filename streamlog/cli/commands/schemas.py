@@ -40,12 +40,18 @@ def add_parser(commands: Commands) -> None:
     listing = add("subjects", run_subjects, "list the subjects", aliases=["list"])
     versions = add("versions", run_versions, "list the versions of a subject")
     get = add("get", run_get, "print a schema")
-    by_id = add("by-id", run_by_id, "print the schema with an id")
+    by_id = add("by-id", run_by_id, "print the schema with an id", aliases=["by_id"])
     register = add("register", run_register, "add a schema to a subject", REGISTER)
     check = add(
         "check", run_check, "test whether a subject would accept a schema", "Exits with 1 if it would not."
     )
-    level = add("set-compatibility", run_compatibility, "set the compatibility level", LEVELS)
+    level = add(
+        "set-compatibility",
+        run_compatibility,
+        "set the compatibility level",
+        LEVELS,
+        aliases=["set_compatibility"],
+    )
     delete = add("delete", run_delete, "delete a subject or one version")
     for parser in (versions, get, register, check, delete):
         parser.add_argument("subject", metavar="SUBJECT")

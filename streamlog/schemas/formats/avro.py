@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from importlib import import_module
 from io import BytesIO
+from itertools import repeat
 from typing import Any, Final
 
 from fastavro import parse_schema, schemaless_reader, schemaless_writer
@@ -33,6 +34,8 @@ from streamlog.schemas.frames import varint
 from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, Shape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
+_OWN_NAME: Final = f"marker_{_MARKER.hex()}"
+"""The name of the marker's field and type, which no schema can have chosen too."""
 _SHALLOW_BYTES: Final = 200
 """The size up to which recursive data cannot be nested deeply enough to overflow the C stack."""
 _KINDS: Final = {"float": "double", "enum": "string", "fixed": "bytes", "null": "any"}
@@ -73,6 +76,7 @@ class AvroSchema(Parsed, Codec):
             self._check_definition(definition)
         nesting = Nesting(self.root, self.named)
         self._is_recursive, self._nested = nesting.is_recursive, nesting.schema
+        self._is_record = isinstance(self._nested, dict) and self._nested["type"] == "record"
         self._for_reading = _parsed(self._nested)
         self._checkers = Checkers(self.named)
         self._for_columns: dict[int, Any] = {}
@@ -177,16 +181,27 @@ class AvroSchema(Parsed, Codec):
         if self._is_recursive or len(column) < 4:
             return super().decode_all(column, start, is_typed)
         if start not in self._for_columns:
-            marker = {"type": "fixed", "name": "Marker", "size": len(_MARKER) + start}
-            fields = [{"name": "marker", "type": marker}, {"name": "value", "type": self._nested}]
-            item = {"type": "record", "name": "streamlog.column.Item", "fields": fields}
+            marker = {"type": "fixed", "name": _OWN_NAME, "size": len(_MARKER) + start}
+            item = self._nested
+            if not self._is_record:
+                item = {
+                    "type": "record",
+                    "name": f"{_OWN_NAME}_",
+                    "fields": [{"name": "value", "type": item}],
+                }
+            item = {**item, "fields": [{"name": _OWN_NAME, "type": marker}, *item["fields"]]}
             self._for_columns[start] = _parsed({"type": "array", "items": item})
         data = b"".join((varint(len(column)), _MARKER, _MARKER.join(column), b"\0"))
-        buffer, expected = BytesIO(data), _MARKER + column[0][:start]
+        buffer = BytesIO(data)
         items: Any = schemaless_reader(buffer, self._for_columns[start], None)
-        values = [item["value"] for item in items if item["marker"] == expected]
-        if not len(values) == len(items) == len(column) or buffer.tell() != len(data):
+        markers = set(map(dict.pop, items, repeat(_OWN_NAME)))
+        if (
+            markers != {_MARKER + column[0][:start]}
+            or len(items) != len(column)
+            or buffer.tell() != len(data)
+        ):
             raise ValueError("a value is truncated or has bytes left over")
+        values: list[Any] = items if self._is_record else [item["value"] for item in items]
         return values
 
     # -- shape -------------------------------------------------------------------------------------------

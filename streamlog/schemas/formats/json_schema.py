@@ -68,7 +68,7 @@ class JsonSchema(Parsed, Codec):
             raise _invalid(f"expected an object, got {self.root!r:.80}")
         self.text = dumped(self.root)
         try:
-            kind = validators.validator_for(self.root, default=Draft7Validator)
+            kind: Any = validators.validator_for(self.root, default=Draft7Validator)
             kind.check_schema(self.root)
         except exceptions.SchemaError as error:
             raise _invalid(f"{error.message:.200} at {error.json_path}") from None

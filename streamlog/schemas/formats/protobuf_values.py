@@ -144,7 +144,7 @@ class MessageCodec(Codec):
         return self._read(self._class.FromString(data[start:]))
 
     def encode(self, value: Any) -> bytes:
-        message = self._class()
+        message: Any = self._class()
         _fill(message, value)
         if not message.IsInitialized():
             raise Misfit("it is required", message.FindInitializationErrors()[0])

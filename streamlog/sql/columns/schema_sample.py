@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from streamlog.schemas.decoding import Group, may_be_registered
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema
@@ -24,14 +26,15 @@ class SchemaSample:
         self.has_keys = False
         """Whether any key is registered data."""
 
-    def add(self, part: Columns) -> None:
-        """Inspect a batch of records."""
+    def add(self, part: Columns) -> Columns:
+        """Inspect a batch of records, and return it without its values if all of them are registered data."""
         column, keys, values = self._registry.decoder.column, part.keys or (), part.values or ()
         self._has_values = self._has_values or any(values)
-        if may_be_registered(values, part.headers):
-            self._groups += [group._replace(values=[]) for group in column(values, part.headers).groups]
+        groups = column(values, part.headers).groups if may_be_registered(values, part.headers) else []
+        self._groups += [group._replace(values=[]) for group in groups]
         if not self.has_keys and may_be_registered(keys, part.headers, is_key=True):
             self.has_keys = bool(column(keys, part.headers, is_key=True).groups)
+        return replace(part, values=[]) if sum(len(group.rows) for group in groups) == len(part) else part
 
     def schema(self) -> TopicSchema:
         """Return the schema of the values."""

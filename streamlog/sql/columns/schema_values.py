@@ -164,7 +164,7 @@ class SchemaValues(Values):
             return [None] * len(values)
         else:
             if name not in self._wanted:
-                self._wanted[name] = self._schema and self._schema.field(name)
+                self._wanted[name] = None if self._schema is None else self._schema.field(name)
             wanted = self._wanted[name]
             if wanted is None or (written.counterpart(wanted) is None and wanted.number is None):
                 wanted = named(written, name) or wanted

@@ -294,9 +294,7 @@ class TopicSource:
     def _sample(self) -> None:
         seen = 0
         for part in self._parts({"key", "value", "headers"}, SAMPLE_RECORDS):
-            self._inference.add(part)
-            if self.registered is not None:
-                self.registered.add(part)
+            self._inference.add(part if self.registered is None else self.registered.add(part))
             seen += len(part)
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:
@@ -315,9 +313,7 @@ class TopicSource:
         """
         before = self.columns, self.shown
         for part in parts:
-            self._inference.add(part)
-            if self.registered is not None:
-                self.registered.add(part)
+            self._inference.add(part if self.registered is None else self.registered.add(part))
         self._use_inferred()
         return (self.columns, self.shown) != before
 

@@ -48,7 +48,9 @@ class SchemaRows:
         """Return whether a schema has a field of the same type for each column."""
         found = [named(shape, name) for name in self._columns] if shape.kind == "record" else [None]
         shapes = (
-            [field and field.shape for field in found] if self._is_wrapped or None not in found else [shape]
+            [None if field is None else field.shape for field in found]
+            if self._is_wrapped or None not in found
+            else [shape]
         )
         return len(shapes) == len(self._columns) and all(
             one is not None and _holds(type_of_shape(one), type)

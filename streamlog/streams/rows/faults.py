@@ -113,6 +113,8 @@ class Faults:
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the error policy to a failed timer. A callable gets a record with no topic."""
+        if not is_fault_of_record(error):
+            raise error
         if self._on_error == "raise" and self.dead_letters is None:
             raise StreamProcessingError(
                 f"timer {step} failed at {now_ms} ms, in partition {partition}: {type(error).__name__}: {error}; "
