@@ -46,6 +46,8 @@ from streamlog.storage.ownership import live_owner, read_owner
 from streamlog.version import VERSION
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from streamlog.client.admin import Admin
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
@@ -97,7 +99,6 @@ class SharedDirectory:
         self.closed = False
         self._plugin = plugin
         self._transport = transport_of(self.runtime)
-        self._lock = _StoresLock(self.runtime)
         self.reset()
 
     def reset(self) -> None:
@@ -111,6 +112,10 @@ class SharedDirectory:
         self._reader: ClusterReader | None = None
         self._admins: dict[object, Admin] = {}
         self._connecting = new_reentrant_lock()
+        is_simulated = not isinstance(self.runtime, ThreadedRuntime)
+        self._lock: AbstractContextManager[object] = (
+            _SimulatedLock(self.runtime) if is_simulated else registry.lock
+        )
         self._key: object = None
         self._is_handing_over = False
         self._ownerless_since_ms: int | None = None
@@ -428,14 +433,14 @@ class SharedClients:
         return LocalClients(self._shared.for_new_clients()).consumer(config, on_close)
 
 
-class _StoresLock:
-    """The registry's lock. In a simulation, waiting for it lets the actor that holds it run."""
+class _SimulatedLock:
+    """The registry's lock in a simulation, where waiting for it must let the actor that holds it run."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
 
     def __enter__(self) -> bool:
-        while not registry.lock.acquire(isinstance(self._runtime, ThreadedRuntime)):
+        while not registry.lock.acquire(False):
             self._runtime.waiter().wait(1)
         return True
 

@@ -262,10 +262,10 @@ class Guest(GuestReader):
         """Wait for a producer's request, like `Dispatcher.wait`."""
         begun_ms = self.runtime.clock.monotonic_ms()
         self.advance()
+        self.link.advance()  # an interrupt may have left the request unsent
         if self.link.local is None:
             self.link.receive_for(pending, REQUEST_WAIT_MS if timeout_ms is None else timeout_ms)
         if not pending.done:
-            self.link.advance()
             spent_ms = self.runtime.clock.monotonic_ms() - begun_ms
             try:
                 self.dispatcher.wait(pending, None if timeout_ms is None else max(0, timeout_ms - spent_ms))

@@ -51,10 +51,8 @@ class GuestWatches:
     def add(self, source: Any) -> None:
         with self.lock:
             key = _key(source)
-            known = self._sources.get(key, [])
-            self._sources[key] = [*known, source]
-            if source not in known:
-                self._send(frames.encode(_watch_frame(source)))
+            self._sources[key] = [*self._sources.get(key, ()), source]
+            self._send(frames.encode(_watch_frame(source)))
 
     def remove(self, source: Any) -> None:
         with self.lock:

@@ -100,6 +100,8 @@ class Link:
         """The attached EndTxn of each unsent Produce that has one, with its number."""
         self._connection: Connection | None = None
         """The connection, once the host has admitted this guest."""
+        self._has_unflushed = False
+        """Whether an interrupt may have left frames in the connection's queue."""
         self._rejection: StreamlogError | None = None
         self._borrower: int | None = None
         self._lent_until_ms = 0
@@ -166,12 +168,14 @@ class Link:
         with self._lock:
             connection = self._connection
             if connection is not None:
+                self._has_unflushed = True
                 connection.queue(data)
                 connection.flush()
+                self._has_unflushed = False
 
     def advance(self) -> None:
         """Send the queued requests."""
-        if self._unsent:
+        if self._unsent or self._has_unflushed:
             with self._lock:
                 failed = self._send_unsent()
             for number, error in failed:
@@ -185,6 +189,7 @@ class Link:
         failed: list[tuple[int, StreamlogError]] = []
         if connection is None or connection.is_blocked:
             return []
+        self._has_unflushed = True
         for number, pending in list(self._unsent.items()):
             if pending.done or (pending.sent_items is not None and _is_abandoned(pending)):
                 self._forget(number)
@@ -199,6 +204,7 @@ class Link:
             self._ends.pop(number, None)
             self._unsent.pop(number, None)
         connection.flush()
+        self._has_unflushed = False
         return failed
 
     def _send_one(self, connection: Connection, number: int, pending: Pending) -> None:

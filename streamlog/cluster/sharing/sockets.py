@@ -158,16 +158,17 @@ class SocketConnection:
                 return
             try:
                 self._is_sending = True
-                self._send_queued()
-            except ConnectionError:
-                self._unsent.clear()  # `receive` reports it, after the frames that have already arrived
+                try:
+                    self._send_queued()
+                except ConnectionError:
+                    self._unsent.clear()  # `receive` reports it, after the frames that have already arrived
+                if self.is_blocked != bool(self._unsent):
+                    self._set_blocked(not self.is_blocked)
             except BaseException:
                 self.abort()
                 raise
             finally:
                 self._is_sending = False
-            if self.is_blocked != bool(self._unsent):
-                self._set_blocked(not self.is_blocked)
 
     def _send_queued(self) -> None:
         unsent = self._unsent

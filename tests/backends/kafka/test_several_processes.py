@@ -1,4 +1,4 @@
-"""Run "Several workers on one log" from docs/processes.md: a server, two workers and a sender."""
+"""Run "Processes on other machines" from docs/processes.md: a server, two workers and a sender."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs" / "processes.md"
 
 def blocks() -> tuple[str, str, str, str]:
     """Return the server command, its output, the worker program and the sender program."""
-    chapter = PAGE.read_text().partition("\n## Several workers on one log\n")[2].partition("\n## ")[0]
+    chapter = PAGE.read_text().partition("\n## Processes on other machines\n")[2].partition("\n## ")[0]
     console, worker, sender = [part.partition("\n")[2] for part in chapter.split("```")[1::2]]
     command, printed = console.splitlines()
     return command.removeprefix("$ "), printed, worker, sender

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import frames, guest_groups, sockets
 from streamlog.errors import StreamlogTimeoutError
+from tests.broker.interrupting import interrupted_at
 from tests.waiting import until
 
 FORKS = """
@@ -166,6 +168,25 @@ def test_next_call_continues_after_an_interrupt(directory, monkeypatch, method):
     futures.append(producer.send("t", b"%d" % len(futures)))
     assert [future.result().offset for future in futures] == list(range(len(futures)))
     assert owner.run("result = cluster.topic('t')[0].high_watermark") == len(futures)
+
+
+@pytest.mark.usefixtures("without_gc")
+@pytest.mark.parametrize("runs_brokers", [False, True])
+def test_send_survives_an_interrupt_at_any_point(directory, runs_brokers):
+    owner, guest = directory.owner(), directory.guest()
+    guest.create_topic("t")
+    producer = guest.producer(linger_ms=60_000)
+    if runs_brokers:
+        owner.close()
+    producer.send("t", b"0").result()
+    for number in itertools.count(1):
+        future = producer.send("t", b"%d" % number)
+        where = interrupted_at(3 * number, future.result)
+        assert future.result().offset == number, where
+        if where is None:
+            break
+    assert directory.values(guest) == [b"%d" % one for one in range(number + 1)]
+    assert number > 20
 
 
 def test_signal_handler_can_flush_while_its_thread_waits_for_the_owner(directory, monkeypatch):
