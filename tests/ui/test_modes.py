@@ -29,6 +29,9 @@ def test_every_view_works_and_changes_nothing(shop: Path, mode: str) -> None:
         (orders,) = client.json("/topics?q=orders&sort=records")["topics"][:1]
         assert (orders["name"], orders["records"], orders["lag"]["billing"]) == ("orders", 30, 0)
         assert (orders["size_bytes"] is None) == (mode == "kafka")
+        knows_brokers = mode in ("owner", "shared")
+        assert (client.json("/brokers")["events_unknown_because"] is None) == knows_brokers
+        assert bool(client.json("/metrics")["metrics"]) == knows_brokers
         produce_time = client.json("/")["produce_time"]
         assert produce_time["p99_ms"] is None and produce_time["unknown_because"]
     assert stored(shop) == before
@@ -71,4 +74,5 @@ def test_change_next_to_another_process(shop: Path, is_shared: bool) -> None:
             response = client.post("/topics/create", 303 if is_shared else 503, name="new")
             assert ("new" in cluster.topics) == is_shared
             assert is_shared or str(owner.pid) in response.text
+            assert bool(client.json("/brokers")["events"]) == is_shared
         owner.communicate(b"\n")

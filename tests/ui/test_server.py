@@ -128,6 +128,21 @@ def test_closed_cluster_gets_a_message(cluster: streamlog.Cluster, client: Clien
     assert response.status_code == 503 and "The cluster is closed" in response.text
 
 
+def test_unreachable_cluster_is_reported_on_every_page(
+    cluster: streamlog.Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unreachable(*_: object) -> None:
+        raise errors.BrokerNotAvailableError("no broker responded")
+
+    cluster.create_topic("t")
+    monkeypatch.setattr(type(cluster), "describe_partitions", unreachable)
+    client.sample()
+    for path in ("/", "/topics", "/groups", "/brokers", "/flow"):
+        assert "no broker responded" in client.page(path)
+    assert client.json("/")["under_replicated"] is None
+    assert client.http.get("/topics/t/messages").status_code == 503
+
+
 @pytest.mark.parametrize("mode", ["rw", "r"])
 def test_console_closes_with_its_cluster(tmp_path: Path, mode: str) -> None:
     streamlog.open(tmp_path / "data").close()

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 TICK_MS: Final = 200
-HISTORY_MS: Final = 600_000
+HISTORY_MS: Final = 40_000
 """The period that the topics already cover when the shop opens."""
 CYCLE_MS: Final = 120_000
 """The period after which the staged problems repeat."""
@@ -74,6 +74,10 @@ def validate(order: dict[str, Any]) -> dict[str, Any]:
 
 def with_customer(order: dict[str, Any], customer: dict[str, Any]) -> dict[str, Any]:
     return {**order, "tier": customer["tier"]}
+
+
+def discard(records: object) -> None:
+    """Do nothing, in place of a real handler or sink."""
 
 
 class Shop:
@@ -125,15 +129,15 @@ class Shop:
 
     def _start(self, stack: ExitStack) -> None:
         cluster = self._cluster
-        encoder = serde.avro(order_schema(ORDER_FIELDS)) if self._has_schemas else "json"
+        encoder: Any = serde.avro(order_schema(ORDER_FIELDS)) if self._has_schemas else "json"
         orders, clicks = (
             stack.enter_context(
                 cluster.producer(key_serializer="str", value_serializer=one, max_block_ms=1_000)
             )
             for one in (encoder, "json")
         )
-        for time_ms in range(self._opened_ms - HISTORY_MS, self._opened_ms, 2_000):
-            self._sell(orders, clicks, time_ms, 0.3)
+        for time_ms in range(self._opened_ms - HISTORY_MS, self._opened_ms, TICK_MS):
+            self._sell(orders, clicks, time_ms)
         orders.flush()
         clicks.flush()
         app = Streams(cluster, "checkout", dead_letters="orders-dead")
@@ -145,18 +149,16 @@ class Shop:
         cluster.sql(PER_PAGE)
         self._repeat(stack, cluster.sql.run, cluster.sql.stop)
         worker = stack.enter_context(connectors.Worker(cluster))
-        worker.source("app-logs", self._log_lines, to="logs")
-        worker.sink("search-index", self._index, "logs", errors_retry_delay_max_ms=10_000)
-        worker.sink("archive", lambda records: None, "paid-orders")
+        worker.source("app-logs", self.web_server_log, to="logs")
+        worker.sink("search-index", self.search_server, "logs", errors_retry_delay_max_ms=10_000)
+        worker.sink("archive", discard, "paid-orders")
         for name, topic, handler, workers in (
-            ("billing", "paid-orders", lambda record: None, 3),
+            ("billing", "paid-orders", discard, 3),
             ("fraud-check", "clicks", self._check_fraud, 1),
         ):
             group = cluster.consumer_group(name, [topic], max_poll_records=100)
             self._repeat(stack, partial(group.run, handler, workers=workers), group.stop)
-        self._repeat(
-            stack, lambda: self._sell(orders, clicks, self._runtime.clock.wall_ms(), 1), lambda: None
-        )
+        self._repeat(stack, lambda: self._sell(orders, clicks, self._runtime.clock.wall_ms()), lambda: None)
 
     def _repeat(self, stack: ExitStack, run: Callable[[], object], stop: Callable[[], None]) -> None:
         """Call `run` again and again in a thread, also after errors. `stop` makes a running call return."""
@@ -181,12 +183,10 @@ class Shop:
         elapsed_ms = (self._runtime.clock.wall_ms() - self._opened_ms) % CYCLE_MS
         return not self._is_closing and start_seconds * 1000 <= elapsed_ms < end_seconds * 1000
 
-    def _sell(self, orders: Any, clicks: Any, time_ms: int, scale: float) -> None:
+    def _sell(self, orders: Any, clicks: Any, time_ms: int) -> None:
         """Produce the orders and clicks of one tick."""
         pick, chance = self._random.choice, self._random.random
-        load = scale * (
-            1 + 0.25 * math.sin(time_ms / 47_000) + 0.1 * math.sin(time_ms / 5_300) + 0.2 * chance()
-        )
+        load = 1 + 0.25 * math.sin(time_ms / 47_000) + 0.1 * math.sin(time_ms / 5_300) + 0.2 * chance()
         for _ in range(round(8 * load)):
             product, quantity = pick(list(PRODUCTS)), pick((1, 1, 1, 2, 3))
             order = {
@@ -205,7 +205,9 @@ class Shop:
             click = {"page": pick(PAGES), "ms": round(8 + 300 * chance() ** 4), "country": pick(COUNTRIES)}
             clicks.send("clicks", click, key=pick(CUSTOMERS), timestamp=time_ms)
 
-    def _log_lines(self, position: dict[str, int] | None) -> Iterator[tuple[list[Record], dict[str, int]]]:
+    def web_server_log(
+        self, position: dict[str, int] | None
+    ) -> Iterator[tuple[list[Record], dict[str, int]]]:
         random, last_ms = Random(), self._runtime.clock.wall_ms() - TICK_MS
         while True:
             now_ms, lines = self._runtime.clock.wall_ms(), []
@@ -216,10 +218,10 @@ class Shop:
                     lines.append(Record(value=f"{timestamp(now_ms)} {level} {message}".encode()))
             yield lines, {"time": last_ms}
 
-    def _index(self, records: list[Record]) -> None:
+    def search_server(self, records: list[Record]) -> None:
         if self._is_during(30, 75):
             raise ConnectionError("the search server responded with 503: no shard of the index is available")
 
     def _check_fraud(self, record: Record) -> None:
         if self._is_during(10, 70):
-            self._runtime.waiter().wait(12 if self._is_during(10, 35) else 2)
+            self._runtime.waiter().wait(12 if self._is_during(10, 35) else 1)

@@ -107,7 +107,7 @@ class Scanner:
             if found is not None and is_suspect and self._time_at(tp.partition, found.offset) < timestamp:
                 end = self.consumer.end_offsets([tp])[tp]
                 time_at = partial(self._time_at, tp.partition)
-                first = bisect_left(range(end), timestamp, min(found.offset, end), key=time_at)
+                first = bisect_left(range(end), float(timestamp), min(found.offset, end), key=time_at)
                 firsts[tp.partition] = first if time_at(first) < math.inf else None
         return firsts
 

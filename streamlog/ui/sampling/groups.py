@@ -65,11 +65,13 @@ def assess(
 ) -> Progress:
     """Classify a group's progress. `rate` is its consumption and `slope` the change of its lag, per second."""
     caught_up_in_ms = None
+    is_recent = lag == 0 or (age_ms is not None and age_ms < COMMIT_SPAN_MS)
+    is_draining = slope is not None and slope < -0.1 * (rate or 0)
     if lag is None:
         trend = "Unknown"
     elif not has_members and not rate:
         trend = "Inactive"
-    elif lag <= (rate or 0) * 6 or (age_ms is not None and age_ms < COMMIT_SPAN_MS):
+    elif is_recent or (lag <= (rate or 0) * 6 and not is_draining):
         trend = "Keeping up"  # this much lag builds up between two automatic commits
     elif rate is None or slope is None:
         trend = "Behind"

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.brokers import BrokerHandle
 
 EVENTS_SHOWN: Final = 30
-PARTITIONS_SHOWN: Final = 12
+PARTITIONS_SHOWN: Final = 8
 LANES_MAX: Final = 12
 STORE_BYTES: Final = "kafka.log:type=LogManager,name=StoreBytes"
 FAULTS: Final[dict[str, tuple[str, Callable[[BrokerHandle], None]]]] = {

@@ -141,7 +141,9 @@ def _edge(sampler: Sampler, edge: FlowEdge, writers: Counter[str], in_bytes: boo
             outlook = f"caught up in about {duration(reader.caught_up_in_ms)}"
         long_label, label = f"{label} · lag {number(reader.lag)} · {outlook}", f"lag {compact(reader.lag)}"
     width = round(1.2 + min(2.4, math.log10(1 + (rate or 0)) ** 2 / 8), 1)
-    return Edge(edge.source, edge.target, rate, reader and reader.lag, label, long_label, color, width)
+    return Edge(
+        edge.source, edge.target, rate, reader.lag if reader else None, label, long_label, color, width
+    )
 
 
 def _visible(components: ComponentsSample, selected: str | None) -> tuple[list[str], list[FlowEdge], int]:
@@ -187,6 +189,12 @@ def _chart(sampler: Sampler, node: Node, shown: Period) -> tuple[str, Chart] | N
     )
 
 
+def _interest(node: Node, edges: list[Edge]) -> tuple[bool, bool, int]:
+    """Rank a node for being described while none is selected. Problems come first, then connections."""
+    degree = sum(node.id in (edge.source, edge.target) for edge in edges)
+    return node.color == "bad", node.color == "warn" and node.kind != "topic", degree
+
+
 @page(blueprint, "/flow")
 def flow() -> Response:
     sampler, shown = current_site().sampler, period()
@@ -206,9 +214,7 @@ def flow() -> Response:
         frozenset(node.id for node in nodes if node.kind in ("producer", "source")),
         frozenset(node.id for node in nodes if node.kind in ("sink", "group")),
     )
-    chosen = next(
-        (node for node in nodes if (node.id == selected if selected else node.color == "bad")), None
-    )
+    chosen = max(nodes, key=lambda node: (node.id == selected, *_interest(node, edges)), default=None)
     detail: dict[str, Any] | None = None
     if chosen is not None:
         described = components.nodes[chosen.id]

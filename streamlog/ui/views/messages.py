@@ -181,7 +181,7 @@ def _columns(entries: list[Entry], is_narrow: bool) -> tuple[dict[str, str], lis
         return kinds, [name for name in request.args.getlist("columns") if name in kinds]
     used = accumulate(widths[name] for name in kinds)
     return kinds, [
-        name for name, width in zip(kinds, used, strict=True) if width <= (62 if is_narrow else 112)
+        name for name, width in zip(kinds, used, strict=True) if width <= (68 if is_narrow else 112)
     ]
 
 

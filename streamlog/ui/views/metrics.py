@@ -12,7 +12,7 @@ from streamlog.ui.charts import Line, line_chart
 from streamlog.ui.sampling.owner import BYTES_IN, main_attribute
 from streamlog.ui.views.pages import Period, choice, current_site, page, paged, period, render
 
-ATTRIBUTES_SHOWN: Final = 4
+ATTRIBUTES_SHOWN: Final = 2
 DEFAULT_MBEAN: Final = BYTES_IN.replace("BytesIn", "MessagesIn")
 
 blueprint = Blueprint("metrics", __name__)
@@ -20,11 +20,7 @@ blueprint = Blueprint("metrics", __name__)
 
 def _main_values(attributes: dict[str, float]) -> dict[str, float | None]:
     """Return the most useful attributes. A histogram without values has no percentiles."""
-    names = [
-        one
-        for one in ("Value", "Count", "OneMinuteRate", "50thPercentile", "99thPercentile")
-        if one in attributes
-    ]
+    names = [one for one in ("Value", "Count", "99thPercentile", "OneMinuteRate") if one in attributes]
     is_empty = attributes.get("Count") == 0
     return {
         name: None if is_empty and name.endswith("Percentile") else attributes[name]
@@ -40,6 +36,7 @@ def metrics() -> Response:
     for word in words:
         names = [name for name in names if word in name.lower()]
     general = sorted(name for name in names if ",topic=" not in name)
+    general.sort(key=lambda name: not name.startswith("kafka.server"))
     rows, paging = paged(general + [name for name in names if ",topic=" in name])
     mbean = request.args.get("mbean") or (DEFAULT_MBEAN if DEFAULT_MBEAN in values else None)
     if mbean is not None and values and mbean not in values:

@@ -16,7 +16,7 @@ from streamlog.ui.views import health
 from streamlog.ui.views.pages import Period, current_site, page, period, render
 from streamlog.ui.views.topics import topic_rows
 
-ROWS: Final = 7
+ROWS: Final = 6
 CHART_SIZE: Final = (586, 280)
 LAG_COLORS: Final = ("violet", "teal", "blue")
 
@@ -126,7 +126,5 @@ def _lag_lines(sampler: Sampler, shown: Period, readers: list[health.Reader]) ->
     colors = iter(LAG_COLORS)
     for index, one in enumerate(chosen[: len(LAG_COLORS)]):
         color = "bad" if one.color == "bad" and index == 0 else next(colors)
-        lines.append(
-            Line(one.name, color, window.values(("lag", one.group)), index == 0 or one.color == "warn")
-        )
+        lines.append(Line(one.name, color, window.values(("lag", one.group)), index < 2))
     return lines

@@ -142,7 +142,7 @@ def _number(value: Any) -> float | None:
     if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)):
         return None
     try:
-        return float(value) if math.isfinite(value) and abs(value) < 1e300 else None
+        return float(value) if math.isfinite(value) and abs(float(value)) < 1e300 else None
     except OverflowError:
         return None
 

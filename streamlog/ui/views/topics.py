@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flask import Blueprint, Response, redirect, request
-from werkzeug.exceptions import NotFound
+from werkzeug.exceptions import NotFound, ServiceUnavailable
 
 from streamlog.connectors import without_passwords
 from streamlog.errors import LeaderNotAvailableError, StreamlogError
@@ -91,6 +91,8 @@ def topics() -> Response:
 
 def find_topic(name: str) -> TopicSample:
     """Return the current state of a topic, or raise NotFound."""
+    if (probe := current_site().sampler.partitions).has_failed:  # do not hold a thread until a timeout
+        raise ServiceUnavailable(probe.problem)
     partitions = current_site().cluster.describe_partitions(name).get(name)
     if partitions is None:
         raise NotFound(f"There is no topic {name[:250]!r}.")
