@@ -35,7 +35,7 @@ Result = tuple[str, float, str, str, float]
 PAGES = (
     *("/", "/flow", "/topics", "/topics?sort=rate&page=7", "/topics/t7/messages", "/topics/t7/partitions"),
     *("/topics/t7/readers", "/topics/t7/options", "/groups", "/group?name=g1", "/brokers", "/connectors"),
-    *("/letters", "/schemas", "/sql", "/metrics", "/metrics?q=size", "/jump?q=t9"),
+    *("/letters", "/schemas", "/sql", "/metrics", "/metrics?q=size", "/jump?q=99"),
 )
 TABS = """
 import sys, time

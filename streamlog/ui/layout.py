@@ -25,6 +25,7 @@ GAP: Final = 26
 LANE_HEIGHT: Final = 14
 WIDTH_MIN: Final = 1186
 SWEEPS: Final = 4
+HUB_NEIGHBORS: Final = 10
 
 Edge = tuple[str, str]
 Neighbors = Mapping[Hashable, list[Hashable]]
@@ -50,14 +51,18 @@ class Layout(NamedTuple):
 
 
 def neighborhood(edges: Iterable[Edge], center: str, count_max: int) -> list[str]:
-    """Return the nodes that are closest to `center`, in either direction."""
+    """Return the nodes that are closest to `center`, in either direction.
+
+    A node with many neighbors, such as a producer of every topic, is a dead end unless it is the center.
+    """
     near: dict[str, list[str]] = {}
     for source, target in edges:
         near.setdefault(source, []).append(target)
         near.setdefault(target, []).append(source)
     found, seen = [center], {center}
     for node in found:
-        for other in near.get(node, ()):
+        others = near.get(node, [])
+        for other in others if node == center or len(others) <= HUB_NEIGHBORS else ():
             if other not in seen and len(found) < count_max:
                 seen.add(other)
                 found.append(other)

@@ -40,6 +40,8 @@ def test_nodes_are_ordered_so_that_edges_do_not_cross() -> None:
 def test_neighborhood_has_the_nearest_nodes() -> None:
     chain = [(str(number), str(number + 1)) for number in range(100)]
     assert sorted(neighborhood(chain, "50", 5)) == ["48", "49", "50", "51", "52"]
+    star = [("hub", str(number)) for number in range(100)]
+    assert neighborhood(star, "7", 5) == ["7", "hub"] and len(neighborhood(star, "hub", 5)) == 5
 
 
 def test_unknown_values_leave_a_gap_in_a_line() -> None:

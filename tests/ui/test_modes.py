@@ -74,5 +74,6 @@ def test_change_next_to_another_process(shop: Path, is_shared: bool) -> None:
             response = client.post("/topics/create", 303 if is_shared else 503, name="new")
             assert ("new" in cluster.topics) == is_shared
             assert is_shared or str(owner.pid) in response.text
+            client.sample()
             assert bool(client.json("/brokers")["events"]) == is_shared
         owner.communicate(b"\n")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.flow import FlowEdge, FlowNode
 
 NODES_MAX: Final = 60
-NEIGHBORS_MAX: Final = 30
+NEIGHBORS_MAX: Final = 16
 _LOOKS: Final = {
     "topic": ("topic", "blue"),
     "producer": ("send", "gray"),
@@ -160,7 +160,9 @@ def _visible(components: ComponentsSample, selected: str | None) -> tuple[list[s
     )
     if count > NODES_MAX:
         degrees = Counter(end for edge in edges for end in (edge.source, edge.target))
-        center = selected or max(ids, key=degrees.__getitem__)
+        center = selected or max(
+            ids, key=lambda one: (components.nodes[one].kind != "producer", degrees[one])
+        )
         kept = set(neighborhood([(edge.source, edge.target) for edge in edges], center, NEIGHBORS_MAX))
         ids = [one for one in ids if one in kept]
         edges = [edge for edge in edges if edge.source in kept and edge.target in kept]
