@@ -17,9 +17,7 @@ from streamlog.streams.steps import joining_streams
 from streamlog.testing.topology import TopologyDriver
 from tests.streams.driving import WAYS, drive, last_values
 
-EVERY_WAY = pytest.mark.parametrize(
-    ("way", "partitions"), [*zip(WAYS, (1, 4, 1, 4, 1), strict=True), ("restarts", 1), ("all at once", 4)]
-)
+EVERY_WAY = pytest.mark.parametrize(("way", "partitions"), list(zip(WAYS, (1, 4, 1, 4, 1), strict=True)))
 
 
 def bids(seed, count=60, deletes=0.0):

@@ -125,8 +125,11 @@ class StreamJoin:
         pairs = Pairs([], [], [], [])
         for indexes, others in self._candidates(batch, records, is_buffered):
             check_cancelled()  # the number of pairs in a batch can be quadratic
-            for column, more in zip(pairs, self._matching(batch, indexes, others), strict=True):
-                column += more
+            found = self._matching(batch, indexes, others)
+            pairs.indexes.extend(found.indexes)
+            pairs.others.extend(found.others)
+            pairs.lefts.extend(found.lefts)
+            pairs.rights.extend(found.rights)
         added += self._added(batch, records, is_buffered)
         if any(side.reach_ms is not None for side in self._sides):
             return self._results(self._with_unmatched(batch, records, is_buffered, pairs))
