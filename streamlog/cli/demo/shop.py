@@ -208,13 +208,13 @@ class Shop:
     def web_server_log(
         self, position: dict[str, int] | None
     ) -> Iterator[tuple[list[Record], dict[str, int]]]:
-        random, last_ms = Random(), self._runtime.clock.wall_ms() - TICK_MS
+        generator, last_ms = Random(), self._runtime.clock.wall_ms() - TICK_MS
         while True:
             now_ms, lines = self._runtime.clock.wall_ms(), []
             if now_ms - last_ms >= TICK_MS:
                 last_ms = now_ms
-                for level, text in random.choices(MESSAGES, k=random.randint(14, 22)):
-                    message = text.format(page=random.choice(PAGES), ms=random.randint(5, 400))
+                for level, text in generator.choices(MESSAGES, k=generator.randint(14, 22)):
+                    message = text.format(page=generator.choice(PAGES), ms=generator.randint(5, 400))
                     lines.append(Record(value=f"{timestamp(now_ms)} {level} {message}".encode()))
             yield lines, {"time": last_ms}
 

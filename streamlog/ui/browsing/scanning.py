@@ -212,7 +212,7 @@ class Scanner:
                     del remaining[tp]
 
     def _matching(self, part: Columns) -> Iterable[int]:
-        """Return the indexes of the records that match a text or key filter."""
+        """Return the indexes of the records that match a filter on text or on the key."""
         if self._filter.key is not None:
             return [row for row, key in enumerate(part.keys or ()) if key == self._filter.key]
         if not self._filter.text:

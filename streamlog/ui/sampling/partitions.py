@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.partition_states import PartitionState
 
 OPTIONS_MS: Final = 60_000
-"""How long a topic's `min.insync.replicas` is cached."""
+"""The time for which a topic's `min.insync.replicas` is cached."""
 
 
 class TopicSample(msgspec.Struct, frozen=True, gc=False):

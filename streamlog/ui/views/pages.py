@@ -1,4 +1,4 @@
-"""What all views share: routes with a `.json` form, URL parameters, paging, and the permissions of actions."""
+"""Helpers for all views: routes with a `.json` form, URL parameters, paging, and the permissions of actions."""
 
 from __future__ import annotations
 

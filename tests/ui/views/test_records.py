@@ -34,7 +34,7 @@ def test_markup_stays_text_and_pages_stay_small(cluster: streamlog.Cluster, clie
     assert "<img" not in client.page("/sql?chart=bar&q=SELECT+rowvalue,+1+FROM+%22t.json%22", "onerror")
 
 
-def test_values_are_told_apart_and_exact(cluster: streamlog.Cluster, client: Client) -> None:
+def test_values_are_distinguished_and_exact(cluster: streamlog.Cluster, client: Client) -> None:
     write_hostile(cluster)
     records = client.json("/topics/t.json/messages?from=oldest")["records"]
     assert [one["format"] for one in records[:7]] == [
