@@ -10,6 +10,8 @@ import pytest
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import frames, guest_groups, sockets
 from streamlog.errors import StreamlogTimeoutError
+from streamlog.runtime import ThreadedRuntime
+from streamlog.version import VERSION
 from tests.broker.interrupting import interrupted_at
 from tests.waiting import until
 
@@ -117,15 +119,21 @@ def test_stopped_guest_neither_blocks_the_host_nor_loses_its_membership(director
 
 def test_host_stops_reading_from_a_guest_that_does_not_read(directory, monkeypatch):
     monkeypatch.setattr(sockets, "SEND_BUFFER_BYTES", 4096)
-    owner, guest = directory.owner(), directory.guest()
-    link = backend_of(guest).link
-    [session] = backend_of(owner)._host._guests.values()
-    with link._receiving:
-        requests = [link.post(frames.Call(0, "unknown", [])) for _ in range(3000)]
-        until(lambda: session.connection.is_blocked)
-        directory.guest().create_topic("t")
-        assert len(session.connection._unsent) < 1000
-    assert link.wait(requests[-1], 60_000)
+    monkeypatch.setattr(sockets, "RECEIVE_BYTES", 4096)
+    owner = directory.owner()
+    sessions, request = backend_of(owner)._host._guests, frames.encode(frames.Call(1, "unknown", []))
+    visitor = frames.Visitor("0" * 16, 1, frames.Terms("off", {}), 0)
+    deaf = sockets.SocketTransport(ThreadedRuntime()).connect(str(directory.path))
+    deaf.queue(frames.encode(frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))))
+    for _ in range(20_000):
+        deaf.queue(request)
+    until(lambda: deaf.flush() or (sessions and sessions["0" * 16].connection.is_blocked), seconds=60)
+    guest = directory.guest()
+    for number in range(20):  # each call gives the host another round in which it could read
+        deaf.flush()
+        guest.create_topic(f"t{number}")
+    assert len(sessions["0" * 16].connection._unsent) < 2 * 4096 // len(request)
+    deaf.close()
 
 
 def test_owner_that_computes_in_python_still_serves_and_keeps_its_switch_interval(directory):
