@@ -3,7 +3,7 @@
     python -m benchmarks.schemas [--records N] [--repeats N]
 
 Both sets of serializers use the same embedded registry and the same records. Each repeat runs every contestant
-once, and a ratio is the median over the repeats. Times are CPU time, except for the fixture and for loading.
+once, and a ratio is the median over the repeats. Times are CPU time, except for the fixture.
 The exit code is 1 if a target is missed. This needs `confluent-kafka[avro]` and the `schemas` extra.
 """
 
@@ -149,7 +149,7 @@ def loading_seconds(repeats: int) -> float:
             with streamlog.open(path, sync="off") as cluster:
                 assert cluster.schemas.by_id(VERSIONS).id == VERSIONS
 
-        return median(seconds(load, time.perf_counter) for _ in range(repeats))
+        return median(seconds(load) for _ in range(repeats))
 
 
 def main() -> int:

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 from uuid import UUID
@@ -191,13 +192,13 @@ def builder(cls: Any) -> Callable[[Any], Any]:
     build: Callable[[Any], Any]
     if is_pydantic(cls):
         validate = pydantic_adapter(cls).validator.validate_python
-        build = lambda value: validate(value, strict=False)  # noqa: E731
+        build = partial(validate, strict=False)
     else:
         try:
             msgspec.json.Decoder(cls, dec_hook=decode_hook)
         except TypeError as error:
             raise unsupported(cls, "avro", error) from None
-        build = lambda value: msgspec.convert(value, cls, dec_hook=decode_hook)  # noqa: E731
+        build = _converter(cls)
     if not has_fields(cls):
         return build
     names = [field.name for field in fields_of_class(cls)]
@@ -208,6 +209,20 @@ def builder(cls: Any) -> Callable[[Any], Any]:
     if forbids_unknown_fields(cls):
         return lambda value: build({name: value[name] for name in names if name in value})
     return build
+
+
+def _converter(cls: Any) -> Callable[[Any], Any]:
+    """Return `msgspec.convert` for a type. That analyzes any type but a Struct on each call, so wrap it in one."""
+    box, convert = msgspec.defstruct("Box", [("value", cls)], array_like=True), msgspec.convert
+
+    def converted(value: Any) -> Any:
+        try:
+            boxed: Any = convert((value,), box, dec_hook=decode_hook)
+        except msgspec.ValidationError as error:
+            raise ValueError(str(error).replace("`$[0]", "`$")) from None
+        return boxed.value
+
+    return converted
 
 
 def forbids_unknown_fields(cls: Any) -> bool:

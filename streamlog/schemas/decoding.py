@@ -1,4 +1,4 @@
-"""Decode keys and values of any registered format, without being told which.
+"""Decode keys and values of any registered format. The schema id in the data selects the format.
 
 Data counts as registered only if it has the id of a known schema and is exactly one value of that schema. The
 first byte alone proves nothing: a 64-bit integer usually begins with a zero too.

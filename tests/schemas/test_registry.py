@@ -21,8 +21,8 @@ def test_spelling_and_subject_do_not_change_the_id(registry):
 
 
 def test_default_and_doc_are_part_of_the_identity(registry):
-    texts = [record(ID, CITY), record(ID, {**CITY, "default": "Turku"}), record(ID, CITY, doc="An order")]
-    assert [registry.register("a", text).id for text in (*texts, texts[0])] == [1, 2, 3, 1]
+    schemas = [record(ID, CITY), record(ID, {**CITY, "default": "Turku"}), record(ID, CITY, doc="An order")]
+    assert [registry.register("a", text).id for text in (*schemas, schemas[0])] == [1, 2, 3, 1]
     assert registry.versions("a") == [1, 2, 3]
 
 

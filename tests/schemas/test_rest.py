@@ -21,9 +21,9 @@ def client(url):
 
 
 def test_confluent_serializers_are_interchangeable_with_serdes(cluster, client):
-    send(cluster, "theirs", AvroSerializer(client, record(ID)), {"id": BIG})
-    assert read(cluster, "theirs", serde.avro(Order)) == [Order(BIG)]
-    assert cluster.schemas.subjects() == ["theirs-value"]
+    send(cluster, "confluent", AvroSerializer(client, record(ID)), {"id": BIG})
+    assert read(cluster, "confluent", serde.avro(Order)) == [Order(BIG)]
+    assert cluster.schemas.subjects() == ["confluent-value"]
     send(cluster, "avro", serde.avro(Order), Order(BIG, "Åbo"))
     send(cluster, "json", serde.json_schema(Order), Order(BIG, "Åbo"))
     assert read(cluster, "avro", AvroDeserializer(client)) == [{"id": BIG, "city": "Åbo"}]

@@ -8,6 +8,7 @@ import pyarrow.parquet
 import pytest
 
 from streamlog import Streams, col, connectors, serde
+from streamlog.connectors.settings.kafka_connect import steps_of
 from tests.schemas.samples import BIG, CITY, ID, Order, decimal, field, read, record, records, send
 from tests.waiting import until
 
@@ -120,3 +121,13 @@ def test_sinks_get_fields_with_the_types_of_the_schema(cluster, tmp_path):
     assert database.execute("SELECT key, id, total FROM orders").fetchall() == [("k", BIG, "0.10")]
     database.close()
     assert (received, read(cluster, "letters", None)) == (records(cluster, "orders"), [corrupt] * 3)
+
+
+def test_kafka_connect_sink_may_name_the_converters_of_the_registry(caplog):
+    config = {"connector.class": "FileStreamSink", "topics": "orders", "file": "orders.jsonl"}
+    converter = "io.confluent.connect.avro.AvroConverter"
+    (step,) = steps_of(
+        "copy", {**config, "value.converter": converter, "value.converter.schema.registry.url": "unused"}
+    )
+    assert step.options["format"] == "jsonl"
+    assert "value.converter.schema.registry.url is ignored" in caplog.text

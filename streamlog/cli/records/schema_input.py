@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.cli.failures import CommandError, about
-from streamlog.errors import SerializationError
+from streamlog.errors import InvalidSchemaError, SerializationError
 from streamlog.files.column_types import types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
@@ -79,7 +79,12 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         return None
     subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
-        version = cluster.schemas.register(subject, *read_schema(given, None)).version
+        try:
+            version = cluster.schemas.register(subject, *read_schema(given, None)).version
+        except InvalidSchemaError as error:
+            raise CommandError(
+                f"{given}: {error}. If it is an input file, put it before the option"
+            ) from None
     elif given:
         subject = given
     message = None if is_key else arguments.message

@@ -24,6 +24,7 @@ from streamlog.connectors.settings.endpoints import TOPIC, Step
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 
 Config = Mapping[str, str]
 
@@ -51,7 +52,13 @@ def steps_of(name: str, config: Config) -> list[Step]:
     known_options = {**COMMON, **kind.options}
     only = {**ONLY, **kind.only}
     if word.endswith("Sink"):  # sinks decode registered data by themselves, with the cluster's registry
-        known_options |= _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
+        urls = _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
+        known_options |= urls
+        for option in sorted(urls.keys() & config.keys()):
+            message = (
+                "%s: %s is ignored; the sink uses the cluster's registry, which schema.registry.url selects"
+            )
+            Logger("streamlog.connectors").log(WARNING, message, name, option)
         only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     options: dict[str, Any] = {"errors_tolerance": "none"}
     for option, value in config.items():
@@ -106,7 +113,8 @@ def _file_source(name: str, config: Config) -> list[Step]:
 
 def _file_sink(name: str, config: Config) -> list[Step]:
     path = os.path.abspath(_required(name, config, "file"))
-    return [Step(name, _topics(name, config), path, {"format": "text"})]
+    is_registered = config.get("value.converter", "").rpartition(".")[2].lower() in _REGISTERED
+    return [Step(name, _topics(name, config), path, {"format": "jsonl" if is_registered else "text"})]
 
 
 def _database(name: str, config: Config) -> str:

@@ -15,6 +15,9 @@ from collections.abc import Iterator
 from fractions import Fraction
 from typing import Any, Final
 
+import regex
+
+from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.parsed import at, dumped
 
 Node = dict[str, Any]
@@ -48,6 +51,7 @@ _VALUE_TYPES: Final = {
     type(None): "null", bool: "boolean", str: "string", int: "integer", float: "number", list: "array", dict: "object",
 }  # fmt: skip
 _STEPS_MAX: Final = 200_000
+_MATCH_SECONDS_MAX: Final = 10
 
 
 class Comparison:
@@ -248,10 +252,19 @@ def _values(node: Node) -> list[str] | None:
 
 def _property(node: Node, name: str) -> list[Any]:
     """Return the schemas that apply to a property."""
-    found = [one for pattern, one in node.get("patternProperties", {}).items() if re.search(pattern, name)]
+    found = [one for pattern, one in node.get("patternProperties", {}).items() if _matches(pattern, name)]
     if name in node.get("properties", ()):
         found.append(node["properties"][name])
     return found or [node.get("additionalProperties", True)]
+
+
+def _matches(pattern: str, name: str) -> bool:
+    try:
+        return regex.search(pattern, name, timeout=_MATCH_SECONDS_MAX) is not None
+    except (regex.error, TimeoutError) as error:
+        raise InvalidSchemaError(
+            f"the pattern {pattern!r:.200} in patternProperties cannot be used: {error}"
+        ) from None
 
 
 def _items(node: Node) -> tuple[list[Any], Any]:

@@ -11,7 +11,7 @@ from streamlog.schemas.shapes import Shape
 SCHEMA_BYTES_MAX: Final = 400_000
 """The size limit of a schema. Its escaped text must fit in one record of the default maximum size."""
 NESTING_MAX: Final = 100
-"""The limit for nested JSON objects and arrays in a schema, and for nested Protobuf messages."""
+"""The limit for nested JSON objects and arrays in a schema. Protobuf has its own, lower limit."""
 
 Dependencies = tuple[tuple[str, str], ...]
 """The name and text of every schema that another depends on. Each follows its own dependencies."""
