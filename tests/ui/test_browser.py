@@ -58,11 +58,12 @@ def open_page(browser: Any) -> Iterator[Open]:
 
     def start(cluster: streamlog.Cluster, path: str = "/", **permissions: bool) -> Any:
         console = cluster.ui(**permissions)
+        console.site.sampler.refresh(*console.site.sampler.probes, timeout_ms=int(SECONDS_MAX * 1000))
         origin = f"http://127.0.0.1:{console.port}"
         contexts.append(browser.new_context(base_url=origin, viewport={"width": 1280, "height": 800}))
         page = contexts[-1].new_page()
         page.on("console", lambda message: complaints.append(message.text))
-        page.on("pageerror", complaints.append)
+        page.on("pageerror", lambda error: complaints.append(error))
         page.on("dialog", lambda dialog: complaints.append(dialog.message) or dialog.dismiss())
         page.on("request", lambda request: request.url.startswith(origin) or complaints.append(request.url))
         page.goto(console.url.replace("/?", path + ("&" if "?" in path else "?")))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import ast
 import re
 import sys
+import threading
 from pathlib import Path
-from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -155,8 +155,7 @@ def test_console_closes_with_its_cluster(tmp_path: Path, mode: str) -> None:
         with pytest.raises(errors.ListenerError):
             cluster.ui(console.port)
     assert repr(console) == "<Console closed>"
-    with pytest.raises(URLError):
-        fetch(console.url)
+    assert f"streamlog-http-{console.port}" not in [thread.name for thread in threading.enumerate()]
     console.close()
 
 

@@ -178,5 +178,5 @@ def marks(events: Sequence[Event]) -> list[Mark]:
         is_routine = event.kind in ("connector", "query") and color not in ("bad", "warn")
         if not is_routine and (not found or event.timestamp - found[-1].x > 1_000):
             label = re.sub(r"[A-Z]+$", lambda state: state[0].lower(), event.message.partition(": ")[0])
-            found.append(Mark(event.timestamp, label, color))
+            found.append(Mark(event.timestamp, label.removeprefix("connector "), color))
     return found
