@@ -21,7 +21,7 @@ from streamlog.runtime.clock import give_way
 from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
 
 _INSPECTIONS_MAX = 2_000
-"""How often `acquire` retries while the file is being inspected. The inspecting process may be stopped."""
+"""The limit on retries while the file is being inspected. The inspecting process may be stopped."""
 
 
 class FileLock:

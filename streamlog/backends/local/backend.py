@@ -1,4 +1,4 @@
-"""What producers and group members need from a cluster directory, in addition to reading it.
+"""The operations that producers and group members need from a cluster directory, other than reading.
 
 `BrokerCluster` implements it with the brokers of this process, and `Guest` with those of the directory's owner.
 """

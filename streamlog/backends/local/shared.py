@@ -66,7 +66,7 @@ FINISHING_MS: Final = 5_000
 
 
 class Role(Enum):
-    """How an opening takes part in choosing the owner."""
+    """The part that an opening takes in choosing the owner."""
 
     PROGRAM = "program"
     """It is the owner if there is none, and remains so."""

@@ -8,5 +8,6 @@ derived_topics                   creation of topics for streams, SQL and connect
 arrow                            export of a topic to an Arrow table
 listening, sql                   the methods of `Cluster` for the Kafka listener and for SQL
 connectors                       the interface of `cluster.connectors`
+locks                            named locks in the directory, for jobs that one process runs
 internals                        access to a cluster's private state for the rest of the package
 """

@@ -385,9 +385,11 @@ class Link:
         while not self.closed or connection is not None:
             try:
                 connection = connection or self._find_owner()
+                begun_ms = self._clock.monotonic_ms()
                 if connection is not None and self._use(connection):
                     pause_ms = SEARCH_MS
-                    continue
+                    if self._clock.monotonic_ms() - begun_ms >= SEARCH_MS_MAX:
+                        continue  # otherwise pause, in case a request makes the host disconnect every time
             except Exception as error:
                 if not isinstance(error, StreamlogError) and not self.closed:
                     Logger().log(ERROR, "the connection to a directory's owner failed", exc_info=error)

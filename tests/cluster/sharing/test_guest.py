@@ -1,4 +1,4 @@
-"""What a guest can do, and what survives the end of another process."""
+"""The calls of a guest, and the state that survives the end of another process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may open a shared directory, and who becomes its owner."""
+"""Opening a shared directory, and choosing its owner."""
 
 from __future__ import annotations
 
