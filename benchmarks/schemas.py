@@ -10,6 +10,7 @@ The exit code is 1 if a target is missed. This needs `confluent-kafka[avro]` and
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import sys
@@ -67,6 +68,7 @@ def orders(count: int) -> list[dict[str, Any]]:
 
 def seconds(run: Callable[[], object], clock: Callable[[], float] = time.process_time) -> float:
     """Return the time that a call takes."""
+    gc.collect()  # otherwise a contestant pays for the garbage of the previous one
     began = clock()
     run()
     return clock() - began
@@ -79,6 +81,8 @@ def contestants(cluster: streamlog.Cluster, count: int) -> dict[str, Callable[[]
     client = SchemaRegistryClient({"url": cluster.schemas.listen(port=0).url})
     context = SerializationContext("orders", MessageField.VALUE, [])
     write, read = AvroSerializer(client, json.dumps(SCHEMA)), AvroDeserializer(client)
+    write_instance = AvroSerializer(client, json.dumps(SCHEMA), lambda order, _: vars(order))
+    read_instance = AvroDeserializer(client, from_dict=lambda value, _: Order(**value))
     plain, typed = (serde.avro(schema).bind(cluster, "orders") for schema in (SCHEMA, Order))
     data = [write(value, context) for value in values]
     assert data == list(map(plain.serialize, values)) and values == list(map(plain.deserialize, data))
@@ -91,9 +95,11 @@ def contestants(cluster: streamlog.Cluster, count: int) -> dict[str, Callable[[]
     return {
         "Confluent reads": lambda: [read(one, context) for one in data],
         "streamlog reads dicts": lambda: [plain.deserialize(one) for one in data],
+        "Confluent reads dataclasses": lambda: [read_instance(one, context) for one in data],
         "streamlog reads dataclasses": lambda: [typed.deserialize(one) for one in data],
         "Confluent writes": lambda: [write(value, context) for value in values],
         "streamlog validates and writes dicts": lambda: [plain.serialize(value) for value in values],
+        "Confluent writes dataclasses": lambda: [write_instance(value, context) for value in instances],
         "streamlog validates and writes dataclasses": lambda: [typed.serialize(value) for value in instances],
         "fastavro reads": lambda: [fastavro.schemaless_reader(BytesIO(body), parsed) for body in bodies],
         "SQL aggregates": lambda: list(cluster.sql(QUERY)),
@@ -102,9 +108,9 @@ def contestants(cluster: streamlog.Cluster, count: int) -> dict[str, Callable[[]
 
 RATIOS = (
     ("streamlog reads dicts", "Confluent reads", 3.0),
-    ("streamlog reads dataclasses", "Confluent reads", None),
+    ("streamlog reads dataclasses", "Confluent reads dataclasses", None),
     ("streamlog validates and writes dicts", "Confluent writes", 1.2),
-    ("streamlog validates and writes dataclasses", "Confluent writes", None),
+    ("streamlog validates and writes dataclasses", "Confluent writes dataclasses", None),
     ("SQL aggregates", "fastavro reads", 0.6),
 )
 """A contestant, its peer, and the lowest ratio of their speeds that is acceptable."""

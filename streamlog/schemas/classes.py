@@ -198,7 +198,7 @@ def builder(cls: Any) -> Callable[[Any], Any]:
             msgspec.json.Decoder(cls, dec_hook=decode_hook)
         except TypeError as error:
             raise unsupported(cls, "avro", error) from None
-        build = _converter(cls)
+        build = partial(msgspec.convert, type=cls, dec_hook=decode_hook)
     if not has_fields(cls):
         return build
     names = [field.name for field in fields_of_class(cls)]
@@ -209,20 +209,6 @@ def builder(cls: Any) -> Callable[[Any], Any]:
     if forbids_unknown_fields(cls):
         return lambda value: build({name: value[name] for name in names if name in value})
     return build
-
-
-def _converter(cls: Any) -> Callable[[Any], Any]:
-    """Return `msgspec.convert` for a type. That analyzes any type but a Struct on each call, so wrap it in one."""
-    box, convert = msgspec.defstruct("Box", [("value", cls)], array_like=True), msgspec.convert
-
-    def converted(value: Any) -> Any:
-        try:
-            boxed: Any = convert((value,), box, dec_hook=decode_hook)
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error).replace("`$[0]", "`$")) from None
-        return boxed.value
-
-    return converted
 
 
 def forbids_unknown_fields(cls: Any) -> bool:

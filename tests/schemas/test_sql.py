@@ -67,7 +67,8 @@ def test_protobuf_fields_are_matched_by_number(cluster):
 def test_every_type_and_null_round_trip(cluster, format):
     cluster.sql(
         "CREATE STREAM a (b BOOLEAN, i INT, l BIGINT, f DOUBLE, d DECIMAL(25, 2), s STRING, y BYTES, t1 DATE, t2 TIME, "
-        f't3 TIMESTAMP, r STRUCT<"from" INT, "order" ARRAY<STRING>, m MAP<STRING, DOUBLE>>) WITH (value_format=\'{format}\')'
+        't3 TIMESTAMP, r STRUCT<"from" INT, "order" ARRAY<STRING>, m MAP<STRING, DOUBLE>>) '
+        f"WITH (value_format='{format}')"
     )
     moments = date(1969, 1, 2), time(3, 4, 5, 6), datetime(2026, 1, 2, 3, 4, 5, 6)
     nested = {"from": 1, "order": ["x"], "m": {"k": 0.5}}

@@ -60,6 +60,7 @@ class TopicView:
         start: int | datetime | None,
         end: int | datetime | None,
         latest: bool,
+        *,
         cluster: Cluster | None = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
