@@ -51,7 +51,6 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
     TransactionAbortableError,
-    UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import drop_frames
 from streamlog.runtime import Service, interrupts_lock_holder
@@ -422,6 +421,7 @@ class Dispatcher:
 
         Items that no longer belong to `request` are left unchanged.
         """
+        now_us = self._clock.monotonic_ns() // 1_000
         with self._lock:
             for item, produced in zip(items, results, strict=True):
                 if item.request is not request or item.result is not None:
@@ -432,6 +432,7 @@ class Dispatcher:
                     if error is not None and self._expires(item, error):
                         produced = Produced(-1, -1, -1, expired(item, key))
                     _note_sequences(item, error)
+                    item.delivery.pending.took_us = now_us - item.delivery.pending.posted_us
                     decide(item, produced)
                     queue = self.queues.get(key)
                     if queue is not None and item in queue:
@@ -456,8 +457,6 @@ class Dispatcher:
         is_retriable = error.retriable or self._can_retry_out_of_order(item, error)
         if not is_retriable or item.attempts > retrying.retries or not item.delivery.produce.acks:
             return False
-        if isinstance(error, UnknownTopicOrPartitionError) and not self._cluster.has_replicas:
-            return False  # a lone broker's metadata is never stale, so a guest fails as the owner would
         if now_ms >= item.delivery.deadline_ms:
             return False
         # A new leader is usually known within milliseconds. Other errors get the configured backoff.

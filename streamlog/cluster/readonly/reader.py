@@ -27,11 +27,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 import msgspec
 
+from streamlog.broker.metrics.counters import RequestTimes
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions.partition import Partition, state_of
 from streamlog.cluster.readonly.backup import backup_environments
@@ -57,7 +59,7 @@ from streamlog.errors import (
     ReadOnlyError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.metrics import MetricsRegistry
+from streamlog.metrics import Meter, MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
@@ -263,8 +265,14 @@ class ClusterReader:
             if mark != self._image_mark:
                 with stores.metadata.snapshot() as snapshot:
                     self.image_offset = load_image(snapshot, self._image, self.image_offset)
+                self._drop_deleted_meters()
                 self._image_mark = mark
         return self._image
+
+    def _drop_deleted_meters(self) -> None:
+        for name in self._meters.copy().keys() - self._image.topics.keys():
+            self.metrics.remove(topic=name)
+            self._meters.pop(name, None)
 
     @property
     def topics(self) -> dict[str, TopicImage]:
@@ -331,9 +339,17 @@ class ClusterReader:
     def _topic_meters(self, name: str) -> TopicMeters:
         meters = self._meters.get(name)
         if meters is None:
-            meters = TopicMeters(lambda metric: self.metrics.meter(TOPIC_METRICS + metric, topic=name))
+            meters = TopicMeters(partial(self._topic_meter, name), times=self._request_times)
             meters = self._meters.setdefault(name, meters)
         return meters
+
+    def _topic_meter(self, topic: str, metric: str) -> Meter:
+        return self.metrics.meter(TOPIC_METRICS + metric, topic=topic)
+
+    @cached_property
+    def _request_times(self) -> RequestTimes:
+        """The timer of fetches, from which consumers take their latency metrics."""
+        return RequestTimes(self.runtime.clock)
 
     def leader_of(self, partition: Partition) -> ClusterReader:
         """Return `self`, which takes the place of the leader broker for every partition."""

@@ -37,6 +37,7 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
     TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
 )
 from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
 from streamlog.storage.lmdb_errors import forked
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from streamlog.storage.guests import Presence
 
 REQUEST_WAIT_MS: Final = 60_000
+GRACE_MS: Final = 500
+"""Extra time for the owner to report its own timeout, whose error gives the cause."""
 WATERMARK_WAIT_MS: Final = 2_000
 
 
@@ -88,7 +91,7 @@ class Guest(GuestReader):
         self.put_produce, self.advance = self.dispatcher.put, self.dispatcher.advance
         self.asks = Workers(runtime, "streamlog-relay")
         self._transactions = GuestTransactions(self)
-        self.call_transaction, self.corrected = self._transactions.call, self._transactions.corrected
+        self.call_transaction = self._transactions.call
         self.subscriptions = self.watches.subscriptions
         self._handlers = handlers
         self._status = frames.Status(False, -1, -1)
@@ -272,6 +275,24 @@ class Guest(GuestReader):
             except StreamlogTimeoutError:
                 raise self.timed_out("Produce", timeout_ms or 0) from None
 
+    def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
+        """Return the final results of a request in which some batches failed."""
+        results = self._transactions.corrected(request, results)
+        for (topic, number, _), produced in zip(request.entries, results, strict=True):
+            if isinstance(produced.error, UnknownTopicOrPartitionError) and self._is_deleted(topic, number):
+                produced.error.retriable = False  # type: ignore[misc]
+        return results
+
+    def _is_deleted(self, topic: str, number: int) -> bool:
+        """Return whether a single broker will never know a partition.
+
+        Its error does not show that, because a guest can see a new partition just before the broker does.
+        """
+        with suppress(StreamlogError):
+            image = self.topics.get(topic)
+            return not self.has_replicas and (image is None or number >= len(image.partitions))
+        return False
+
     def new_producer_id(self) -> int:
         """Return a producer id that has never been used."""
         while True:
@@ -307,7 +328,8 @@ class Guest(GuestReader):
         self.change("create_topic", name, topic_id, partitions, replication_factor, config)
 
     def delete_topic(self, name: str) -> None:  # type: ignore[override]
-        self.change("delete_topic", name, self.topic(name).topic_id)
+        is_enabled = self.config.delete_topic_enable  # if not, the owner rejects any name
+        self.change("delete_topic", name, self.topic(name).topic_id if is_enabled else "")
 
     def create_partitions(self, name: str, total: int) -> None:  # type: ignore[override]
         self.change("create_partitions", name, self.topic(name).topic_id, total)
@@ -322,7 +344,7 @@ class Guest(GuestReader):
 
     def change(self, name: str, *arguments: Any) -> Any:
         """Execute a call that changes the metadata, and make this process's producers see the change."""
-        result = self.call(name, *arguments)
+        result = self.call(name, *arguments, timeout_ms=REQUEST_WAIT_MS + GRACE_MS)
         self.image()
         return result
 

@@ -1,7 +1,8 @@
 """The reading half of a guest: a `ClusterReader` that sees every acknowledged record.
 
 A leader stores its high watermark late, so the stored one is not enough for a replicated partition. If all
-replicas are in sync, their stores show what is replicated. Otherwise the owner is asked.
+replicas are in sync, their stores show what is replicated. Otherwise the owner is asked. Until a new leader's
+high watermark reaches the start of its epoch, the end offset is unavailable, as it is in the owner.
 
 A partition object belongs to one leader epoch, like a leader's replica in the owner. A consumer that switches
 to the next one therefore detects truncation after an unclean election (KIP-320).
@@ -13,7 +14,7 @@ directory, which all its guests and read-only clusters use.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -21,7 +22,9 @@ from streamlog.broker.partitions.partition import load_epochs
 from streamlog.cluster.dynamic_config import effective
 from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.reader import ClusterReader
+from streamlog.core.replica.leadership import Leadership
 from streamlog.errors import ClosedError, LeaderNotAvailableError, NotLeaderOrFollowerError
+from streamlog.metrics import Meter
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
@@ -35,6 +38,12 @@ if TYPE_CHECKING:
     from streamlog.storage.env import Snapshot
 
 ResultT = TypeVar("ResultT")
+READ_METRICS: Final = (
+    "BytesOutPerSec",
+    "MessagesOutPerSec",
+    "TotalFetchRequestsPerSec",
+    "FailedFetchRequestsPerSec",
+)
 
 
 class GuestReader(ClusterReader):
@@ -110,6 +119,10 @@ class GuestReader(ClusterReader):
             partition.epochs = epochs.entered(view.leader_epoch, view.log_end_offset)
         return partition
 
+    def _topic_meter(self, topic: str, metric: str) -> Meter:
+        """Register only the meters of reads. The owner counts a guest's writes, so here they would be 0."""
+        return super()._topic_meter(topic, metric) if metric in READ_METRICS else Meter(0)
+
     def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
         if self.has_replicas:
             self._update_watermarks([partition])
@@ -134,6 +147,7 @@ class GuestReader(ClusterReader):
                 image = topic.partitions[partition.number]
                 if len(image.isr) < len(image.replicas):
                     degraded.append((partition.topic, partition.number))
+                    partition.leadership = _leadership(partition, image)
         for log_id, epoch, mark in self._ask_watermarks(degraded) if degraded else ():
             self._note_watermark(log_id, epoch, mark)
 
@@ -157,3 +171,12 @@ class GuestReader(ClusterReader):
             self._note_watermark(image.log_id, image.leader_epoch, mark)
             state = msgspec.structs.replace(state, high_watermark=mark)
         return state
+
+
+def _leadership(partition: Partition, image: PartitionImage) -> Leadership:
+    """Return the part of the leader's state that shows whether its high watermark may be too low."""
+    entries = partition.epochs.entries
+    start_offset = entries[-1].start_offset if entries else 0
+    return Leadership(
+        image.leader, image.leader_epoch, start_offset, image.replicas, image.isr, image.partition_epoch, {}
+    )

@@ -48,7 +48,7 @@ class _Guest:
 
     def __init__(self, visitor: frames.Visitor, watches: HostWatches, status: frames.Status) -> None:
         self.incarnation = visitor.incarnation
-        self.producer_name = None if visitor.pid == os.getpid() else f"{PROCESS}{visitor.pid}"
+        self.producer_name = f"{PROCESS}{visitor.pid}"
         self.watches = watches
         self.status = status
         """The status that was sent last."""
@@ -227,7 +227,7 @@ class Host(Server):
     ) -> None:
         name = session.guest.producer_name
         for entry, produced in zip(entries, results, strict=True):
-            if name is not None and produced.error is None:
+            if produced.error is None:
                 self._brokers.metrics.produced.add(name, entry[0], entry[2].record_count)
         self._send_status(session)
         self.send(session, frames.Results(number, results))
