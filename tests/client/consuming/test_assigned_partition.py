@@ -9,6 +9,7 @@ import pytest
 from streamlog import Cluster, Topic, TopicPartition
 from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, UNKNOWN_OFFSET, AssignedPartition
 from streamlog.errors import DeserializationError, OffsetOutOfRangeError
+from streamlog.record import Record
 
 
 @pytest.fixture
@@ -108,10 +109,10 @@ def test_records_that_are_put_back_are_returned_first(cluster: Cluster, assigned
 def test_take_stops_before_an_undeserializable_record_and_then_raises(
     cluster: Cluster, assigned: AssignedPartition
 ) -> None:
-    def failing_deserializer(data: bytes) -> int:
-        if data == b"5":
+    def failing_deserializer(record: Record) -> int:
+        if record.value == b"5":
             raise DeserializationError("no")
-        return int(data)
+        return int(record.value)
 
     assigned.seek(0)
     fetch(cluster, assigned)
@@ -132,12 +133,12 @@ def test_an_interrupt_while_deserializing_loses_nothing(
 ) -> None:
     calls = 0
 
-    def interrupted(data: bytes) -> bytes:
+    def interrupted(record: Record) -> bytes:
         nonlocal calls
         calls += 1
         if calls == 4:
             raise KeyboardInterrupt
-        return data
+        return record.value
 
     assigned.seek(0)
     fetch(cluster, assigned)
