@@ -179,10 +179,9 @@ def _columns(entries: list[Entry], is_narrow: bool) -> tuple[dict[str, str], lis
                 widths[name] = min(32, max(len(name) + 6, len(cell.text))) + 3
     if "columns" in request.args:
         return kinds, [name for name in request.args.getlist("columns") if name in kinds]
-    used = accumulate(widths[name] for name in kinds)
-    return kinds, [
-        name for name, width in zip(kinds, used, strict=True) if width <= (68 if is_narrow else 112)
-    ]
+    filled = [name for name, kind in kinds.items() if kind != "null"]
+    used, space = accumulate(widths[name] for name in filled), 68 if is_narrow else 112
+    return kinds, [name for name, width in zip(filled, used, strict=True) if width <= space]
 
 
 @page(blueprint, "/topics/<name>/messages", is_sampled=False)

@@ -43,6 +43,7 @@ def test_error_is_that_of_the_statement_as_typed(
     with pytest.raises(streamlog.errors.SqlError) as raised:
         cluster.sql(statement)
     assert result_of(client, statement)["error"]["message"] == str(raised.value)
+    client.page("/sql?" + urlencode({"q": statement}), "^</pre>")
 
 
 def test_large_results_are_truncated_and_say_so(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
