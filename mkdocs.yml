@@ -77,6 +77,8 @@ nav:
           - Persistent and push queries: sql-persistent.md
           - Functions, types and limits: sql-functions.md
           - Differences from ksqlDB: sql-differences.md
+      - Schema registry, Avro and Protobuf: schemas.md
+      - Web console: console.md
       - Columns, Arrow and state stores: columns.md
       - Connectors:
           - Running connectors: connectors.md
@@ -100,6 +102,7 @@ nav:
           - api/testing.md
           - api/streams.md
           - api/sql.md
+          - api/schemas.md
           - api/connectors.md
           - api/utilities.md
       - Command line: command-line.md
@@ -115,6 +118,7 @@ nav:
       - internals/replication.md
       - internals/groups.md
       - internals/transactions.md
+      - internals/sharing.md
       - internals/simulation.md
       - internals/performance.md
       - Contributing: repository/CONTRIBUTING.md

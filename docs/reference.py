@@ -224,8 +224,8 @@ ADVICE = {
     "BufferExhaustedError": "Retry later, send more slowly, or increase `buffer_memory` or `max_block_ms`.",
     "ClosedError": "Open or create a new object. Do not use an object after its `with` block.",
     "ClusterLockedError": (
-        'Stop that process (`.pid`), open with `mode="r"`, or [share the cluster](processes.md) with '
-        "`streamlog serve`."
+        '[Share the directory](processes.md) with `shared=True` in every process, open it with `mode="r"`, or '
+        "stop that process (`.pid`)."
     ),
     "CommitFailedError": (
         "Poll to rejoin; uncommitted records are redelivered to their new owner. Process fewer records per "

@@ -29,7 +29,15 @@ from tests.aio.loops import in_loop, until, watched
 LATE_OR_MISSING = {
     # Attributes of the blocking classes that have no asyncio equivalent. The cluster's are rarely needed, and
     # state stores are meant for CPU-bound programs that run in threads.
-    "Cluster": {"add_broker", "cluster_id", "elect_leaders", "network", "reassign", "state_store"},
+    "Cluster": {
+        "add_broker",
+        "cluster_id",
+        "connectors",
+        "elect_leaders",
+        "network",
+        "reassign",
+        "state_store",
+    },
     "Topic": {"arrow_batches"},  # other libraries pull from it with blocking calls
     "Partition": set(),
     "Producer": set(),

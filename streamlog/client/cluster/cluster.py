@@ -14,9 +14,9 @@ from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
 from streamlog.client.cluster.inspecting import InspectingMixin
-from streamlog.client.cluster.inspection import Inspectable
 from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
+from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.schemas import HasSchemas
@@ -53,7 +53,9 @@ if TYPE_CHECKING:
     from streamlog.storage.cleaner_report import CleanerReport
 
 
-class Cluster(SuggestsNames, ListenerMixin, Inspectable, InspectingMixin, HasSchemas, HasSql, HasConnectors):
+class Cluster(
+    SuggestsNames, ListenerMixin, MonitoringMixin, InspectingMixin, HasSchemas, HasSql, HasConnectors
+):
     """An open cluster, which manages topics and creates producers and consumers.
 
     Get one from `streamlog.open` or `streamlog.connect`. A cluster is a context manager that closes itself on

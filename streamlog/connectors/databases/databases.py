@@ -14,8 +14,8 @@ from typing import Any, Final
 from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import json_text
 from streamlog.connectors.running.extras import library
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.errors.redacting import without_passwords
 
 DRIVERS: Final = {
     "postgresql": "postgresql+psycopg",

@@ -21,8 +21,8 @@ from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
 from streamlog.connectors.running.extras import library
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConnectorError
+from streamlog.errors.redacting import without_passwords
 from streamlog.files import FilePath
 
 S3: Final = "s3://"

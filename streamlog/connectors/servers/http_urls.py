@@ -15,8 +15,8 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.errors import ConfigError
+from streamlog.errors.redacting import without_passwords
 
 PORTS: Final = {"http": 80, "https": 443}
 

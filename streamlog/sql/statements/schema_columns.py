@@ -50,7 +50,9 @@ def with_schema_columns(
             continue
         found = _columns(context, text, made, topic, part, format)
         if found is None and part == "value" and not columns:
-            message = f"there is no schema for {topic}-value; register one, or list the columns, as in (id INT)"
+            message = (
+                f"there is no schema for {topic}-value; register one, or list the columns, as in (id INT)"
+            )
             raise error_at(text, made.at, made.width, message)
         new = {name: type for name, type in (found or {}).items() if name.upper() not in taken}
         taken.update(map(str.upper, new))

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from streamlog import Record, connectors
-from streamlog.connectors.running.redacting import without_passwords
 from streamlog.connectors.settings import endpoints
 from streamlog.connectors.settings.endpoints import Step
 from streamlog.connectors.settings.kafka_connect import KINDS, steps_of
@@ -19,6 +18,7 @@ from streamlog.connectors.settings.placeholders import filled
 from streamlog.connectors.settings.properties import parse_properties
 from streamlog.connectors.settings.settings import read_settings
 from streamlog.errors import ConfigError
+from streamlog.errors.redacting import without_passwords
 from tests.connectors.http_server import serving
 
 FILES = {"connector.class": "FileStreamSource", "tasks.max": 1, "file": "app.log", "topic": "lines"}

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streamlog.runtime.activity import Event
 
 
-class Inspectable:
+class MonitoringMixin:
     """The monitoring methods of `Cluster`."""
 
     _backend: Backend
