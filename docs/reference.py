@@ -237,7 +237,7 @@ ADVICE = {
     "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
     "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",
     "SchemaRegistryError": "Fix the cause given in the message.",
-    "SchemaRegistryUnavailableError": "Retry when the registry is reachable. Groups, streams and sinks retry automatically.",
+    "SchemaRegistryUnavailableError": "Retry later. Groups, streams and sinks retry automatically.",
     "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
     "CoordinatorLoadInProgressError": "Retry. Consumers and groups retry automatically.",
     "CoordinatorNotAvailableError": "Retry.",

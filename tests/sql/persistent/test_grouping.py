@@ -34,7 +34,8 @@ QUERIES = [
         )
         for keys in some
     ),
-    "SELECT c, COUNT(*) AS names, MIN(name) AS first FROM (SELECT name, COUNT(*) AS c FROM items GROUP BY name) GROUP BY c",
+    "SELECT c, COUNT(*) AS names, MIN(name) AS first "
+    "FROM (SELECT name, COUNT(*) AS c FROM items GROUP BY name) GROUP BY c",
     "SELECT MAX(s) AS s, SUM(c) AS c FROM (SELECT SUM(x) AS s, COUNT(*) AS c FROM events GROUP BY n)",
     PER_WINDOW,
 ]
