@@ -25,6 +25,7 @@ LOCK_FILE: Final = "LOCK"
 GUESTS: Final = "guests"
 PID_NAMESPACE: Final = "/proc/self/ns/pid"
 PROC_LOCKS: Final = "/proc/locks"
+LISTINGS_MAX: Final = 4
 
 
 class Owner(msgspec.Struct, frozen=True, gc=False):
@@ -95,13 +96,17 @@ def live_owner(path: AnyPath) -> Owner | None:
     except OSError:
         return None
     owner = read_owner(path)
-    try:
-        with open(PROC_LOCKS, encoding="ascii", errors="replace") as file:
-            lines = file.read().splitlines()
-    except OSError:
-        return owner if _is_alive(owner) and _is_locked(lock_file) else None
-    if any(_is_lock_on(line, inode, owner.pid) for line in lines):
-        return owner
+    # The kernel returns the list in pieces, and skips a line if another lock is released between two of them.
+    for _ in range(LISTINGS_MAX):
+        try:
+            with open(PROC_LOCKS, encoding="ascii", errors="replace") as file:
+                lines = file.read().splitlines()
+        except OSError:
+            return owner if _is_alive(owner) and _is_locked(lock_file) else None
+        if any(_is_lock_on(line, inode, owner.pid) for line in lines):
+            return owner
+        if not _is_alive(owner):
+            break
     is_elsewhere = owner.pid_namespace != pid_namespace()
     return owner if is_elsewhere and _is_locked(lock_file) else None
 

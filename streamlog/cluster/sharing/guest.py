@@ -30,7 +30,7 @@ from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
 from streamlog.cluster.sharing.link import Link
 from streamlog.cluster.sharing.terms import config_of
-from streamlog.core.group.group_events import JoinGroup
+from streamlog.core.group.group_events import JoinGroup, OffsetCommit
 from streamlog.errors import (
     ClosedError,
     CoordinatorNotAvailableError,
@@ -221,7 +221,9 @@ class Guest(GuestReader):
         silence_ms = self.given_config.broker_session_timeout_ms
         while not self.link.wait(pending, min(silence_ms, deadline_ms - clock.monotonic_ms())):
             if clock.monotonic_ms() >= deadline_ms:
-                self.link.cancel(pending)
+                # A commit stays queued. It precedes the member's next join, so a slow takeover repeats nothing.
+                if type(request.event) is not OffsetCommit:
+                    self.link.cancel(pending)
                 raise self.timed_out(type(request.event).__name__, timeout_ms)
             if self.has_replicas and leaders != self.leaders_version:
                 self.link.cancel(pending)
