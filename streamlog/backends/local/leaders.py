@@ -15,6 +15,7 @@ from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.errors import NotLeaderOrFollowerError, StreamlogError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
+    from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.watching import Watcher
     from streamlog.client.backend import LogBackend
@@ -47,11 +48,16 @@ class Leaders:
                     assigned.is_chosen = False
                     if assigned.watch is not None:
                         watcher.mark(assigned.watch)
-                home = assigned.partition.home
+                home = cast("Broker | None", assigned.partition.home)
                 image = self._cluster.topics.get(assigned.tp.topic)
-                if home is None or image is None or assigned.tp.partition >= len(image.partitions):
+                if image is None or assigned.tp.partition >= len(image.partitions):
                     continue
-                if image.partitions[assigned.tp.partition].leader != home.id:
+                current = image.partitions[assigned.tp.partition]
+                if home is None:  # a guest has one partition object for each leader epoch
+                    has_changed = current.leader_epoch > assigned.partition.state.leader_epoch
+                else:
+                    has_changed = current.leader != home.id
+                if has_changed:
                     self.leaderless[assigned] = None
             for assigned in list(self.leaderless):
                 self.on_unserved(assigned, NotLeaderOrFollowerError("the partition leader has changed"))

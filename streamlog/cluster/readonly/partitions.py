@@ -23,6 +23,7 @@ from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.replica import ReplicaState
+from streamlog.errors import LeaderNotAvailableError
 from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.runtime import Lock, Runtime
 from streamlog.storage.env import Snapshot
@@ -216,7 +217,11 @@ class PollingWatcher(Watcher):
         if marks == self._marks:
             return
         watches = list(self._seen)
-        for watch, view in zip(watches, self._cluster.views([s.source for s in watches]), strict=True):
+        try:
+            views = self._cluster.views([watch.source for watch in watches])
+        except LeaderNotAvailableError:
+            views = [None] * len(watches)  # the consumer finds out which partitions must wait for a leader
+        for watch, view in zip(watches, views, strict=True):
             if view is None or view != self._seen.get(watch):
                 self._seen[watch] = view
                 self.mark(watch)

@@ -21,6 +21,7 @@ import msgspec
 from streamlog.broker.partitions.partition import load_epochs
 from streamlog.cluster.dynamic_config import effective
 from streamlog.cluster.readonly.high_watermark import replicated_end
+from streamlog.cluster.readonly.partitions import ReaderPartition
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.core.replica.leadership import Leadership
 from streamlog.errors import ClosedError, LeaderNotAvailableError, NotLeaderOrFollowerError
@@ -29,7 +30,6 @@ from streamlog.metrics import Meter
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.partitions import ReaderPartition
     from streamlog.cluster.readonly.stores import Stores
     from streamlog.config import ClusterConfig
     from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
@@ -44,6 +44,20 @@ READ_METRICS: Final = (
     "TotalFetchRequestsPerSec",
     "FailedFetchRequestsPerSec",
 )
+
+
+class _LeaderlessPartition(ReaderPartition):
+    """A partition whose leader runs in this process and is down. The next leader epoch replaces it."""
+
+    __slots__ = ()
+
+    @property
+    def view(self) -> ReplicaState | None:
+        return None
+
+    @view.setter
+    def view(self, view: ReplicaState | None) -> None:
+        """Ignore the assignment."""
 
 
 class GuestReader(ClusterReader):
@@ -108,7 +122,15 @@ class GuestReader(ClusterReader):
             return super().partition(topic, number)
         return partition
 
-    any_replica = partition
+    def any_replica(self, topic: str, number: int) -> ReaderPartition:
+        """Return a partition that can be watched even if its store cannot be read."""
+        try:
+            return self.partition(topic, number)
+        except LeaderNotAvailableError:
+            image = self.topic(topic)
+            return _LeaderlessPartition(
+                self, image, number, self.topic_config(topic), self._topic_meters(topic)
+            )
 
     def new_partition(self, topic: TopicImage, number: int) -> ReaderPartition:
         partition, image = super().new_partition(topic, number), topic.partitions[number]

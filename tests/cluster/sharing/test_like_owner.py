@@ -91,3 +91,36 @@ def test_flow_counts_a_guest_in_the_owners_process_once(directory):
         with cluster.producer() as producer:
             producer.send("t", b"x")
     until(lambda: [edge.records for edge in guest.flow().edges] == [2])
+
+
+def test_buffered_records_that_an_unclean_election_removed_are_not_delivered(directory, simulation):
+    owner, guest = directory.owner(runtime=simulation, brokers=2), directory.guest(runtime=simulation)
+    topic = guest.create_topic("t", replication_factor=2, unclean_leader_election_enable=True)
+    leader, follower = (owner.brokers[number] for number in topic[0].replicas)
+    with guest.producer() as producer, guest.consumer() as consumer:
+        producer.send("t", b"a").result()
+        follower.crash()
+        producer.send("t", b"lost").result()
+        consumer.assign([("t", 0)])
+        assert [record.value for record in consumer.poll(1, max_records=1)] == [b"a"]
+        consumer.pause(("t", 0))
+        leader.crash()
+        follower.start()
+        producer.send("t", b"b").result()
+        assert consumer.poll(1) == []
+        consumer.resume(("t", 0))
+        assert [record.value for record in consumer.poll(1)] == [b"b"]
+
+
+def test_consumers_wait_for_a_broker_that_is_down_in_their_process(directory, simulation):
+    owner, guest = directory.owner(runtime=simulation, brokers=2), directory.guest(runtime=simulation)
+    partition = guest.create_topic("t", replication_factor=1)[0]
+    with guest.producer() as producer, guest.consumer() as early, guest.consumer() as late:
+        producer.send("t", b"x").result()
+        early.assign([partition])
+        leader = owner.brokers[partition.leader]
+        leader.crash()
+        late.assign([partition])
+        assert early.poll(1) == late.poll(1) == []
+        leader.start()
+        assert [record.value for one in (early, late) for record in one.poll(10)] == [b"x", b"x"]
