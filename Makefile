@@ -1,6 +1,6 @@
 # `make check` is what must be green before a commit. Tools: pip install -e '.[dev]'
 
-.PHONY: speedups sanitized check lint test races storm long sim mutations clients browser bench docs format ci
+.PHONY: speedups sanitized check lint test races guests storm long sim mutations clients browser bench docs format ci
 
 speedups:
 	python hatch_build.py
@@ -22,6 +22,10 @@ test:
 races:
 	pytest -q -n 3 --switch-interval 1e-5 -m "not (long or storm or kafka or systems)" \
 		tests/aio tests/backends/local tests/broker tests/client tests/cluster tests/spec tests/wire
+
+guests:
+	pytest -q -n 3 --through-guest -m "not (long or storm or kafka or systems)" \
+		tests/aio tests/client tests/spec tests/sql tests/streams
 
 storm:
 	pytest -q -n 3 -m "storm and not long" tests

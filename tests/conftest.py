@@ -47,6 +47,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="SECONDS",
         help="switch between threads this often, to expose races (Python's default is 0.005)",
     )
+    parser.addoption(
+        "--cases-max", type=int, metavar="N", help="run only the first N cases of each parametrized test"
+    )
+    parser.addoption(
+        "--through-guest",
+        action="store_true",
+        help="make the clusters that tests open guests of a shared directory (see tests/through_guest.py)",
+    )
 
 
 def names_tests(config: pytest.Config) -> bool:
@@ -118,14 +126,15 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
 
 @pytest.hookimpl(trylast=True)  # runs after selection by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not is_for_users(config):
+    cases_max = config.option.cases_max or (CASES_MAX if is_for_users(config) else None)
+    if cases_max is None:
         return
     seen: Counter[str] = Counter()
     few, others = [], []
     for item in items:
         test = item.nodeid.partition("[")[0]
         seen[test] += 1
-        (few if seen[test] <= CASES_MAX else others).append(item)
+        (few if seen[test] <= cases_max else others).append(item)
     items[:] = few
     config.hook.pytest_deselected(items=others)
 
@@ -133,6 +142,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.switch_interval is not None:
         sys.setswitchinterval(config.option.switch_interval)
+    config.addinivalue_line(
+        "markers", "exclusive(reason): tests what is meant to differ in a guest; skipped by `make guests`"
+    )
+    if config.option.through_guest:
+        config.pluginmanager.import_plugin("tests.through_guest")
     if hasattr(config, "workerinput"):
         config.option.markexpr = config.workerinput["markexpr"]
     elif names_tests(config) and config.option.markexpr == DEFAULT:

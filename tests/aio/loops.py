@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import sys
 import threading
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
@@ -13,6 +14,8 @@ from typing import Any
 
 from streamlog import runtime
 from streamlog.broker.turns import turn
+from streamlog.cluster.readonly import reader, stores
+from streamlog.cluster.sharing import link
 from streamlog.storage import env
 
 SECONDS_MAX = 120
@@ -21,10 +24,14 @@ WATCHED: list[tuple[type, str]] = [
     (turn.RequestHandler, "_run_turn"),
     (turn.RequestHandler, "wait"),
     (runtime.ThreadWaiter, "wait"),
+    (link.Link, "wait"),
+    (link.Link, "receive_for"),
     (env.Environment, "write"),
     (env.Environment, "snapshot"),
 ]
 """Methods that must not run in the event loop's thread: turns, LMDB transactions and blocking waits."""
+READING_METADATA = (stores.visible_commit.__code__, reader.ClusterReader._refresh.__code__)
+"""The functions with which a guest looks up a topic in the memory-mapped metadata, without waiting for the owner."""
 
 
 def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -49,7 +56,7 @@ def watched(monkeypatch: Any) -> Iterator[list[str]]:
         original = getattr(owner, name)
 
         def noting(*arguments: Any, **options: Any) -> Any:
-            if threading.get_ident() == here:
+            if threading.get_ident() == here and sys._getframe(1).f_code not in READING_METADATA:
                 seen.append(f"{owner.__name__}.{name}")
             return original(*arguments, **options)
 

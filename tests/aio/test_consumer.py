@@ -137,15 +137,17 @@ async def test_leaving_while_a_remote_leader_computes_the_assignment_raises_noth
         remote = RemoteMember(backend, "g", "orders")
         await until(lambda: remote.has_joined)
         consumer = group.consumer()
-        await consumer.poll(0)
+        while len(await group.members()) < 2:
+            await consumer.poll(0)
         joined = remote.join()
         await until(lambda: joined.done)
         remote.give_others(TP)
         while not await consumer.poll(0.1):
             pass
         joined = remote.join()
-        await consumer.poll(0, max_records=1)
-        await until(lambda: joined.done)
+        while not joined.done:
+            await consumer.poll(0, max_records=1)
+            await asyncio.sleep(0.001)
         await leave(consumer)
         assert [member.member_id for member in await group.members()] == ["remote"]
 

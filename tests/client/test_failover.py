@@ -329,6 +329,7 @@ def test_partition_unassigned_while_leaderless_is_not_read_after_it_gets_a_leade
         ]
 
 
+@pytest.mark.exclusive("uses the owner's dispatcher")
 def test_response_handling_does_not_recurse() -> None:
     """A response triggers the next queued request in the same thread, which must loop rather than recurse."""
     simulation = Simulation(1)

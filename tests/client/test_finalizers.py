@@ -78,6 +78,7 @@ def test_send_under_the_lock_of_one_producer_does_not_wait_for_another(cluster):
         until(lambda: values_in(cluster) == [b"x"])
 
 
+@pytest.mark.exclusive("uses the owner's dispatcher")
 def test_send_under_the_dispatcher_lock_is_delivered_without_a_flush(cluster):
     lock = LOCKS["dispatcher"](brokers_of(cluster))
     with cluster.producer(linger_ms=0) as producer:
@@ -104,6 +105,7 @@ def test_clients_closed_under_a_lock_are_closed_after_it_is_released(cluster, na
     assert future.result().offset == 0
 
 
+@pytest.mark.exclusive("sends from inside a broker's turn")
 def test_send_during_coordinator_loading_does_not_fail_the_requests_of_others(monkeypatch):
     with streamlog.open(":memory:") as cluster, cluster.producer(linger_ms=0) as producer:
         cluster.create_topic("events")

@@ -124,6 +124,7 @@ def test_isr_shrink_before_the_acknowledgement_gives_not_enough_replicas_after_a
         assert replicas.isr == {0} and replicas.values() == [b"a"], "written, and to be read"
 
 
+@pytest.mark.exclusive("a guest is always idempotent")
 @SEEDS
 def test_retry_after_timeout_writes_a_duplicate_without_idempotence(seed: int) -> None:
     with replicated(seed, brokers=2, config={"min.insync.replicas": 2}) as replicas:

@@ -82,6 +82,7 @@ def test_messages_and_bytes_in_count_appended_batches(cluster: streamlog.Cluster
     assert metrics.value(TOPICS + "MessagesInPerSec", "MeanRate") > 0
 
 
+@pytest.mark.exclusive("the brokers do not count a guest's reads")
 def test_messages_and_bytes_out_count_fetched_batches(cluster: streamlog.Cluster) -> None:
     send(cluster, 30)
     size = cluster.topic("orders")[0].size_bytes
@@ -129,6 +130,7 @@ def test_unknown_topics_leave_no_metrics(cluster: streamlog.Cluster) -> None:
     assert not [name for name in cluster.metrics() if "nowhere" in name]
 
 
+@pytest.mark.exclusive("the brokers do not count a guest's reads")
 def test_requests_are_counted_timed_and_tagged_by_error(cluster: streamlog.Cluster) -> None:
     with pytest.raises(TopicAlreadyExistsError):
         cluster.create_topic("orders")
@@ -175,6 +177,7 @@ def test_requests_are_counted_timed_and_tagged_by_error(cluster: streamlog.Clust
     assert metrics.value(REQUESTS + "ErrorsPerSec", request="Fetch", error="NONE") == 2
 
 
+@pytest.mark.exclusive("the brokers do not count a guest's reads")
 def test_offset_out_of_range_counts_as_a_request_error_but_not_a_failed_fetch(
     cluster: streamlog.Cluster,
 ) -> None:
@@ -293,6 +296,7 @@ def test_disk_io_metrics_come_from_the_process_counters(cluster: streamlog.Clust
         assert metrics.value(f"kafka.server:type=KafkaServer,name=linux-{name}") >= int(facts[field])
 
 
+@pytest.mark.exclusive("the brokers do not count a guest's reads")
 def test_consumers_that_wait_are_in_the_fetch_purgatory(cluster: streamlog.Cluster) -> None:
     consumers = [cluster.consumer() for _ in range(3)]
     threads = []

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.broker.requests.api import AddPartitions, EndTxn, InitProducerId, Produce, TransactionRequest
 from streamlog.client.consuming.consumer import engine_of
@@ -44,7 +45,7 @@ class Client:
 
     def __init__(self, cluster: Any, simulation: Simulation) -> None:
         self.cluster, self.simulation = cluster, simulation
-        self.backend = cluster._backend
+        self.backend = brokers_of(cluster)
 
     def init(self, timeout_ms: int = 10_000, within_ms: int = 60_000) -> Stamp:
         return call_transaction(

@@ -223,6 +223,7 @@ def test_a_marker_for_a_partition_without_a_leader_has_no_destination(
     assert cluster.metrics().value(IDS + "CompleteCommit", "transactional-id-count") == 1
 
 
+@pytest.mark.exclusive("a guest is always idempotent")
 @BROKERS
 def test_producer_id_count_includes_every_replica(
     cluster: Cluster, simulation: Simulation, brokers: int
@@ -263,6 +264,7 @@ def test_hanging_transaction_is_counted_as_late(
     assert cluster.metrics().value(late) == 0
 
 
+@pytest.mark.exclusive("the brokers do not count a guest's reads")
 @BROKERS
 def test_errors_of_producers_and_consumers(cluster: Cluster, simulation: Simulation, brokers: int) -> None:
     cluster.create_topic("keyed", partitions=1, config={"cleanup.policy": "compact"})

@@ -234,7 +234,9 @@ def test_concurrent_backup_to_the_same_path_does_not_disturb_the_first(
     monkeypatch.setattr(Environment, "backup", interfering)
     cluster.backup(tmp_path / "copy")
     assert second == [ClusterLockedError]
-    assert verify_directory(tmp_path / "copy").records == 10 + 3
+    assert verify_directory(tmp_path / "copy").problems == []
+    with streamlog.open(tmp_path / "copy", mode="r") as copy:
+        assert len(copy.topic("t")[0].read()) == 10
 
 
 COPIES = 5

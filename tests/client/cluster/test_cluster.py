@@ -68,6 +68,7 @@ def test_the_same_directory_by_another_name_is_the_same_cluster(tmp_path: Path) 
         assert same.topics == ["t"]
 
 
+@pytest.mark.exclusive("a shared directory names the option that differs")
 @pytest.mark.parametrize(
     ("other", "option"),
     [
@@ -119,6 +120,7 @@ def test_invalid_broker_counts_are_rejected(tmp_path: Path, brokers: object) -> 
         pass
 
 
+@pytest.mark.exclusive("the warning would name the plugin as the caller of open()")
 def test_legacy_replica_lag_max_messages_warns_once_per_open() -> None:
     with pytest.warns(UserWarning, match="rely on replica_lag_time_max_ms") as caught:
         streamlog.open(":memory:", replica_lag_max_messages=4_000).close()
@@ -128,6 +130,7 @@ def test_legacy_replica_lag_max_messages_warns_once_per_open() -> None:
         streamlog.open(":memory:").close()
 
 
+@pytest.mark.exclusive("the warning would name the plugin as the caller of open()")
 def test_unexpanded_tilde_warns_when_the_directory_is_created(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -184,6 +184,7 @@ def test_fault_injection_on_a_stopped_broker_is_rejected(cluster: Any, first: st
     assert cluster.brokers[1].state == "running"
 
 
+@pytest.mark.exclusive("a guest reads the stores without the brokers")
 def test_calls_fail_while_all_replicas_are_down_and_recover_after_restart(
     cluster: Any, simulation: Simulation
 ) -> None:

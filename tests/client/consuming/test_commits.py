@@ -400,7 +400,9 @@ def test_commit_during_close_respects_its_timeout() -> None:
             producer.send("t", b"x")
         assert len(consumer.poll(5)) == 1
         remote.join()
+        simulation.sleep(0.1)
         consumer.poll(0)
+        simulation.sleep(0.1)
         begun_ms = simulation.now_ms
         consumer.close()
         assert [ms - begun_ms for ms in raised] == [100]

@@ -211,6 +211,7 @@ def test_run_rejects_invalid_options(cluster: Cluster, orders: Topic, wrong: dic
     assert group.members() == [] and not cluster._consumers
 
 
+@pytest.mark.exclusive("the advice for a shared directory is shared=True")
 def test_rejected_reset_raises_the_specific_error_and_allows_a_dry_run(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "d") as owner, streamlog.open(tmp_path / "d", mode="r") as reader:
         owner.create_topic("t")

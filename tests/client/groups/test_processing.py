@@ -16,6 +16,7 @@ from streamlog import Record
 from streamlog.backends.local import transaction_manager
 from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.broker.requests.api import EndTxn
+from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.groups.processing import results_of
 from streamlog.errors import (
     ConfigError,
@@ -424,7 +425,7 @@ def test_worker_fenced_while_stopping_exits_without_error(cluster: Any) -> None:
 
     def handle(record: Record) -> bytes:
         if not others:
-            others.append(cluster.producer(transactional_id="g-process-0"))
+            others.append(processing_producer(cluster, transactional_id="g-process-0"))
             group.stop()
         return record.value
 

@@ -67,6 +67,7 @@ def test_awaiting_runs_no_turn_in_the_loops_thread(monkeypatch: pytest.MonkeyPat
             asyncio.run(send())
 
 
+@pytest.mark.exclusive("a guest's batch expires while the owner is still writing it")
 def test_await_times_out_after_the_delivery_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")

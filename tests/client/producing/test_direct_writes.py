@@ -22,7 +22,10 @@ from streamlog.errors import DeliveryError, DiskFullError, RecordTooLargeError, 
 from tests.commits import fail_once, meanwhile
 from tests.waiting import SECONDS_MAX, all_others_wait, ignore_threads_of_others, until
 
-pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
+pytestmark = [
+    pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON"),
+    pytest.mark.exclusive("only an owner writes to the stores directly"),
+]
 
 
 @pytest.fixture

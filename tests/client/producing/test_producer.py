@@ -26,6 +26,7 @@ from streamlog.errors import (
 )
 from tests.broker.interrupting import KINDS, interrupted_at
 from tests.busy_broker import busy_broker
+from tests.waiting import until
 
 
 def values(topic: Topic, partition: int = 0) -> list[bytes | None]:
@@ -367,10 +368,18 @@ def test_only_the_record_that_is_too_large_for_the_topic_fails(cluster: Cluster)
     assert [len(value or b"") for value in values(topic)] == [10, 20, 30, 40]
 
 
+def assert_written(cluster: Cluster, topic: Topic, count: int) -> None:
+    """Check that records are written without a flush. An owner writes them before `send` returns."""
+    if not cluster.is_owner:
+        until(lambda: topic[0].high_watermark >= count)
+    assert topic[0].high_watermark == count
+
+
 def test_batch_is_sent_when_it_is_full(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=60_000, batch_size=1000) as producer:
         futures = [producer.send("single", b"x" * 92) for _ in range(10)]
-        assert futures[0].done() and single[0].high_watermark == 10
+        assert_written(cluster, single, 10)
+        until(futures[0].done)
         assert not producer.send("single", b"x").done()
 
 
@@ -378,12 +387,12 @@ def test_batch_is_sent_when_it_is_full(cluster: Cluster, single: Topic) -> None:
 def test_each_record_is_sent_immediately_without_lingering(
     cluster: Cluster, single: Topic, options: dict[str, int]
 ) -> None:
-    with cluster.producer(**options) as producer:
+    with cluster.producer(**{"linger_ms": 60_000, **options}) as producer:
         for number in range(3):
             producer.send("single", b"x")
-            assert single[0].high_watermark == number + 1
+            assert_written(cluster, single, number + 1)
         producer.send_many("single", [(None, b"x")] * 4)
-        assert single[0].high_watermark == 7
+        assert_written(cluster, single, 7)
 
 
 def test_batch_is_sent_when_linger_ms_expires(cluster: Cluster, single: Topic) -> None:

@@ -401,9 +401,9 @@ def test_interrupt_during_commit_keeps_the_transaction_atomic(
         if isinstance(event, api.EndTxn) and not requests:
             requests.append(event)
             if is_done:
-                call_transaction(backend, transactional_id, event)
+                backend.call_transaction(transactional_id, event, timeout_ms)
             raise KeyboardInterrupt
-        return call_transaction(backend, transactional_id, event)
+        return backend.call_transaction(transactional_id, event, timeout_ms)
 
     with group.consumer() as consumer, cluster.producer(transactional_id="t") as producer:
         monkeypatch.setattr(transaction_manager, "call_transaction", interrupting)
@@ -430,7 +430,7 @@ def test_send_while_the_transaction_is_ending_is_rejected(
             with pytest.raises(IllegalStateError) as raised:
                 producer.send("out", b"late")
             rejections.append(raised.value)
-        return call_transaction(backend, transactional_id, event)
+        return backend.call_transaction(transactional_id, event, timeout_ms)
 
     with cluster.producer(transactional_id="t") as producer:
         monkeypatch.setattr(transaction_manager, "call_transaction", sends)
@@ -569,7 +569,7 @@ def test_late_append_from_another_thread_joins_no_transaction(
         late = (buffer, 0, None, b"late", (), 1, 100)
 
         def appends(backend: Any, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
-            response = call_transaction(backend, transactional_id, event)
+            response = backend.call_transaction(transactional_id, event, timeout_ms)
             if isinstance(event, api.EndTxn):
                 with pytest.raises(IllegalStateError, match="can only send inside a transaction"):
                     producer_backend_of(producer).append(*late)

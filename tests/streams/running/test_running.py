@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import streamlog
+from streamlog.client.cluster.internals import processing_producer
 from streamlog.errors import ProducerFencedError, StreamProcessingError
 from streamlog.streams import Streams
 from tests.waiting import until
@@ -32,7 +33,7 @@ def test_fenced_application_raises():
         with pytest.raises(ProducerFencedError), doubling(cluster) as app:
             producer.send("in", b"1").result()
             until(lambda: written(cluster) == [2])
-            cluster.producer(transactional_id="app-0").close()
+            processing_producer(cluster, transactional_id="app-0").close()
             producer.send("in", b"2").result()
             until(lambda: app.program.failure is not None)
         doubling(cluster).run(stop_at_end=True)
