@@ -254,7 +254,7 @@ class ConsumerGroup:
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
         recorder = HandlerRecorder(self.group_id, clock_of(self._blocking))
-        self._run = run = _Run(handler, policy, recorder, self._workers)
+        self._run = run = _Run(self.group_id, handler, policy, recorder, self._workers)
         try:
             if dead_letters is not None:
                 run.letters = await self._workers.call(prepare_outputs, self._blocking, None, dead_letters)
@@ -290,7 +290,7 @@ class _Run:
         recorder: HandlerRecorder,
         workers: Workers,
     ) -> None:
-        self._recorder = recorder
+        self._group_id, self._recorder = group_id, recorder
         self._now_us = recorder.clock.monotonic_us
         self._members: list[Consumer] = []
         self._handler = handler
@@ -339,7 +339,7 @@ class _Run:
                 await self._skip_undeserializable(consumer, error)
                 continue
             except SchemaRegistryUnavailableError as error:
-                log_unavailable_registry(str(consumer.config.group_id), error)
+                log_unavailable_registry(self._group_id, error)
                 await asyncio.sleep(SLICE_MS / 1000)
                 continue
             if records:

@@ -12,7 +12,12 @@ import streamlog.aio
 from streamlog import connectors
 from streamlog.client.groups import error_policy
 from streamlog.client.groups.error_policy import ErrorPolicy
-from streamlog.errors import ConfigError, InvalidRecordError, InvalidTopicError
+from streamlog.errors import (
+    ConfigError,
+    InvalidRecordError,
+    InvalidTopicError,
+    SchemaRegistryUnavailableError,
+)
 
 WAYS = ("run", "process", "process at least once", "aio run", "aio process")
 
@@ -169,6 +174,21 @@ def test_largest_record_fits_in_a_dead_letter_and_can_be_resent(opened, way):
     assert connectors.resend(opened, "dead").topics == {"in": 1}
     run(way, opened, handle, dead_letters="dead")
     assert calls.count(large) == 2
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_unavailable_registry_never_causes_a_dead_letter(opened, way, caplog):
+    outages = [SchemaRegistryUnavailableError("the registry is down")]
+
+    def decode(value):
+        if outages:
+            raise outages.pop()
+        return value
+
+    handle, calls = failing({})
+    run(way, opened, handle, dead_letters="dead", value_deserializer=decode)
+    assert calls == [b"1", b"2", b"3", b"4"]
+    assert committed(opened, "dead") == [] and "waiting for the schema registry" in caplog.text
 
 
 def test_pydantic_model_is_one_output(opened):
