@@ -69,6 +69,14 @@ void release_lock(PyObject *lock);
    error. The caller reads `wall_ms` before taking any lock, because a patched clock runs Python code. */
 int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Columns *columns, int64_t wall_ms, Written *written);
 
+/* The journal (`journal.c`). `is_sole_writer` returns whether this thread should commit without waiting for
+   others. If `begin_journaling` returns 1, it holds the journal's lock until `end_journaling`, and the entry
+   for a batch of `size` bytes can be written. `changes` are two keys, each followed by its value. */
+int is_sole_writer(PyObject *journal);
+int begin_journaling(PyObject *journal, PyObject *store, Py_ssize_t size);
+int write_entry(PyObject *journal, PyObject *store, PyObject *const changes[4]);
+void end_journaling(PyObject *journal, int is_committed);
+
 #define RETURN_NONE_UNLESS(condition) \
     do {                          \
         if (!(condition)) Py_RETURN_NONE; \

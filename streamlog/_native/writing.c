@@ -21,6 +21,7 @@ enum { VALUE_PREFIX_BYTES = 8 }; /* keys.py: BATCH_VALUE_LAYOUT */
 typedef struct {
     PyObject_HEAD
     PyObject *broker, *inbox, *outbox, *busy, *lock, *partitions, *topics, *environment, *flushing, *monotonic_ns;
+    PyObject *journal, *journaled; /* None unless the store is journaled */
     PyObject *produced_class, *waiter_class;
 } Writer;
 
@@ -161,6 +162,7 @@ static int is_admitted(const Turn *turn, Py_ssize_t size, int64_t newest_ms) {
 /* Return whether the fast path applies to this partition. The caller must call `end_turn` in either case. */
 static int begin_turn(Turn *turn, PyObject *topic, PyObject *number) {
     Writer *self = turn->writer;
+    if (self->journal != Py_None && !is_sole_writer(self->journal)) return 0;
     turn->has_lock = try_acquire(self->lock);
     /* Reject re-entry: `busy` is non-empty if this thread is already inside a turn, for example in a signal
        handler or finalizer. */
@@ -259,7 +261,9 @@ static int is_in_store(PyObject *environment, PyObject *transaction_id) {
     return is_found;
 }
 
-static int commit(Turn *turn, const Draft *draft) {
+/* Write the journal entry, if the store has a journal, and commit. */
+static int commit_in_store(Turn *turn, const Draft *draft) {
+    PyObject *changes[] = {draft->key, draft->value, draft->checkpoint_key, turn->checkpoint}, *journal = turn->writer->journal;
     PyObject *environment = turn->writer->environment, *left_open = get_attribute(environment, &Environment_newest_write);
     /* An interrupted turn may have left its write transaction open, and LMDB allows only one. */
     int is_free = left_open == Py_None
@@ -272,7 +276,8 @@ static int commit(Turn *turn, const Draft *draft) {
     if (transaction == NULL) return 0;
     PyObject *transaction_id = PyObject_CallMethodNoArgs(transaction, name_id);
     int is_complete = transaction_id != NULL && call_method(transaction, name_put, draft->key, draft->value)
-                   && call_method(transaction, name_put, draft->checkpoint_key, turn->checkpoint);
+                   && call_method(transaction, name_put, draft->checkpoint_key, turn->checkpoint)
+                   && (journal == Py_None || write_entry(journal, turn->writer->journaled, changes));
     int is_committed = is_complete && (call_method(transaction, name_commit, NULL, NULL) || is_in_store(environment, transaction_id));
     if (!is_committed) {
         PyErr_Clear();
@@ -281,6 +286,15 @@ static int commit(Turn *turn, const Draft *draft) {
     }
     Py_XDECREF(transaction_id);
     Py_DECREF(transaction);
+    return is_committed;
+}
+
+static int commit(Turn *turn, const Draft *draft) {
+    Writer *self = turn->writer;
+    if (self->journal == Py_None) return commit_in_store(turn, draft);
+    if (!begin_journaling(self->journal, self->journaled, draft->size)) return 0;
+    int is_committed = commit_in_store(turn, draft);
+    end_journaling(self->journal, is_committed);
     return is_committed;
 }
 
@@ -352,7 +366,16 @@ static void mark(PyObject *owner, Attribute *meter, int64_t by) {
     PyErr_Clear(); /* skip the metric if memory runs out */
 }
 
-/* Update the metrics, like `TopicMeters.written` and `RequestTimes.count`. */
+/* Like `Histogram.update`. Returns whether it succeeded. */
+static int add_time(PyObject *histogram, int64_t took_us) {
+    PyObject *ms = PyFloat_FromDouble((double)took_us / 1000);
+    int is_added = ms != NULL && call_method(borrow_attribute(histogram, &Histogram__ring), name_append, ms, NULL)
+                   && increment_attribute(histogram, &Histogram_count, 1);
+    Py_XDECREF(ms);
+    return is_added;
+}
+
+/* Update the metrics, like `TopicMeters.written`, `RequestTimes.count` and `RequestHandler._commit`. */
 static void count(const Turn *turn, const Draft *draft, int64_t took_us) {
     PyObject *meters = of_partition(turn, &Partition_meters);
     for (; meters != NULL && meters != Py_None; meters = borrow_attribute(meters, &TopicMeters_everything)) {
@@ -363,12 +386,12 @@ static void count(const Turn *turn, const Draft *draft, int64_t took_us) {
     PyObject *all = borrow_attribute(turn->writer->broker, &Broker_request_times);
     if (all != NULL && all != Py_None) {
         PyObject *times = borrow_attribute(borrow_attribute(all, &RequestTimes_produced), &RequestMeters_times);
-        PyObject *ms = PyFloat_FromDouble((double)took_us / 1000);
-        if (ms != NULL && call_method(borrow_attribute(times, &Histogram__ring), name_append, ms, NULL)
-            && increment_attribute(times, &Histogram_count, 1))
-            mark(all, &RequestTimes_written, 1);
-        Py_XDECREF(ms);
+        if (add_time(times, took_us)) mark(all, &RequestTimes_written, 1);
     }
+    PyErr_Clear();
+    PyObject *commits = borrow_attribute(turn->writer->broker, &Broker_commit_times);
+    if (commits != NULL && commits != Py_None && add_time(borrow_attribute(commits, &Timer__times), took_us))
+        increment_attribute(commits, &Meter_count, 1);
     PyErr_Clear();
 }
 
@@ -460,6 +483,8 @@ static PyObject *new_writer(PyObject *module, PyObject *const *args, Py_ssize_t 
                       && (created->topics = get_attribute(broker, &Broker_topics))
                       && (created->environment = get_attribute(broker, &Broker_environment))
                       && (created->flushing = get_attribute(broker, &Broker_flushing))
+                      && (created->journal = get_attribute(broker, &Broker_journal))
+                      && (created->journaled = get_attribute(created->environment, &Environment_journaled))
                       && (created->monotonic_ns = get_attribute(broker, &Broker_monotonic_ns));
     if (is_complete && PyCFunction_Check(created->monotonic_ns) && PyDict_CheckExact(created->busy) && PyDict_CheckExact(created->partitions)
         && PyDict_CheckExact(created->topics))

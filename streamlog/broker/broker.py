@@ -276,6 +276,9 @@ class Broker(RequestHandler):
         for draft in turn.partition_drafts.values():
             draft.write(turn)
 
+    def _may_defer_sync(self, turn: Turn) -> bool:
+        return self.replication is not None and self.replication.only_replicates(turn)
+
     def _apply(self, turn: Turn) -> None:
         if self.flushing.is_due and turn.transaction is not None:
             # Sync before publishing, because readers of a topic with flush options may rely on durability.

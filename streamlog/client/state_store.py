@@ -27,6 +27,7 @@ from streamlog.errors import (
     ReentrantCallError,
     SerializationError,
 )
+from streamlog.storage import filesystem
 from streamlog.storage.directory import DirectoryLock
 from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
 from streamlog.storage.filesystem import (
@@ -37,6 +38,7 @@ from streamlog.storage.filesystem import (
     sync_file,
     sync_new_directory,
 )
+from streamlog.storage.recovery import sync_journal
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -51,7 +53,6 @@ BLOCK_BYTES: Final = 1 << 20
 NAME_BYTES_MAX: Final = 200
 _PLAIN: Final = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
 _OPEN: Final = "OPEN"
-BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 
 
 class StateStore:
@@ -72,10 +73,11 @@ class StateStore:
         runtime: Runtime,
         on_close: Callable[[StateStore], None],
         allow_network_fs: bool = False,
+        cluster_location: str | None = None,
     ) -> None:
         """Open the store. Use `Cluster.state_store` instead of calling this directly."""
         self.name = name
-        self._location = location
+        self._location, self._cluster_location = location, cluster_location
         self._on_close = on_close
         self._lock = runtime.turn_lock()
         self._is_writing = False
@@ -186,6 +188,10 @@ class StateStore:
                 )
             try:
                 self._environment.close()
+                if self._cluster_location is not None:
+                    sync_journal(
+                        self._cluster_location
+                    )  # a power loss must not leave the store ahead of the log
                 remove_files(self._location, _OPEN)
             finally:
                 self._directory.release()
@@ -269,11 +275,7 @@ def _reset_after_power_loss(location: str) -> None:
     If the system has no boot id, treat any store that was not closed as torn.
     """
     marker = os.path.join(location, _OPEN)
-    try:
-        with open(BOOT_ID, encoding="ascii") as file:
-            boot = file.read().strip()
-    except OSError:
-        boot = ""
+    boot = filesystem.boot_id()
     try:
         if os.path.exists(marker):
             with open(marker, encoding="utf-8", errors="replace") as file:

@@ -18,6 +18,7 @@ Invariants:
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -53,6 +54,7 @@ from streamlog.core.cluster.cluster_image import (
 from streamlog.errors import (
     ClosedError,
     ConfigError,
+    DiskFullError,
     LeaderNotAvailableError,
     NetworkError,
     NotControllerError,
@@ -64,16 +66,20 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all
-from streamlog.runtime.address_space import limit_malloc_arenas
+from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
 from streamlog.storage.filesystem import device
+from streamlog.storage.journal_format import JOURNAL_FILE
+from streamlog.storage.recovery import open_journal
+from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from streamlog.cluster.dispatching import Dispatcher
     from streamlog.cluster.peers import Peers
+    from streamlog.storage.journal import Journal
 
 CONTROLLER_ID: Final = 0
 ALLOCATOR_HINT_BYTES: Final = 16 * 1024 * 1024
@@ -124,8 +130,10 @@ class BrokerCluster:
         self.stores_lock = self.runtime.turn_lock()
         self.listeners: list[Any] = []  # servers for other processes; closed with the cluster
         self.on_listen: Callable[[Any], object] = bool  # called with each listener; tests inject faults here
+        self.journal: Journal | None = None
         try:
             directory.announce(incarnation=self.incarnation)
+            self.journal = self._open_journal()
             self.metadata = MetadataLog(
                 self._open_metadata_store(),
                 self.runtime,
@@ -150,9 +158,9 @@ class BrokerCluster:
             for owner in (self.metadata, *self.brokers):
                 owner.on_checkpoint_due = self.housekeeping.wake
         except BaseException:
-            for environment in self.environments:
-                environment.close(force=True)
-            directory.close()
+            closing = [partial(environment.close, force=True) for environment in self.environments]
+            with suppress(StreamlogError):
+                call_all([*closing, self._close_journal, directory.close])
             raise
         try:
             if len(self.brokers) > 1:
@@ -173,6 +181,28 @@ class BrokerCluster:
 
     # -- opening and closing ---------------------------------------------------------------------------------
 
+    def _open_journal(self) -> Journal | None:
+        """Open the directory's journal, unless it has none and this cluster would not use one."""
+        directory = self.directory
+        if directory.in_memory:
+            return None
+        check_metadata_exists(directory)  # without that folder, `enter` has not recovered the stores
+        exists = os.path.exists(os.path.join(directory.location, JOURNAL_FILE))
+        # The pages that the journal keeps from being reused would count against a size limit.
+        is_limited = (self.config.disk_bytes_max, self.config.map_bytes, address_space_limit()) != (None,) * 3
+        mode = "off" if is_limited else self.sync
+        try:
+            directory.upgrade_format(VERSION)
+            return open_journal(directory.location, mode, self.runtime) if exists or mode != "off" else None
+        except DiskFullError:
+            if exists:
+                raise
+            return None  # a full directory must open, so that records can be deleted
+
+    def _close_journal(self) -> None:
+        if self.journal is not None:
+            self.journal.close()
+
     def _open_metadata_store(self) -> Environment:
         check_metadata_exists(self.directory)
         path = self.directory.metadata_path
@@ -188,13 +218,15 @@ class BrokerCluster:
         # rare, so syncing them is cheap. The metadata store also ignores `disk_bytes_max`: users cannot free
         # space in it, so they could not recover if it filled up.
         is_metadata = path == self.directory.metadata_path
+        is_journaled = not is_metadata and self.journal is not None and self.journal.has_capacity
         if is_metadata:
             sync, share = self.sync if self.directory.in_memory else "full", METADATA_ADDRESS_SPACE_SHARE
         else:
-            # With "normal", each store could lose its last commit independently of the others. That could
-            # undo a transaction's records, decision or marker on one broker after another has acted on it.
+            # With "normal" and no journal, each store could lose its last commit independently of the others.
+            # That could undo a transaction's records, decision or marker on one broker after another has
+            # acted on it.
             count = len(self.metadata.image.brokers)
-            sync = "full" if self.sync == "normal" and count > 1 else self.sync
+            sync = "full" if self.sync == "normal" and count > 1 and not is_journaled else self.sync
             share = BROKERS_ADDRESS_SPACE_SHARE / count
         environment = Environment.open(
             path,
@@ -203,6 +235,8 @@ class BrokerCluster:
             map_bytes=self.config.map_bytes,
             disk_bytes_max=None if is_metadata else self.config.disk_bytes_max,
             max_readers=self.config.max_readers,
+            journal=None if sync == "off" else self.journal,
+            is_journaled=is_journaled,
             # The directory's file system has already been checked, and missing paths will be created on it.
             allow_network_fs=self.config.allow_network_fs
             or device(path) in (None, device(self.directory.location)),
@@ -343,7 +377,7 @@ class BrokerCluster:
         steps.append(partial(stamp_stopped, self, self.brokers))
         steps.append(self.metadata.close)
         steps += [partial(self.close_environment, environment) for environment in reversed(self.environments)]
-        steps += [self.directory.close, partial(self.runtime.detach, self)]
+        steps += [self._close_journal, self.directory.close, partial(self.runtime.detach, self)]
         steps.append(partial(setattr, self, "_released", True))
         call_all(steps)
 
@@ -353,7 +387,7 @@ class BrokerCluster:
 
     def check_may_wait(self, pending: Pending) -> None:
         """Raise ReentrantCallError if this thread is inside a turn, where waiting would deadlock."""
-        if self.metadata.busy:
+        if self.metadata.busy or self.journal is not None:
             self.metadata.check_may_wait(pending)
 
     def close_environment(self, environment: Environment) -> None:

@@ -183,7 +183,7 @@ def _report_lost(cluster: BrokerCluster, broker: Broker) -> None:
 
 def _unsynced(broker: Broker) -> dict[int, int]:
     """For each log that has grown since the last sync, return its end offset at that sync, by log id."""
-    if not broker.flushing.is_needed:
+    if broker.environment.sync_mode != "off":
         return {}
     synced = broker.flushing.synced_ends
     return {

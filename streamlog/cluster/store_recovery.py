@@ -65,6 +65,8 @@ def open_stores(cluster: BrokerCluster, only: int | None = None) -> dict[int, En
         for store in stores.values():  # close them so that the user can replace the files
             cluster.close_environment(store)
         raise
+    if cluster.journal is not None:
+        cluster.journal.sync()  # it may still describe a store that the audit has found to be lost
     created = [
         broker_id for broker_id in broker_ids if broker_id in image.brokers and broker_id not in stores
     ]
@@ -182,7 +184,7 @@ def _stamp(cluster: BrokerCluster, stores: Mapping[int, Environment], *, is_star
             version,
             replaces,
             metadata.state.log_end_offset,
-            store.sync_mode == "full",
+            store.sync_mode == "full" or store.journaled is not None,
         )
         write_stamp(store, stamps[broker_id])
     entries = tuple((recorded_kind(broker_id), encode_stamp(stamp)) for broker_id, stamp in stamps.items())

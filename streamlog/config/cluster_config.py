@@ -399,7 +399,7 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         "Maximum number of threads that can read a store concurrently (LMDB reader slots).",
     ] = 1_024
     flush_ms: Annotated[
-        int, Integer(1, INT32_MAX), 'With sync="off", the maximum delay before a write is synced to disk.'
+        int, Integer(1, INT32_MAX), 'Unless sync="full", the maximum delay before a write is synced to disk.'
     ] = 500
     inbox_requests_max: Annotated[
         int, _COUNT, "Maximum number of requests queued at a broker before callers block."

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from streamlog.errors import CorruptStoreError
-from streamlog.storage.env import EngineError, Snapshot, WriteTransaction
+from streamlog.storage.env import Snapshot, WriteTransaction
 from streamlog.storage.keys import (
     CHECKPOINT_BASE,
     CHECKPOINT_VERSION,
@@ -77,10 +77,7 @@ def put_checkpoint(transaction: WriteTransaction, log_id: int, checkpoint: Check
         checkpoint.size_bytes,
         checkpoint.max_timestamp,
     )
-    try:  # `transaction.put`, inlined
-        transaction.transaction.put(pack_key(log_id, CHECKPOINT_BASE), value)
-    except EngineError as error:
-        raise transaction.environment.named(error) from error
+    transaction.put(pack_key(log_id, CHECKPOINT_BASE), value)
 
 
 def load_checkpoint(reader: Reader, log_id: int) -> LogCheckpoint | None:

@@ -447,7 +447,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
             if header.crc != replacement.crc or header.base_offset != replacement.base_offset:
                 continue
             if replacement.batch is None:
-                cursor.delete()
+                transaction.delete_at(cursor)
                 change_bytes -= header.size_bytes
             else:
                 # Keep the running maximum, which is an upper bound on all earlier timestamps.

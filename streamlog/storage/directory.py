@@ -3,11 +3,12 @@
 The directory's *owner* is the one process that has it open for writing.
 
     data/
-      FORMAT       two lines: `streamlog-store 1`, `written-by 0.1.0`; see `read_format`
+      FORMAT       two lines: `streamlog-store 2`, `written-by 0.1.0`; see `read_format`
       LOCK         locked with flock by the owner; its text identifies the owner
       OWNER        the owner's socket, for guests and relayed requests (cluster/sharing/)
       guests/      one locked file for each process that shares the directory with its owner (guests.py)
       locks/       named locks (client/cluster/locks.py)
+      JOURNAL      the latest commits of all brokers (`journal`); format 1 has none
       metadata/    the environment of the metadata log
       broker-0/    one environment per broker
       streams/     state that can be recomputed (client/state_store.py); not included in backups
@@ -43,6 +44,7 @@ from streamlog.errors import (
     UnsupportedFormatError,
 )
 from streamlog.runtime.clock import give_way
+from streamlog.storage.env import remove_files
 from streamlog.storage.filesystem import (
     FILE_MODE,
     LOST_AND_FOUND,
@@ -53,6 +55,7 @@ from streamlog.storage.filesystem import (
     sync_file,
     sync_new_directory,
 )
+from streamlog.storage.journal_format import JOURNAL_FILE
 from streamlog.storage.lmdb_errors import is_inherited
 from streamlog.storage.ownership import (
     GUESTS,
@@ -63,6 +66,7 @@ from streamlog.storage.ownership import (
     read_text,
     write_owner,
 )
+from streamlog.storage.recovery import enter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,7 +83,7 @@ LOCKS: Final = "locks"
 OWNER_SOCKET: Final = "OWNER"
 
 FORMAT_MAGIC: Final = "streamlog-store"
-FORMAT_NUMBER: Final = 1
+FORMAT_NUMBER: Final = 2
 
 SHARED_MEMORY: Final = "/dev/shm"
 MEMORY_BYTES_MIN: Final = 256 * 1024 * 1024
@@ -111,6 +115,7 @@ class ClusterDirectory:
         "_is_unused",
         "_owner",
         "_pid",
+        "_presence",
         "format",
         "in_memory",
         "is_shared",
@@ -130,6 +135,8 @@ class ClusterDirectory:
         self._is_new = False
         self._is_unused: Callable[[], bool] | None = None
         self._pid = os.getpid()
+        self._presence: Callable[[], object] = bool
+        """Ends this object's registration as a user of the directory (see `recovery`)."""
         # If `close` is never called, release the directory on garbage collection or at exit.
         self._finalizer = weakref.finalize(self, _release, location, descriptor, in_memory, self._pid)
         if descriptor >= 0:
@@ -164,7 +171,7 @@ class ClusterDirectory:
             store_format = _read_existing_format(location)
             if not allow_network_fs:
                 reject_network_file_system(location)
-            return cls(location, store_format, -1, False)
+            return cls(location, store_format, -1, False)._entered()
         _make_directory(location)
         if not allow_network_fs:
             reject_network_file_system(location)
@@ -180,7 +187,33 @@ class ClusterDirectory:
                 raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
         opened._is_new, opened.is_shared = is_new, shared
-        return opened
+        return opened._entered()
+
+    def _entered(self) -> ClusterDirectory:
+        """Recover the stores if necessary, and keep other processes from doing so while this one reads them."""
+        try:
+            descriptor = enter(self.location, os.path.join(self.location, FORMAT_FILE), self.metadata_path)
+            self._presence = weakref.finalize(self, os.close, descriptor)
+            self._presence.atexit = False  # exit hooks may still have to close the stores
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def upgrade_format(self, written_by: str) -> None:
+        """Migrate a directory of format 1, which lacks only the journal. Raises StorageError.
+
+        FORMAT is overwritten in place, within one sector, because readers may hold locks on it.
+        """
+        if self.format.number >= FORMAT_NUMBER:
+            return
+        try:
+            with open(os.path.join(self.location, FORMAT_FILE), "r+b", buffering=0) as file:
+                file.write(_format_text(written_by).encode().ljust(os.fstat(file.fileno()).st_size, b"\n"))
+                sync_file(file.fileno())
+        except OSError as error:
+            raise failed(f"write {FORMAT_FILE} in {self.location}", self.location, error) from error
+        self.format = StoreFormat(FORMAT_NUMBER, written_by)
 
     @property
     def path(self) -> Path:
@@ -241,10 +274,15 @@ class ClusterDirectory:
         if os.geteuid() == 0 and os.stat(self.location).st_uid != 0:
             stores = [self.metadata_path, *map(self.broker_path, self.brokers())]
             files = [os.path.join(store, name) for store in stores for name in os.listdir(store)]
+            names = (LOCK_FILE, FORMAT_FILE, JOURNAL_FILE)
             for path in (
                 *stores,
                 *files,
-                *(os.path.join(self.location, one) for one in (LOCK_FILE, FORMAT_FILE)),
+                *(
+                    os.path.join(self.location, one)
+                    for one in names
+                    if os.path.exists(os.path.join(self.location, one))
+                ),
             ):
                 give_to_owner_of(self.location, path)
 
@@ -271,6 +309,7 @@ class ClusterDirectory:
                 if self.in_memory:
                     _remove_tree(self.location)
                 _free(self)
+            self._presence()
 
     def _empty(self) -> None:
         """Delete the cluster.
@@ -281,6 +320,7 @@ class ClusterDirectory:
             _remove_tree(os.path.join(self.location, name))
         for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
             _remove_tree(location)
+        remove_files(self.location, JOURNAL_FILE)
         for name in (FORMAT_FILE, LOCK_FILE):
             os.unlink(os.path.join(self.location, name))
 
@@ -435,6 +475,10 @@ def _read_existing_format(path: str) -> StoreFormat:
     return store_format
 
 
+def _format_text(written_by: str) -> str:
+    return f"{FORMAT_MAGIC} {FORMAT_NUMBER}\nwritten-by {written_by}\n"
+
+
 def _ensure_format(path: str, written_by: str) -> StoreFormat:
     store_format = read_format(path)
     if store_format is not None:
@@ -443,7 +487,7 @@ def _ensure_format(path: str, written_by: str) -> StoreFormat:
     with open(
         os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="utf-8"
     ) as file:
-        file.write(f"{FORMAT_MAGIC} {FORMAT_NUMBER}\nwritten-by {written_by}\n")
+        file.write(_format_text(written_by))
         file.flush()
         sync_file(file.fileno())
     os.rename(temp_file, os.path.join(path, FORMAT_FILE))

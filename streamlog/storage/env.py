@@ -16,6 +16,7 @@ Invariants:
  5. Every LMDB error is translated to a streamlog error before it leaves this layer.
  6. A new data file is renamed into place only after its first pages are on disk, so an empty or zero-filled
     file is corrupt.
+ 7. If the environment has a journal, every change goes through `WriteTransaction`, which records it.
 
 Sources: lmdb.h "Caveats".
 Not implemented: growing the map (a large one is reserved on opening), named databases, multiple writers.
@@ -42,6 +43,7 @@ from streamlog.errors import (
 )
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.storage import filesystem
+from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.lmdb_errors import forked, inherited, named
 from streamlog.storage.statistics import (
     EnvironmentStats,
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from streamlog.runtime import TurnLock
+    from streamlog.storage.journal import Journal, JournaledStore
 
     Cursor = lmdb.Cursor[memoryview]
 
@@ -70,6 +73,8 @@ COPIES_SNAPSHOTS: Final = bool(lmdb.version(subpatch=True)[3])  # the system's l
 MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
 ADDRESS_SPACE_SHARE: Final = 1 / 16
 """The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
+PINS_MAX: Final = 2
+"""The reader slots that the journal uses."""
 DISK_BYTES_MIN: Final = 1 << 20
 RECLAIM_RESERVE_SHARE: Final = 16
 RECLAIM_RESERVE_BYTES: Final = (1 << 18, 1 << 26)
@@ -132,12 +137,16 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
     environment: Environment
     transaction: Any
     id: int
+    changes: Any = None
+    """The `journal_format.Changes` so far, or None if the store is not journaled."""
 
     def put(self, key: bytes, value: bytes) -> None:
         try:
             self.transaction.put(key, value)
         except EngineError as error:
             raise self.environment.named(error) from error
+        if self.changes is not None:
+            self.changes += (key, bytes(value))
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -152,24 +161,42 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
             deleted: bool = self.transaction.delete(key)
         except EngineError as error:
             raise self.environment.named(error) from error
+        if deleted and self.changes is not None:
+            self.changes += (key, None)
         return deleted
 
+    def delete_at(self, cursor: Cursor) -> None:
+        """Remove the key at a cursor, which moves to the next one. LMDB's errors are not translated."""
+        if self.changes is not None:
+            self.changes += (bytes(cursor.key()), None)
+        cursor.delete()
+
     def cursor(self) -> Cursor:
+        """Return a cursor for reading. Use `delete_at` to delete through it."""
         cursor: Cursor = self.transaction.cursor()
         return cursor
 
-    def commit(self) -> None:
+    def commit(self, may_defer_sync: bool = False) -> None:
         """Commit the transaction.
 
-        If this raises, nothing was stored, unless the error came from the sync that follows the commit (see
-        `sync_every_commit`).
+        If this raises, nothing was stored, unless the error came from a sync that follows the commit.
+
+        Args:
+            may_defer_sync: Leave the journal's sync to a later `Journal.settle`.
         """
+        environment = self.environment
+        journal, store = environment.journal, environment.journaled
         try:
+            if journal is not None and store is not None and self.changes:
+                journal.commit(store, self.transaction, self.changes, may_defer_sync)
+                return
+            if journal is not None and store is None:
+                journal.sync()  # LMDB syncs this commit, which must not overtake those in the journal
             self.transaction.commit()
         except EngineError as error:
-            raise self.environment.named(error) from error
-        if self.environment._syncs_after_commit:
-            self.environment.sync()
+            raise environment.named(error) from error
+        if environment._syncs_after_commit:
+            environment.sync()
 
     def abort(self) -> None:
         """Roll back the transaction. This is a no-op after `commit()` or `abort()`."""
@@ -182,6 +209,7 @@ class Environment:
     __slots__ = (
         "__weakref__",
         "_begin",
+        "_begin_read",
         "_begin_write",
         "_bytes_max",
         "_calls",
@@ -197,6 +225,8 @@ class Environment:
         "closed",
         "closing",
         "disk_bytes_max",
+        "journal",
+        "journaled",
         "location",
         "read_only",
         "sync_mode",
@@ -219,9 +249,14 @@ class Environment:
         self.disk_bytes_max = disk_bytes_max
         self.closing = self.closed = self._forked = False
         self._engine = engine
+        self.journal: Journal | None = None
+        """The directory's journal, if this store's commits are ordered with those of the others."""
+        self.journaled: JournaledStore | None = None
+        """This store's state in the journal, or None if LMDB syncs its commits."""
         # In a closed, forked or read-only environment, these are replaced by methods that raise, so the hot
         # path needs no check.
-        self._begin: Any = engine.begin
+        self._begin_read: Any = DurableSnapshots(engine, location).begin if read_only else engine.begin
+        self._begin: Any = self._begin_read
         self._begin_write: Any = self._refuse_write if read_only else engine.begin
         self._readers: deque[None] = deque()  # its length counts open snapshots; append and pop are atomic
         # The latest LMDB write transaction, kept so that an interrupted writer can find and abort it. LMDB
@@ -256,6 +291,8 @@ class Environment:
         max_readers: int = 1024,
         allow_network_fs: bool = False,
         address_space_share: float = ADDRESS_SPACE_SHARE,
+        journal: Journal | None = None,
+        is_journaled: bool = False,
     ) -> Environment:
         """Open the environment in the directory `path`, creating it unless `read_only`.
 
@@ -267,6 +304,8 @@ class Environment:
             disk_bytes_max: The size limit of the data file. Part of it is reserved for
                 `write(reclaiming=True)`.
             address_space_share: Under `ulimit -v`, the share of that limit to reserve beyond the file's size.
+            journal: The directory's journal. Unless `is_journaled`, it is synced before each commit.
+            is_journaled: Make commits durable through the journal instead of LMDB's own syncs.
 
         Raises NotAStreamlogDirectoryError, NetworkFileSystemError, UnsupportedFormatError, CorruptStoreError,
         IllegalStateError (already open in this process) or StorageError.
@@ -295,11 +334,14 @@ class Environment:
         candidates = _map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
         if disk_bytes_max is not None:
             candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
-        engine = _open_engine(path, candidates, sync, read_only, max_readers)
+        if is_journaled:
+            max_readers += PINS_MAX
+        engine_sync: Sync = "off" if is_journaled else sync
+        engine = _open_engine(path, candidates, engine_sync, read_only, max_readers)
         # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
         if is_being_read(engine):
             engine.close()
-            engine = _open_engine(path, candidates, sync, read_only, max_readers)
+            engine = _open_engine(path, candidates, engine_sync, read_only, max_readers)
         try:
             _check_complete(path, engine)
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
@@ -317,6 +359,9 @@ class Environment:
             environment = cls(path, engine, sync, read_only, disk_bytes_max, bytes_max, is_new)
             if is_new and sync != "off":
                 environment.sync()
+            environment.journal = journal
+            if journal is not None and is_journaled:
+                environment.journaled = journal.attach(engine, os.path.join(path, DATA_FILE))
             return environment
         except BaseException:
             engine.close()
@@ -348,7 +393,9 @@ class Environment:
             # Never bind the LMDB transaction to a local variable. After an interrupt, a traceback frame would
             # keep it alive and block the next turn. In `newest_write` it can always be found and aborted.
             self.newest_write = self._begin_write(None, None, True, True)
-            return WriteTransaction(self, self.newest_write, self.newest_write.id())
+            return WriteTransaction(
+                self, self.newest_write, self.newest_write.id(), None if self.journaled is None else []
+            )
         except EngineError as error:
             raise self.named(error) from error
 
@@ -381,16 +428,18 @@ class Environment:
     def sync(self) -> None:
         """Flush all commits to disk."""
         try:
-            self._call(self._sync)
+            journal = None if self.journaled is None else self.journal
+            self._call(self._sync if journal is None else lambda _: journal.sync())
         except EngineError as error:
             raise self.named(error) from error
 
     def sync_every_commit(self) -> None:
         """Make a store that was opened with sync="normal" sync fully after each commit from now on.
 
-        `commit` calls `sync` itself, because LMDB's sync flags are fixed on opening.
+        `commit` calls `sync` itself, because LMDB's sync flags are fixed on opening. This is unnecessary for
+        a journaled store, because the journal orders the commits of all stores.
         """
-        if self.sync_mode == "normal":
+        if self.sync_mode == "normal" and self.journaled is None:
             self._syncs_after_commit = True
             self.sync()
 
@@ -403,7 +452,7 @@ class Environment:
 
         Such a snapshot prevents the reuse of freed pages.
         """
-        return self._call(oldest_reader)
+        return self._call(lambda engine: oldest_reader(engine, self._pins()))
 
     def backup(self, path: str | os.PathLike[str], snapshot: Snapshot | None = None) -> None:
         """Write a compacted copy of the live store into a new or empty directory.
@@ -421,8 +470,16 @@ class Environment:
     def stats(self) -> EnvironmentStats:
         """Return the environment's size, limits and reader statistics."""
         return self._call(
-            lambda engine: read_stats(engine, self.location, self.disk_bytes_max, len(self._readers))
+            lambda engine: read_stats(
+                engine, self.location, self.disk_bytes_max, len(self._readers), self._pins()
+            )
         )
+
+    def _pins(self) -> list[int]:
+        if self.journal is None or self.journaled is None:
+            return []
+        with self.journal.lock:
+            return self.journaled.pinned_commits()
 
     def close(self, *, force: bool = False) -> bool:
         """Reject further use and close the file. Return whether the file is now closed.
@@ -440,7 +497,9 @@ class Environment:
             left_open.abort()
         try:
             # Sync before setting `closing`. After that, another thread's last snapshot may close LMDB.
-            if not self.closing and self.sync_mode != "full" and not self.read_only:
+            if self.journal is not None and self.journaled is not None:
+                self.journal.detach(self.journaled)
+            elif not self.closing and self.sync_mode != "full" and not self.read_only:
                 self._sync(self._engine)
         except EngineError as error:
             raise self.named(error) from error
@@ -470,7 +529,7 @@ class Environment:
     def resume(self) -> None:
         self._gate = None
         if not self.closing:
-            self._begin = self._engine.begin
+            self._begin = self._begin_read
 
     @property
     def is_idle(self) -> bool:
@@ -492,7 +551,8 @@ class Environment:
                     pass
             finally:
                 self._readers.append(None)
-        return self._live_engine().begin(*arguments)
+        self._live_engine()
+        return self._begin_read(*arguments)
 
     def _call(self, function: Callable[[lmdb.Environment], ResultT]) -> ResultT:
         while True:
@@ -707,6 +767,8 @@ def _mark_forked() -> None:
     environments = list(_environments.values())
     for environment in environments:
         environment._forked = True
+        if environment.journaled is not None:
+            environment.journaled.pins.clear()
         environment._begin = environment._begin_write = environment._refuse
     inherited.update(
         [os.path.realpath(environment.location) for environment in environments if not environment.closed]

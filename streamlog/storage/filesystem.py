@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import (
@@ -37,6 +39,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
 """
 
 MOUNTINFO: Final = "/proc/self/mountinfo"
+BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 DISK_FULL_BYTES: Final = 1 << 20
@@ -165,6 +168,24 @@ def sync_file(descriptor: int) -> None:
         except OSError:
             pass  # some file systems lack it; fsync reports any other error
     os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Flush a file's contents and size to disk, but not its modification time."""
+    if sys.platform == "linux":
+        os.fdatasync(descriptor)
+    else:
+        sync_file(descriptor)
+
+
+@cache
+def boot_id() -> str:
+    """Return an id that changes when the machine restarts, or "" if the system has none."""
+    try:
+        with open(BOOT_ID, encoding="ascii") as file:
+            return file.read().strip()
+    except OSError:
+        return ""
 
 
 def sync_directory(path: AnyPath) -> None:

@@ -115,12 +115,7 @@ def append(
     head = _pack_head(
         max_timestamp, base_offset, size_bytes - LENGTH_END, leader_epoch, batch.magic, batch.crc
     )
-    try:  # `transaction.put`, inlined
-        transaction.transaction.put(
-            pack_key(log_id, base_offset + batch.last_offset_delta), head + batch.payload
-        )
-    except EngineError as error:
-        raise transaction.environment.named(error) from error
+    transaction.put(pack_key(log_id, base_offset + batch.last_offset_delta), head + batch.payload)
     return size_bytes
 
 
@@ -409,7 +404,7 @@ def truncate_tail(
                 is_corrupt = True
             deleted_bytes += len(value) - BATCH_START
             deleted_batches += 1
-            cursor.delete()
+            transaction.delete_at(cursor)
         else:
             end_offset = 0 if is_corrupt else end_offset
         _lower_cleaner_checkpoint(transaction, log_id, end_offset)
@@ -445,7 +440,7 @@ def _delete_forward(
                 done = False
                 break
             size = len(cursor.value())
-            cursor.delete()  # this moves the cursor to the next key
+            transaction.delete_at(cursor)  # this moves the cursor to the next key
             deleted_bytes += size - BATCH_START
             deleted_batches += 1
     except EngineError as error:

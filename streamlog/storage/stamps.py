@@ -34,7 +34,7 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True):
     metadata_end_offset: int
     """The metadata log was at least this long when the stamp was written."""
     is_durable: bool
-    """Whether every commit is synced, so that a power loss cannot explain missing records."""
+    """Whether every commit is synced or journaled, so that a power loss cannot explain missing records."""
 
 
 def recorded_kind(broker_id: int) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -40,11 +41,13 @@ class OldReader(msgspec.Struct, frozen=True, gc=False):
     commits_since: int
 
 
-def read_stats(engine: Any, path: str, disk_bytes_max: int | None, snapshots: int) -> EnvironmentStats:
+def read_stats(
+    engine: Any, path: str, disk_bytes_max: int | None, snapshots: int, pins: Iterable[int] = ()
+) -> EnvironmentStats:
     """Collect the statistics of an `lmdb.Environment`."""
     info, stat = engine.info(), engine.stat()
     page_bytes = stat["psize"]
-    readers = _readers(engine)
+    readers = _readers(engine, pins)
     return EnvironmentStats(
         path=path,
         entries=stat["entries"],
@@ -60,16 +63,23 @@ def read_stats(engine: Any, path: str, disk_bytes_max: int | None, snapshots: in
     )
 
 
-def _readers(engine: Any) -> list[tuple[int, int]]:
-    """Return (transaction, pid) for each open snapshot, from LMDB's `pid thread transaction` table."""
+def _readers(engine: Any, pins: Iterable[int]) -> list[tuple[int, int]]:
+    """Return (transaction, pid) for each open snapshot, from LMDB's `pid thread transaction` table.
+
+    `pins` are the transactions that this process's journal has pinned. They are not counted as readers.
+    """
     rows = [line.split() for line in engine.readers().splitlines() if line[-1:].isdigit()]
-    return [(int(transaction), int(pid)) for pid, _, transaction in rows]
+    readers = [(int(transaction), int(pid)) for pid, _, transaction in rows]
+    for pin in pins:
+        if (pin, os.getpid()) in readers:
+            readers.remove((pin, os.getpid()))
+    return readers
 
 
-def oldest_reader(engine: Any) -> OldReader | None:
+def oldest_reader(engine: Any, pins: Iterable[int] = ()) -> OldReader | None:
     """Return the oldest snapshot, or None if no snapshot is older than the latest commit."""
     newest = engine.info()["last_txnid"]
-    transaction_id, pid = min(_readers(engine), default=(newest, 0))
+    transaction_id, pid = min(_readers(engine, pins), default=(newest, 0))
     return OldReader(pid, transaction_id, newest - transaction_id) if transaction_id < newest else None
 
 

@@ -151,7 +151,7 @@ def test_store_survives_a_killed_process_but_is_cleared_after_a_machine_crash(
         with cluster.state_store("shop") as store:
             assert list(store.items()) == []
             store.write([(b"a", b"1")])
-        monkeypatch.setattr(state_store, "BOOT_ID", str(tmp_path / "nowhere"))
+        monkeypatch.setattr(state_store.filesystem, "boot_id", lambda: "")
         with cluster.state_store("shop") as store:
             assert store.get(b"a") == b"1", "it was closed: whatever boot it was"
         marker.write_text("")

@@ -264,17 +264,20 @@ def test_sole_broker_keeps_working_after_an_interrupted_add_broker(
 
 
 @pytest.mark.parametrize(("brokers", "sync_mode"), [(1, "normal"), (2, "full")])
-def test_normal_syncs_commits_completely_only_with_several_brokers(
+def test_normal_without_a_journal_syncs_commits_completely_only_with_several_brokers(
     tmp_path: Path, brokers: int, sync_mode: str
 ) -> None:
-    with streamlog.open(tmp_path, brokers=brokers, sync="normal") as cluster:
+    with streamlog.open(tmp_path, brokers=brokers, sync="normal", disk_bytes_max=2**30) as cluster:
         assert {broker.environment.sync_mode for broker in brokers_of(cluster).brokers} == {sync_mode}
 
 
-def test_normal_syncs_each_commit_once_a_broker_is_added(
+def test_normal_without_a_journal_syncs_each_commit_once_a_broker_is_added(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with streamlog.open(tmp_path, sync="normal") as cluster, cluster.producer() as producer:
+    with (
+        streamlog.open(tmp_path, sync="normal", disk_bytes_max=2**30) as cluster,
+        cluster.producer() as producer,
+    ):
         cluster.create_topic("t")
         store, synced = brokers_of(cluster).broker.environment, []
         monkeypatch.setattr(Environment, "sync", lambda environment: synced.append(environment))

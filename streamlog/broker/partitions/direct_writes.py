@@ -3,7 +3,7 @@
     a single batch --fast path--> encode, commit, publish, update metrics
                    --otherwise--> an ordinary request and turn
 
-The code is in `_native/writing.c` and `_native/sending.c`. No Python code runs during this turn, so it
+The code is in `_native/writing.c`, `sending.c` and `journal.c`. No Python code runs during this turn, so it
 cannot be interrupted and does not need to be repeatable like other turns. The attributes that it depends on
 are listed in `_native/commit_attributes.h`.
 
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 def batch_writer(broker: Broker) -> object | None:
     """Return the object through which the C extension writes batches to this broker.
 
-    Return None if the extension is unavailable, if a custom clock or runtime is in use, or if `sync` is not
-    "off" (even for an in-memory cluster). A commit that waits for the disk needs an ordinary turn, which
-    shares the commit among all waiting requests and measures its duration.
+    Return None if the extension is unavailable, if a custom clock or runtime is in use, or if LMDB syncs the
+    store's commits itself. While several threads write with `sync="full"`, the extension leaves their batches
+    to ordinary turns, which share one sync among all waiting requests.
     """
     if (
         speedups is None
-        or broker.environment.sync_mode != "off"
+        or (broker.environment.sync_mode != "off" and broker.journal is None)
         or type(broker.runtime) is not ThreadedRuntime
         or type(broker.clock) is not SystemClock
     ):

@@ -1,4 +1,4 @@
-"""Sync committed data to disk when commits do not do so themselves (`sync="off"`).
+"""Sync committed data to disk when commits do not do so themselves (`sync="off"` and `"normal"`).
 
     commit --> unsynced --cluster `flush_ms` or topic `flush.ms`: in the broker's thread--> synced
                         --topic `flush.messages`: in the turn, before it replies----------> synced
@@ -37,7 +37,8 @@ class Flushing:
     def __init__(self, broker: Broker, flush_ms: int) -> None:
         environment, clock = broker.environment, broker.runtime.clock
         self._broker = broker
-        self.is_needed = environment.sync_mode == "off"
+        mode = environment.sync_mode
+        self.is_needed = mode == "off" or (mode == "normal" and environment.journaled is not None)
         self.is_due = self.is_needed
         """Whether the next commit must call `committed`."""
         self.deadline_ms: int | None = None

@@ -120,6 +120,20 @@ class Replication:
                     self._save_marks(turn)
         turn.reply(pending, None)
 
+    def only_replicates(self, turn: Turn) -> bool:
+        """Return whether a turn only writes or copies records that no client can see or rely on yet."""
+        for pending, _, error in turn.replies:
+            if error is not None or type(pending.request) not in (FollowerFetch, AppendAsFollower):
+                return False
+        for draft in turn.partition_drafts.values():
+            state, before = draft.state, draft.before
+            if state.log_start_offset != before.log_start_offset or state.leader_epoch != before.leader_epoch:
+                return False
+            is_leader = draft.leadership is not None or draft.has_one_replica
+            if is_leader and state.high_watermark != before.high_watermark:
+                return False
+        return not self.deletes.parked
+
     def apply(self, turn: Turn) -> None:
         """Apply a turn's drafts, and notify the followers and the parked requests. Idempotent."""
         for draft in turn.partition_drafts.values():

@@ -28,6 +28,8 @@ Invariants:
  8. An exception that a signal handler raises inside a turn, whether KeyboardInterrupt or an ordinary
     exception such as a timeout, propagates from the interrupted call. To distinguish it from a bug, the turn
     is rerun immediately: only a bug raises again.
+ 9. A turn is applied only once the journal is as durable as the sync mode promises, unless
+    `_may_defer_sync`. One sync then covers the commits of a leader and its followers.
 
 User code never runs inside a turn. Replies only wake waiters. Callbacks are queued in `outbox` and run after
 the turn.
@@ -77,6 +79,7 @@ class RequestHandler:
     def __init__(self, name: str, environment: Environment, runtime: Runtime, requests_max: int) -> None:
         self.name = name
         self.environment = environment
+        self.journal = None if environment.journaled is None else environment.journal
         self.runtime = runtime
         self.requests_max = requests_max
         self.turns_total = 0
@@ -126,6 +129,10 @@ class RequestHandler:
 
     def _before_commit(self, turn: Turn) -> None:
         """Write the staged changes that have not been written yet."""
+
+    def _may_defer_sync(self, turn: Turn) -> bool:
+        """Return whether a turn neither acknowledges nor publishes anything, so that it need not be durable."""
+        return False
 
     def _apply(self, turn: Turn) -> None:
         """Apply and publish the staged changes. Must be idempotent."""
@@ -244,6 +251,8 @@ class RequestHandler:
             if runner is not self and self.inbox:
                 runner.outbox.append(self.advance)  # after its turn, that handler checks only its own inbox
             return  # turns do not nest, so the request waits for the next one
+        if (journal := self.environment.journal) is not None and journal.is_held():
+            return call_in_thread(self.runtime, self.advance)
         lock, busy, turns = self._lock, self.busy, 0
         while self.inbox or self.unfinished is not None:
             try:  # no loop inside: CPython treats some backward jumps as outside the enclosing `try`
@@ -369,7 +378,8 @@ class RequestHandler:
 
     def check_may_wait(self, pending: Pending) -> None:
         """Raise ReentrantCallError if this thread is inside a turn, where waiting would deadlock."""
-        if self._own_turn(sys._getframe(1)) is not None:
+        journal = self.environment.journal
+        if self._own_turn(sys._getframe(1)) is not None or (journal is not None and journal.is_held()):
             raise ReentrantCallError(
                 f"cannot wait for the response to {type(pending.request).__name__} while this thread is "
                 "processing broker requests, for example in a logging handler, __del__ or a signal "
@@ -472,11 +482,23 @@ class RequestHandler:
                     if self.commit_times is None and not self.commit_delay_ms:
                         transaction.commit()
                     else:
-                        self._commit(transaction)
+                        self._commit(turn, transaction)
                 turn.committed = True
             except StorageError as error:
+                if self._has_released_pages(turn, error):
+                    return self._run_turn()
                 turn = self.after_storage_error(turn, error)
+        journal = self.journal
+        if journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
+            journal.settle()  # if this fails, the outcome of the turn is unknown, and the handler stops
         self.finish(turn)
+
+    def _has_released_pages(self, turn: Turn, error: StorageError) -> bool:
+        """Return whether a turn that found the disk full may now succeed with pages that the journal kept."""
+        if self.journal is None or not isinstance(error, DiskFullError) or turn.transaction is None:
+            return False
+        turn.transaction.abort()
+        return self.journal.release_pages()
 
     def _is_committed(self, turn: Turn) -> bool:
         """Return whether an interrupted turn was committed. If it was not, release its resources."""
@@ -523,10 +545,10 @@ class RequestHandler:
                 turn.suspect = pending
                 raise
 
-    def _commit(self, transaction: WriteTransaction) -> None:
+    def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
         """Commit a transaction, and record its duration or add the injected delay."""
         begun_us = self.clock.monotonic_us()
-        transaction.commit()
+        transaction.commit(self._may_defer_sync(turn))
         if self.commit_delay_ms:
             self.runtime.waiter().wait(self.commit_delay_ms)
         elif self.commit_times is not None:

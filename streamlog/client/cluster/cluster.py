@@ -576,7 +576,12 @@ class Cluster(
             self._admin.streams_path() if directory is None else directory, file_name(name)
         )
         store = StateStore(
-            name, os.path.abspath(location), self._backend.runtime, self._unregister_store, directory is None
+            name,
+            os.path.abspath(location),
+            self._backend.runtime,
+            self._unregister_store,
+            directory is None,
+            self._backend.directory.location,
         )
         self._stores[store] = None
         return store

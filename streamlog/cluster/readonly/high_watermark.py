@@ -14,12 +14,14 @@ up to that batch.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.errors import CorruptRecordError
 from streamlog.storage import log
+from streamlog.storage.recovery import sync_journal
 
 if TYPE_CHECKING:
     from streamlog.cluster.readonly.stores import Stores
@@ -50,6 +52,9 @@ def replicated_end(
                 end_offset = min(
                     end_offset, _equal_up_to(snapshot, other, image.log_id, state.high_watermark)
                 )
+    if end_offset > state.high_watermark:
+        # The owner syncs the copies just before it publishes the new high watermark, which may be later.
+        sync_journal(os.path.dirname(snapshot.environment.location))
     return max(end_offset, state.high_watermark)
 
 

@@ -455,6 +455,8 @@ class ClusterReader:
     def _view(
         self, stores: Stores, cluster: ClusterImage, snapshot: Snapshot, partition: Partition
     ) -> ReplicaState | None:
+        if (journal := snapshot.environment.journal) is not None and journal.syncs_commits:
+            journal.settle()  # the owner is in this process, and may be syncing what the snapshot shows
         checkpoint = log.load_checkpoint(snapshot, partition.log_id)
         topic = cluster.topics.get(partition.topic)
         if topic is None or topic.topic_id != partition.topic_id:

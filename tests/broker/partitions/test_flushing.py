@@ -149,11 +149,18 @@ def test_altering_the_options_takes_effect_with_the_next_batch(cluster: BrokerCl
     assert disk.syncs == 1
 
 
-@pytest.mark.parametrize("sync", ["full", "normal"])
+def test_flush_messages_syncs_the_journal_in_normal_mode(tmp_path: Path) -> None:
+    cluster = opened(tmp_path, sync="normal")
+    cluster.create_topic("t", 1, 1, {"flush.messages": "1"})
+    produce(cluster, "t")
+    assert cluster.journal.is_synced
+    cluster.close()
+
+
 def test_flush_options_add_no_syncs_if_commits_are_already_synced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sync: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = opened(tmp_path / sync, sync=sync)
+    cluster = opened(tmp_path, sync="full")
     disk = Disk(cluster, monkeypatch)
     cluster.create_topic("t", 1, 1, {"flush.messages": "1", "flush.ms": "0"})
     produce(cluster, "t")

@@ -56,7 +56,7 @@ def test_awaiting_runs_no_turn_in_the_loops_thread(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(
             WriteTransaction,
             "commit",
-            lambda transaction: (committing.append(threading.current_thread()), commit(transaction))[1],
+            lambda *arguments: (committing.append(threading.current_thread()), commit(*arguments))[1],
         )
         with cluster.producer(linger_ms=60_000) as producer:
 
@@ -77,7 +77,7 @@ def test_await_times_out_after_the_delivery_timeout(monkeypatch: pytest.MonkeyPa
 
         async def send() -> None:
             monkeypatch.setattr(
-                WriteTransaction, "commit", lambda transaction: (gate.wait(), commit(transaction))[1]
+                WriteTransaction, "commit", lambda *arguments: (gate.wait(), commit(*arguments))[1]
             )
             future = producer.send("orders", b"x")
             try:

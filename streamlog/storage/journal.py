@@ -1,0 +1,464 @@
+"""The redo journal, which makes a commit durable with one sync instead of LMDB's two.
+
+    commit:      append its changes to the journal --> sync the journal ("full") --> LMDB commits, unsynced
+    checkpoint:  note the stores' meta pages --> sync the stores --> write and sync a steady state
+    recovery:    restore the steady meta pages --> replay the entries (`recovery`)
+
+One journal serves the stores of all brokers, so a power loss leaves a prefix of the cluster's history. LMDB
+remains the only thing that is read. A commit that is too large for the journal is followed by a checkpoint.
+
+Invariants:
+ 1. Before a store's first commit after a checkpoint, a read transaction pins its snapshot. The pin is
+    released only once a later steady state is durable. LMDB therefore overwrites no page that recovery needs.
+ 2. Unless `is_regular` is false, replaying the entries on the steady state gives exactly the stores' contents.
+    It is false during a commit, and stays false if that fails, is interrupted or bypasses the journal. Then
+    a checkpoint precedes the next commit or acknowledgement.
+ 3. The ring is overwritten only outside the range from the durable steady state to the newest entry.
+ 4. A failed sync is never retried, because the system may have dropped the data. Every later call raises.
+ 5. Everything changes under `lock`, except that a background thread completes `_checkpoint` under
+    `_checkpoint_lock`. That thread never takes `lock` and never calls LMDB.
+
+Sources: libmdbx's MDBX_SAFE_NOSYNC; SQLite's write-ahead log. `_native/journal.c` repeats `_append`.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.errors import StorageError
+from streamlog.runtime import Runtime, Service, SystemRandom
+from streamlog.storage import filesystem
+from streamlog.storage import journal_format as layout
+from streamlog.storage.journal_format import RING_END, RING_START, SteadyState, SteadyStore
+
+if TYPE_CHECKING:
+    from streamlog.storage.journal_format import Changes
+
+ENTRY_BYTES_MAX: Final = {"full": 256 * 1024, "normal": 4 * 1024 * 1024}
+"""Above this size, writing a commit twice costs more than the syncs of a checkpoint."""
+CHECKPOINT_COMMITS: Final = 1_000
+"""The commits between background checkpoints. Each keeps about four pages from being reused."""
+CHECKPOINT_BYTES: Final = 4 * 1024 * 1024
+GROWTH_BYTES: Final = (32 * 1024, 1024 * 1024)
+"""The range of steps in which the file is filled with zeros, so that a sync need not update its size."""
+
+
+class JournaledStore:
+    """The journal's state for one open store."""
+
+    __slots__ = ("descriptor", "engine", "is_listed", "is_pinned", "name", "pins", "synced")
+
+    def __init__(self, name: str, engine: Any, descriptor: int) -> None:
+        self.name, self.engine, self.descriptor = name, engine, descriptor
+        self.is_listed = False
+        """Whether a steady state has included the store. It must not be written before that."""
+        self.pins: dict[int, Any] = {}
+        """LMDB read transactions, by the count of checkpoints that had begun when each was taken.
+
+        Nothing else may refer to them. A forked child must drop them before it closes LMDB, which would
+        otherwise end them in the parent too.
+        """
+        self.is_pinned = False
+        """Whether the snapshot of the latest checkpoint has its pin."""
+        self.synced: SteadyStore | None = None
+        """The store as of its last sync."""
+
+    def snapshot(self) -> SteadyStore:
+        """Describe the latest commit."""
+        meta = layout.newest_meta(self.descriptor)
+        return SteadyStore(
+            self.name, meta, layout.root_crc(self.descriptor, meta), os.fstat(self.descriptor).st_size
+        )
+
+    def pinned_commits(self) -> list[int]:
+        """Return the transaction ids that are pinned. The caller holds the journal's lock."""
+        return [self.pins[count].id() for count in self.pins]
+
+    def unpin(self, before: float) -> None:
+        """Release the pins that precede a checkpoint."""
+        for count in [count for count in self.pins if count < before]:
+            self.pins.pop(count).abort()
+
+
+class _Checkpoint(msgspec.Struct, eq=False):
+    """A steady state that has been chosen, and may not be on disk yet."""
+
+    count: int
+    position: int
+    sequence: int
+    stores: list[tuple[JournaledStore, SteadyStore]]
+    is_durable: bool = False
+
+
+class Journal:
+    """The journal of the directory that this process owns."""
+
+    __slots__ = (
+        *(
+            "_checkpoint",
+            "_checkpoint_lock",
+            "_count",
+            "_due",
+            "_filled",
+            "_number",
+            "_service",
+            "_start",
+            "_stores",
+        ),
+        *(
+            "commits_left",
+            "descriptor",
+            "entry_bytes_max",
+            "free_end",
+            "is_regular",
+            "is_synced",
+            "last_writer",
+            "lock",
+        ),
+        *("path", "position", "sequence", "sync_errno", "syncs_commits", "writer_streak"),
+    )
+
+    def __init__(self, path: str, descriptor: int, state: SteadyState, sync: str, runtime: Runtime) -> None:
+        """Do not call this directly; use `recovery.open_journal`."""
+        self.path, self.descriptor = path, descriptor
+        self.lock = runtime.turn_lock()
+        self.syncs_commits = sync == "full"
+        self.entry_bytes_max = ENTRY_BYTES_MAX.get(sync, 0)
+        self.is_regular = not state.stores
+        self.is_synced = True
+        self.position = RING_START
+        self.sequence = 0
+        self.free_end = RING_START
+        """An entry that ends at or before this position can be appended without preparation."""
+        self.commits_left = 0
+        """The number of commits before `_prepare` must run again."""
+        self.last_writer = self.writer_streak = 0
+        """The last thread that tried the C fast path, and how often in a row (see `_native/journal.c`)."""
+        self._number = state.number
+        self._start = RING_START
+        """The position of the first entry after the durable steady state."""
+        self._filled = os.fstat(descriptor).st_size
+        self._stores: list[JournaledStore] = []
+        self._count = 0
+        self._due = (0, 0)
+        """The sequence number and the position at which the latest checkpoint began."""
+        self._checkpoint: _Checkpoint | None = None
+        self._checkpoint_lock = runtime.turn_lock()
+        self._service = Service(runtime, "streamlog-checkpoint", self._complete_in_background)
+        self.sync_errno = 0
+        """The error number of the first sync that failed, or EBADF once the journal is closed."""
+
+    # -- stores ----------------------------------------------------------------------------------------------
+
+    @property
+    def has_capacity(self) -> bool:
+        """Whether another store can be attached."""
+        return self.entry_bytes_max > 0 and len(self._stores) < layout.STORES_MAX
+
+    def attach(self, engine: Any, file: str) -> JournaledStore:
+        """Start journaling the store in `file`, which LMDB has opened without syncing."""
+        name = os.path.basename(os.path.dirname(file))
+        with self.lock:
+            store = JournaledStore(name, engine, os.open(file, os.O_RDONLY))
+            self._stores.append(store)
+            return store
+
+    def detach(self, store: JournaledStore) -> None:
+        """Sync a store that will not be written again, and remove it from the steady state. Idempotent."""
+        with self.lock:
+            try:
+                if store.is_listed and store in self._stores:
+                    self._checkpoint_now(leaving=store)
+            except StorageError:
+                self._fail(errno.EIO)  # the store loses its pins, so no later steady state may be written
+                raise
+            finally:
+                if self.sync_errno or not store.is_listed:
+                    self._release(store)
+
+    def _release(self, store: JournaledStore) -> None:
+        store.unpin(float("inf"))
+        with self._checkpoint_lock:
+            self._stores = [one for one in self._stores if one is not store]
+            descriptor, store.descriptor = store.descriptor, -1
+            if descriptor >= 0:
+                os.close(descriptor)
+
+    def close(self) -> None:
+        """Stop the background thread and close the file. The stores must be closed first. Idempotent."""
+        self._service.stop()
+        with self.lock:
+            self._fail(errno.EBADF)
+            descriptor, self.descriptor = self.descriptor, -1
+            if descriptor >= 0:
+                os.close(descriptor)
+
+    # -- commits ---------------------------------------------------------------------------------------------
+
+    def commit(self, store: JournaledStore, transaction: Any, changes: Changes, may_defer: bool) -> None:
+        """Journal and commit an LMDB transaction.
+
+        Args:
+            may_defer: Leave the sync to a later `settle`, because nothing is acknowledged or published yet.
+
+        Raises StorageError or an LMDB error. Call `settle` before reporting the outcome of a failed commit.
+        """
+        with self.lock:
+            if self.sync_errno or not (self.is_regular and store.is_listed):
+                self._checkpoint_now()
+            is_small = sum(map(len, filter(None, changes))) <= self.entry_bytes_max
+            # Recovery recognizes a store by its root page, so the first commit goes into the steady state.
+            entry = self._entry(store, changes) if is_small and transaction.id() > 1 else None
+            if not store.is_pinned:
+                self._pin(store)
+            self.is_regular = False
+            if entry is not None and self._append(entry):
+                if self.syncs_commits and not may_defer:
+                    self._sync()
+                transaction.commit()
+                self.is_regular = True
+            else:
+                self._commit_large(store, transaction)
+
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether `settle` may have work to do."""
+        return not self.is_regular or (self.syncs_commits and not self.is_synced)
+
+    def is_held(self) -> bool:
+        """Return whether this thread is inside the journal, where a finalizer must not start a commit."""
+        return self.lock._is_owned() or self._checkpoint_lock._is_owned()
+
+    def settle(self) -> None:
+        """Make all commits as durable as the sync mode promises. Raises StorageError."""
+        with self.lock:
+            if self.is_unsettled:
+                self.sync()
+
+    def sync(self) -> None:
+        """Make all commits durable. Raises StorageError."""
+        with self.lock:
+            if not self.is_regular:
+                self._checkpoint_now()
+            elif not self.is_synced:
+                self._sync()
+
+    def _pin(self, store: JournaledStore) -> None:
+        if self._count not in store.pins:
+            store.engine.reader_check()  # killed readers may have filled the table
+            store.pins[self._count] = store.engine.begin()
+        store.is_pinned = True
+
+    def _entry(self, store: JournaledStore, changes: Changes) -> bytes | None:
+        """Serialize a commit and make space for it. Return None if the disk has no space."""
+        entry = layout.framed((self.sequence, store.name, changes))
+        if self.commits_left > 0 and self.position + len(entry) <= self.free_end:
+            return entry
+        sequence = self.sequence
+        if not self._prepare(len(entry)):
+            return None
+        return entry if sequence == self.sequence else layout.framed((self.sequence, store.name, changes))
+
+    def _append(self, entry: bytes) -> bool:
+        self.is_synced = False
+        try:
+            self._write(entry, self.position)
+        except StorageError:
+            return False
+        self.position += len(entry)
+        self.sequence += 1
+        self.commits_left -= 1
+        return True
+
+    def _prepare(self, size: int) -> bool:
+        """Advance the checkpoints, and find space in the ring. Return False if the file cannot grow."""
+        self.commits_left = 0
+        self._finish_checkpoint()
+        sequence, position = self._due
+        is_due = (
+            self.sequence - sequence >= CHECKPOINT_COMMITS
+            or not 0 <= self.position - position < CHECKPOINT_BYTES
+        )
+        if is_due and self._checkpoint is not None and self.sequence - sequence >= 4 * CHECKPOINT_COMMITS:
+            self._await_checkpoint()  # the disk is slower than the writers, so the stores would keep growing
+        if is_due and self._checkpoint is None:
+            if RING_START + 2 * (self.position - self._start) + size < self._start <= self.position:
+                self.position = (
+                    RING_START  # there is enough space before the live entries; keep the file small
+                )
+            self._checkpoint = self._begin_checkpoint([store for store in self._stores if store.is_listed])
+        if self._checkpoint is not None:
+            self._wake_service()
+        if not self._find_space(size):
+            self._await_checkpoint()
+            if not self._find_space(size):
+                self._checkpoint_now()
+        if self.position + size > self._filled and not self._grow(self.position + size):
+            return False
+        ring_end = self._start - 1 if self.position < self._start else RING_END
+        self.free_end = min(ring_end, self._filled, self.position + max(size, CHECKPOINT_BYTES // 8))
+        self.commits_left = CHECKPOINT_COMMITS // 8 + 1
+        return True
+
+    def _find_space(self, size: int) -> bool:
+        """Return whether an entry fits in the ring, moving to its start if the entry fits there."""
+        if self.position < self._start:
+            return self.position + size < self._start
+        if self.position + size > RING_END:
+            if RING_START + size >= self._start:
+                return False
+            self.position = RING_START
+        return True
+
+    def _grow(self, end: int) -> bool:
+        step = min(max(self._filled, GROWTH_BYTES[0]), GROWTH_BYTES[1])
+        filled = min(end + step, RING_END)
+        try:
+            if self.syncs_commits:
+                self._write(bytes(filled - end), end)
+        except StorageError:
+            return False
+        self._filled = filled
+        return True
+
+    def _commit_large(self, store: JournaledStore, transaction: Any) -> None:
+        """Commit without an entry, and follow it with a checkpoint. Readers in other processes wait for that."""
+        is_announced = self.syncs_commits
+        if is_announced:
+            self._write(layout.framed(layout.PendingCommit(store.name, transaction.id())), 0)
+        try:
+            transaction.commit()
+            self._checkpoint_now()
+        finally:
+            if is_announced:
+                self._write(layout.NO_FRAME, 0)
+
+    # -- checkpoints -----------------------------------------------------------------------------------------
+
+    def release_pages(self) -> bool:
+        """Let the stores reuse the pages that the pins have kept, and return whether there were any."""
+        with self.lock:
+            if all(
+                pin == one.engine.info()["last_txnid"] for one in self._stores for pin in one.pinned_commits()
+            ):
+                return False
+            self._checkpoint_now()
+            return True
+
+    def _begin_checkpoint(self, included: list[JournaledStore]) -> _Checkpoint:
+        try:
+            stores = [(store, store.snapshot()) for store in included]
+        except OSError as error:
+            if error.errno is None:
+                raise  # raised by a signal handler, such as TimeoutError
+            raise filesystem.failed(f"read the stores next to {self.path}", self.path, error) from error
+        self._count += 1
+        for store in self._stores:
+            store.is_pinned = False
+        self._due = self.sequence, self.position
+        return _Checkpoint(self._count, self.position, self.sequence, stores)
+
+    def _checkpoint_now(self, leaving: JournaledStore | None = None) -> None:
+        """Write a steady state in this thread, and start again with an empty ring."""
+        self.is_regular = False
+        self.commits_left = 0
+        with self._checkpoint_lock:
+            self._check_usable()
+            # A random start keeps old entries, and records that imitate entries, from being replayed.
+            self.position, self.sequence = RING_START, SystemRandom().getrandbits(62)
+            self._checkpoint = None
+            checkpoint = self._begin_checkpoint(self._stores)
+            self._complete(checkpoint, leaving)
+            for store in self._stores:
+                store.is_listed = store is not leaving
+            if leaving is not None:
+                self._release(leaving)
+            self._checkpoint = checkpoint
+        self._finish_checkpoint()
+        self.is_regular = self.is_synced = True
+
+    def _wake_service(self) -> None:
+        try:
+            self._service.wake()
+        except RuntimeError:  # no thread can be started
+            self._await_checkpoint()
+
+    def _complete_in_background(self, now_ms: int) -> None:
+        with self._checkpoint_lock:
+            if self._checkpoint is not None and not self.sync_errno:
+                try:
+                    self._complete(self._checkpoint)
+                except StorageError:
+                    return  # the next commit that needs the checkpoint repeats it, or reports the failure
+
+    def _await_checkpoint(self) -> None:
+        with self._checkpoint_lock:
+            self._check_usable()
+            if self._checkpoint is not None:
+                self._complete(self._checkpoint)
+        self._finish_checkpoint()
+
+    def _complete(self, checkpoint: _Checkpoint, leaving: JournaledStore | None = None) -> None:
+        """Make a checkpoint durable, unless it is. The caller holds `_checkpoint_lock`."""
+        if checkpoint.is_durable:
+            return
+        for store, steady in checkpoint.stores:
+            if store.synced != steady:
+                self._sync_file(store.descriptor)
+                store.synced = steady
+        listed = [steady for store, steady in checkpoint.stores if store is not leaving]
+        number = self._number + 1
+        state = SteadyState(number, checkpoint.position, checkpoint.sequence, listed, filesystem.boot_id())
+        self._write(layout.framed(state), layout.slot_of(number))
+        self._sync_file(self.descriptor)
+        self._number, checkpoint.is_durable = number, True
+
+    def _finish_checkpoint(self) -> None:
+        """Release the pages and entries that a completed checkpoint has made unnecessary."""
+        checkpoint = self._checkpoint
+        if checkpoint is not None and checkpoint.is_durable:
+            self._start = checkpoint.position
+            for store in self._stores:
+                store.unpin(checkpoint.count)
+            self._checkpoint = None
+
+    # -- the file --------------------------------------------------------------------------------------------
+
+    def _write(self, data: bytes, position: int) -> None:
+        try:
+            layout.write_all(self.descriptor, data, position)
+        except OSError as error:
+            if error.errno is None:
+                raise  # raised by a signal handler, such as TimeoutError
+            raise filesystem.failed(f"write {self.path}", self.path, error) from error
+
+    def _sync(self) -> None:
+        self._check_usable()
+        self._sync_file(self.descriptor)
+        self.is_synced = True
+
+    def _sync_file(self, descriptor: int) -> None:
+        try:
+            filesystem.sync_data(descriptor)
+        except OSError as error:
+            if error.errno is None:
+                raise  # raised by a signal handler, such as TimeoutError
+            self._fail(error.errno)
+            self._check_usable()
+
+    def _fail(self, number: int) -> None:
+        self.sync_errno = self.sync_errno or number
+
+    def _check_usable(self) -> None:
+        if self.sync_errno:
+            self.is_regular = False
+            raise StorageError(
+                f"the journal {self.path} cannot be synced: {os.strerror(self.sync_errno)}; acknowledged "
+                "records are safe as far as the sync mode promises; close the cluster and open it again",
+                path=self.path,
+                indefinite=True,
+            )
