@@ -25,28 +25,40 @@ def simulate(sync, layout, count, seed, *more):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
-def assert_no_anomalies(sync, layout, count, seed):
-    done = simulate(sync, layout, count, seed)
+def assert_no_anomalies(sync, layout, count, seed, *more):
+    done = simulate(sync, layout, count, seed, *more)
     assert done.stdout == f"0 of {count} power losses led to anomalies\n", done.stdout + done.stderr
 
 
 @pytest.mark.storm
 @pytest.mark.parametrize(
-    ("sync", "layout"), [("full", "three"), ("normal", "one"), ("normal", "three"), ("normal", "grown")]
+    "case",
+    [
+        "full three",
+        "normal one",
+        "normal grown",
+        "full one --guests",
+        "normal three --during-recovery",
+        "full one --journal=default",
+    ],
 )
-def test_power_loss_leads_to_no_anomaly(sync, layout):
-    assert_no_anomalies(sync, layout, count=15, seed=1)
+def test_power_loss_leads_to_no_anomaly(case):
+    sync, layout, *more = case.split()
+    assert_no_anomalies(sync, layout, 16, 1, *more)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [2, 3])
+@pytest.mark.parametrize("more", [[], ["--guests"], ["--during-recovery"], ["--journal=default"]])
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("sync", ["full", "normal"])
-def test_many_power_losses_lead_to_no_anomaly(sync, layout, seed):
-    assert_no_anomalies(sync, layout, count=100, seed=seed)
+def test_many_power_losses_lead_to_no_anomaly(sync, layout, more):
+    assert_no_anomalies(sync, layout, 100, 2, *more)
 
 
 @pytest.mark.storm
-def test_disk_that_ignores_syncs_is_detected():
-    done = simulate("full", "one", 5, 1, "--ignore-syncs-of=broker-0")
-    assert done.returncode == 1 and "CorruptStoreError" in done.stdout, done.stdout + done.stderr
+@pytest.mark.parametrize(
+    "sabotage", ["--ignore-syncs-of=broker-0/data.mdb", "--ignore-syncs-of=JOURNAL", "--without-pin"]
+)
+def test_missing_sync_or_pin_is_detected(sabotage):
+    done = simulate("full", "one", 30, 1, sabotage)
+    assert done.returncode == 1 and done.stdout.endswith("led to anomalies\n"), done.stdout + done.stderr

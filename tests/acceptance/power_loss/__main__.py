@@ -9,6 +9,7 @@ there are any.
 
 import argparse
 import filecmp
+import gc
 import multiprocessing
 import random
 import shutil
@@ -16,16 +17,20 @@ import signal
 import sys
 import tempfile
 import traceback
-from itertools import pairwise
+from importlib import import_module
+from itertools import islice, pairwise
 from pathlib import Path
+from pkgutil import walk_packages
 
 from tests.acceptance.power_loss.checks import find_anomalies
-from tests.acceptance.power_loss.disk import Disk, Survival
+from tests.acceptance.power_loss.disk import Disk, Survival, contents_of
 from tests.acceptance.power_loss.journal import Kind, compile_recorder, events_in, record
 from tests.acceptance.power_loss.workload import LAYOUTS
 
 SURVIVALS = [Survival.NONE, Survival.FILES, Survival.FILES, Survival.WRITES, Survival.SECTORS]
 HANG_SECONDS = 300
+RECOVERY_LOSSES = 8
+"""The number of second power losses during each recorded recovery."""
 
 
 def parse_arguments():
@@ -34,11 +39,19 @@ def parse_arguments():
     parser.add_argument("--layout", choices=LAYOUTS, default="three")
     parser.add_argument("--count", type=int, default=100, help="the number of power losses")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--guests", action="store_true", help="write through a guest that takes over")
+    parser.add_argument("--during-recovery", action="store_true", help="lose power again while recovering")
+    parser.add_argument(
+        "--journal", choices=["small", "default"], default="small", help="the journal's limits"
+    )
+    parser.add_argument(
+        "--without-pin", action="store_true", help="let LMDB reuse the steady snapshot's pages"
+    )
     parser.add_argument("--keep", type=Path, help="a folder in which to save directories with anomalies")
     parser.add_argument(
         "--ignore-syncs-of",
-        metavar="STORE",
-        help="model a disk that does not sync the data file of this store",
+        metavar="FILE",
+        help="model a disk that does not sync this file, such as JOURNAL or broker-0/data.mdb",
     )
     return parser.parse_args()
 
@@ -46,7 +59,7 @@ def parse_arguments():
 def assert_journal_is_complete(root, entries, copy):
     """Replaying every entry must reproduce the stores. Otherwise the recorder has missed a way to write."""
     Disk(root, entries).root.rebuild(copy, Survival.ALL, random.Random(0))
-    for file in root.rglob("data.mdb"):
+    for file in [*root.rglob("data.mdb"), *root.rglob("JOURNAL")]:
         assert filecmp.cmp(file, copy / file.relative_to(root), shallow=False), file
     shutil.rmtree(copy)
 
@@ -72,14 +85,14 @@ def cut_ranges(entries):
     return [range(positions[0]), endings, range(len(entries))]
 
 
-def check_in_child(path, events, sync):
+def check_in_child(path, events, sync, reads_first):
     """Return one example of each kind of anomaly. A child process does the work, since a torn store can crash it."""
 
     def check():
         signal.alarm(HANG_SECONDS)
         anomalies = {}
         try:
-            anomalies.update(find_anomalies(path, events, sync))
+            anomalies.update(find_anomalies(path, events, sync, reads_first))
         except Exception as error:
             anomalies[type(error).__name__] = traceback.format_exc(limit=-2)[-2000:]
         sender.send(anomalies)
@@ -99,38 +112,74 @@ def check_in_child(path, events, sync):
         receiver.close()
 
 
+def losses(root, entries, cuts, rng, contents=None):
+    """Yield a position, a description and a function that rebuilds the directory, for each power loss."""
+    disk, position = Disk(root, [], contents), 0
+    for cut in sorted(cuts):
+        disk.advance(entries[position:cut])
+        position, survival, seed = cut, rng.choice(SURVIVALS), rng.getrandbits(32)
+
+        def rebuild(path, survival=survival, seed=seed):
+            disk.root.rebuild(path, survival, random.Random(seed))
+
+        yield cut, f"entry {cut} of {len(entries)}, surviving: {survival.value}", rebuild
+
+
+def second_losses(first_losses, recorder, root, options, rng):
+    """Record the recovery after each power loss, and yield power losses during that recovery."""
+    for cut, first, rebuild in first_losses:
+        rebuild(root)
+        contents = contents_of(root)
+        entries = record(recorder, root, options, "recovery")
+        cuts = [rng.randrange(len(entries)) // rng.choice([1, 2]) for _ in range(RECOVERY_LOSSES)]
+        for _, second, again in losses(root, entries, cuts, rng, contents):
+            yield cut, f"{first}; then {second}", again
+        shutil.rmtree(root)
+
+
 def run(folder, arguments):
     """Print the anomalies and return the number of power losses that led to any."""
     root, copy, rng = folder / "root", folder / "copy", random.Random(arguments.seed)
     root.mkdir()
-    entries = record(compile_recorder(folder), root, arguments.sync, arguments.layout, arguments.seed)
+    recorder, options = compile_recorder(folder), vars(arguments) | {"keep": None}
+    entries = record(recorder, root, options)
     assert_journal_is_complete(root, entries, copy)
     if arguments.ignore_syncs_of:
-        entries = without_syncs(entries, root / "data" / arguments.ignore_syncs_of / "data.mdb")
-    ranges = cut_ranges(entries)
+        entries = without_syncs(entries, root / "data" / arguments.ignore_syncs_of)
+    count = -(-arguments.count // RECOVERY_LOSSES) if arguments.during_recovery else arguments.count
+    cuts = [rng.choice(positions) for positions in rng.choices(cut_ranges(entries), [1, 4, 5], k=count)]
+    found = losses(root, entries, cuts, rng)
+    if arguments.during_recovery:
+        found = second_losses(found, recorder, folder / "second", options, rng)
     failures = 0
-    for number in range(arguments.count):
-        [positions] = rng.choices(ranges, weights=[1, 2, 2])
-        cut = positions[int(rng.random() * len(positions))]
-        survival, seed = rng.choice(SURVIVALS), rng.getrandbits(32)
-        disk = Disk(root, entries[:cut])
-        disk.root.rebuild(copy, survival, random.Random(seed))
-        anomalies = check_in_child(copy / "data", events_in(entries[:cut]), arguments.sync)
+    for number, (cut, description, rebuild) in enumerate(islice(found, arguments.count)):
+        rebuild(copy)
+        anomalies = check_in_child(
+            copy / "data", events_in(entries[:cut]), arguments.sync, rng.random() < 0.3
+        )
         shutil.rmtree(copy)
         for kind, details in anomalies.items():
-            print(
-                f"#{number} (entry {cut} of {len(entries)}, surviving: {survival.value}) {kind}: {details}",
-                flush=True,
-            )
+            print(f"#{number} ({description}) {kind}: {details}", flush=True)
         if anomalies and arguments.keep:
             arguments.keep.mkdir(parents=True, exist_ok=True)
-            disk.root.rebuild(arguments.keep / str(number), survival, random.Random(seed))
+            rebuild(arguments.keep / str(number))
         failures += bool(anomalies)
     return failures
 
 
+def import_library():
+    """Import what the checks use once, instead of in each child process."""
+    for package in ("backends.local", "broker", "client", "cluster", "core", "storage", "streams"):
+        module = import_module(f"streamlog.{package}")
+        for found in walk_packages(module.__path__, f"{module.__name__}."):
+            if "arrow" not in found.name:
+                import_module(found.name)
+    gc.freeze()
+
+
 def main():
     arguments = parse_arguments()
+    import_library()
     with tempfile.TemporaryDirectory() as folder:
         failures = run(Path(folder).resolve(), arguments)
     print(f"{failures} of {arguments.count} power losses led to anomalies")

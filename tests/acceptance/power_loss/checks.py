@@ -18,16 +18,19 @@ LOSSES = {"lost record", "lost transaction", "lost offset"}
 """The kinds that sync="normal" allows, since it may lose the last commits."""
 
 
-def find_anomalies(path, events, sync):
-    for kind, details in _check_directory(path, events, sync):
+def find_anomalies(path, events, sync, reads_first=False):
+    """Yield the anomalies. With `reads_first`, a read-only process is the first to open the directory."""
+    for kind, details in _check_directory(path, events, sync, reads_first):
         if sync == "full" or kind not in LOSSES:
             yield kind, details
 
 
-def _check_directory(path, events, sync):
+def _check_directory(path, events, sync, reads_first):
     reported = defaultdict(list)
     for name, *arguments in events:
         reported[name].append(arguments)
+    if reads_first and reported["sent"]:
+        yield from _check_as_reader(path, reported)
     with streamlog.open(path, sync=sync, **OPTIONS) as cluster:
         topics = set(cluster.topics)
         yield from _check_topics(topics, reported)
@@ -52,6 +55,13 @@ def _check_directory(path, events, sync):
     with streamlog.open(path, mode="r") as reader:
         for problem in reader.verify().problems:
             yield "verify", str(problem)
+
+
+def _check_as_reader(path, reported):
+    """Without an owner, a reader shows only the records that all in-sync replicas have."""
+    with streamlog.open(path, mode="r") as reader:
+        logs = {partition: _values(reader, partition, "read_uncommitted") for partition in PARTITIONS}
+    yield from _check_records(logs, Counter(), reported)
 
 
 def _check_topics(topics, reported):

@@ -94,16 +94,31 @@ class Node:
         return content
 
 
-class Disk:
-    """The state of the directory `root` after the given journal entries."""
+def contents_of(root):
+    """Return the path, inode and content of `root` and everything below it, parents first."""
+    paths = [root, *sorted(root.rglob("*"))]
+    return [(str(path), path.stat().st_ino, None if path.is_dir() else path.read_bytes()) for path in paths]
 
-    def __init__(self, root, entries):
-        self.root = Node({})
-        self._by_path = {str(root): self.root}
-        self._by_inode = {root.stat().st_ino: self.root}
+
+class Disk:
+    """The state of the directory `root` after the given journal entries. It starts empty, or with `contents`."""
+
+    def __init__(self, root, entries, contents=None):
+        self._by_path, self._by_inode = {}, {}
+        for path, inode, data in contents or [(str(root), root.stat().st_ino, None)]:
+            node = self._by_path[path] = self._by_inode[inode] = Node({} if data is None else bytearray(data))
+            if path != str(root):
+                self._by_path[os.path.dirname(path)].durable[os.path.basename(path)] = node
+        self.root = self._by_path[str(root)]
         self._sync_positions = {}
-        for position, entry in enumerate(entries):
-            self._replay(position, entry)
+        self._position = 0
+        self.advance(entries)
+
+    def advance(self, entries):
+        """Apply the entries that follow those applied so far."""
+        for entry in entries:
+            self._replay(self._position, entry)
+            self._position += 1
 
     def _replay(self, position, entry):
         match entry.kind:
@@ -112,7 +127,7 @@ class Disk:
                 self._change_names(position, {entry.data.decode(): node})
             case Kind.RENAME:
                 source, target = entry.data.decode().split("\n")
-                self._change_names(position, {source: None, target: self._by_path[source]})
+                self._change_names(position, {source: None, target: self._by_path.get(source)})
             case Kind.REMOVE:
                 self._change_names(position, {entry.data.decode(): None})
             case Kind.WRITE | Kind.WRITE_SYNCED:

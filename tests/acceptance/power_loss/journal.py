@@ -4,12 +4,11 @@ import json
 import os
 import struct
 import subprocess
-import sys
 from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.acceptance.power_loss.workload import EVENTS_FILE
+from tests.acceptance.power_loss.workload import EVENTS_FILE, command
 
 HEADER = struct.Struct("4q")
 
@@ -46,16 +45,16 @@ def compile_recorder(folder):
     return library
 
 
-def record(recorder, root, sync, layout, seed):
-    """Run the workload in the empty directory `root` and return the journal's entries."""
+def record(recorder, root, *arguments):
+    """Run the workload with these arguments on the directory `root`, and return the journal's entries."""
     journal = root.with_name("journal.bin")  # its path must not start with that of `root`
+    journal.unlink(missing_ok=True)
     variables = {
         "LD_PRELOAD": str(recorder),
         "POWER_LOSS_ROOT": str(root),
         "POWER_LOSS_JOURNAL": str(journal),
     }
-    command = [sys.executable, "-m", "tests.acceptance.power_loss.workload", root, sync, layout, str(seed)]
-    subprocess.run(command, env=os.environ | variables, check=True)
+    subprocess.run(command(root, *arguments), env=os.environ | variables, check=True)
     return list(_read(journal))
 
 

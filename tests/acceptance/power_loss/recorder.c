@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -30,6 +31,11 @@ __attribute__((constructor)) static void begin(void) {
     root = getenv("POWER_LOSS_ROOT");
     if (root) journal = syscall(SYS_openat, AT_FDCWD, getenv("POWER_LOSS_JOURNAL"), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
 }
+
+static int writes_left = -1;
+
+/* Make the process kill itself after this many more writes. A kill from outside could separate a write from its entry. */
+void kill_after(int writes) { writes_left = writes; }
 
 static int is_below(const char *path) { return root && !strncmp(path, root, strlen(root)); }
 static int64_t inode_of(int fd) { return fd >= 0 && fd < FDS ? inodes[fd] : 0; }
@@ -82,6 +88,7 @@ static ssize_t write_parts(int fd, const struct iovec *parts, int count, off_t a
         record(kind, inodes[fd], at, parts->iov_base, size);
         at += size, left -= size;
     }
+    if (writes_left > 0 && --writes_left == 0) kill(getpid(), SIGKILL);
     pthread_mutex_unlock(&lock);
     return done;
 }
@@ -106,7 +113,7 @@ int fsync(int fd) {
     int64_t inode = inode_of(fd);
     if (!inode) return 0;
     pthread_mutex_lock(&lock);
-    int64_t number = ++syncs;
+    int64_t number = (int64_t)getpid() << 32 | ++syncs;
     record(SYNC_BEGIN, inode, number, "", 0);
     pthread_mutex_unlock(&lock);
     usleep(200);

@@ -1,15 +1,21 @@
 """The program whose file operations are recorded: sends, transactions, offset commits, topic changes and streams.
 
-It writes each acknowledgement to an events file, so the journal shows what had been promised at any point.
+It writes each acknowledgement to an events file, so the journal shows what had been promised at any point. It runs
+in four phases, each with a new owner process. The second and the third owner are killed at a random write. With
+guests, the steps of those phases run in a guest, which takes over.
 """
 
+import ctypes
 import json
 import os
 import random
+import signal
+import subprocess
 import sys
 from contextlib import suppress
 
 import streamlog
+from streamlog.storage import journal
 
 EVENTS_FILE = "EVENTS"
 LAYOUTS = {"one": (1, 0), "three": (3, 0), "grown": (1, 2)}
@@ -18,6 +24,7 @@ OPTIONS = {"offsets_topic_num_partitions": 3, "transaction_state_log_num_partiti
 TOPICS = ["replicated", "unreplicated"]
 PARTITIONS = [(topic, number) for topic in TOPICS for number in range(3)]
 RECORDS_PER_TRANSACTION = 3
+PHASES = ["create", "killed", "killed", "closed"]
 
 
 def word_count(cluster):
@@ -31,10 +38,10 @@ class Abort(Exception):
 
 
 class Workload:
-    def __init__(self, root, seed):
-        self.rng = random.Random(seed)
-        self.events = os.open(os.path.join(root, EVENTS_FILE), os.O_WRONLY | os.O_CREAT)
-        self.step_number = 0
+    def __init__(self, root, seed, phase):
+        self.rng = random.Random(f"{seed} {phase}")
+        self.events = os.open(os.path.join(root, EVENTS_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+        self.step_number = 1000 * phase
 
     def report(self, *event):
         os.write(self.events, json.dumps(event).encode())
@@ -59,7 +66,7 @@ class Workload:
 
     def send(self):
         (topic, partition), name = self.rng.choice(PARTITIONS), f"p{self.step_number}"
-        value = name.ljust(self.rng.choice([10, 900, 20_000]), ".").encode()
+        value = name.ljust(self.rng.choice([10, 10, 900, 9_000, 20_000]), ".").encode()
         offset = self.producer.send(topic, value, partition=partition).result().offset
         self.report("sent", topic, partition, offset, name)
 
@@ -100,10 +107,36 @@ class Workload:
         word_count(self.cluster).run(stop_at_end=True)
 
 
-def main(root, sync, layout, seed):
-    workload, path = Workload(root, int(seed)), os.path.join(root, "data")
-    initial_brokers, added_brokers = LAYOUTS[layout]
-    with streamlog.open(path, sync=sync, brokers=initial_brokers, **OPTIONS) as cluster:
+def command(root, options, *role):
+    return [
+        sys.executable,
+        "-m",
+        "tests.acceptance.power_loss.workload",
+        root,
+        json.dumps(options),
+        *map(str, role),
+    ]
+
+
+def configure_journal(options):
+    """Make the journal so small that this workload fills it, wraps around and bypasses it many times."""
+    if options["journal"] == "small":
+        journal.CHECKPOINT_COMMITS = 16
+        journal.CHECKPOINT_BYTES = 24 * 1024
+        journal.RING_END = journal.RING_START + 40 * 1024
+        journal.ENTRY_BYTES_MAX.update(full=16 * 1024, normal=16 * 1024)
+    if options["without_pin"]:
+        journal.Journal._pin = lambda self, store: None
+
+
+def opened(root, options, **more):
+    path = os.path.join(root, "data")
+    return streamlog.open(path, sync=options["sync"], shared=options["guests"], **OPTIONS, **more)
+
+
+def create(root, options, workload):
+    initial_brokers, added_brokers = LAYOUTS[options["layout"]]
+    with opened(root, options, brokers=initial_brokers) as cluster:
         for _ in range(added_brokers):
             cluster.add_broker()
         workload.report("opened")
@@ -111,8 +144,45 @@ def main(root, sync, layout, seed):
         workload.create_topic(cluster, "unreplicated", partitions=3, replicas=1)
         workload.create_topic(cluster, "words")
         workload.run_steps(cluster)
-    with streamlog.open(path, sync=sync, **OPTIONS) as cluster:
+
+
+def run_phase(root, options, number, is_guest):
+    workload = Workload(root, options["seed"], number)
+    if PHASES[number] == "create":
+        return create(root, options, workload)
+    with opened(root, options) as cluster:
+        if PHASES[number] == "killed" and not is_guest:
+            ctypes.CDLL(None).kill_after(workload.rng.randrange(1, 200 * len(cluster.brokers)))
+            if options["guests"]:
+                print("ready", flush=True)
+                sys.stdin.read()
+            else:
+                workload.run_steps(cluster)
+            os.kill(os.getpid(), signal.SIGKILL)
         workload.run_steps(cluster)
+
+
+def run_phases(root, options):
+    for number, phase in enumerate(PHASES):
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command(root, options, "owner", number), stdin=pipe, stdout=pipe) as owner:
+            if phase == "killed" and options["guests"]:
+                assert owner.stdout.readline() == b"ready\n"
+                subprocess.run(command(root, options, "guest", number), check=True)
+            owner.stdin.close()
+            owner.wait()
+        assert owner.returncode == (-signal.SIGKILL if phase == "killed" else 0)
+
+
+def main(root, options, role="all", number=0):
+    options = json.loads(options)
+    configure_journal(options)
+    if role == "all":
+        run_phases(root, options)
+    elif role == "recovery":
+        opened(root, options).close()
+    else:
+        run_phase(root, options, int(number), role == "guest")
 
 
 if __name__ == "__main__":
