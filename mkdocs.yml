@@ -115,6 +115,7 @@ nav:
       - internals/architecture.md
       - internals/turns.md
       - internals/storage-format.md
+      - internals/journal.md
       - internals/replication.md
       - internals/groups.md
       - internals/transactions.md
