@@ -285,6 +285,7 @@ class _Run:
 
     def __init__(
         self,
+        group_id: str,
         handler: Callable[[Record], Any],
         policy: ErrorPolicy,
         recorder: HandlerRecorder,
