@@ -18,6 +18,7 @@ from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.topic import Topic
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS
@@ -32,6 +33,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import closest, plural
 from streamlog.storage.directory import read_format
 from streamlog.storage.filesystem import is_new
+from streamlog.storage.guests import live_guests
 
 RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
@@ -131,7 +133,11 @@ def made(path: str, open_it: Callable[[], Any]) -> Iterator[Any]:
 
 @contextmanager
 def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool) -> Iterator[Topic]:
-    """Yield the topic to write to. If the command fails, delete a newly created topic that is still empty."""
+    """Yield the topic to write to.
+
+    If the command fails, delete a newly created topic that is still empty, unless another process may be
+    using it by now.
+    """
     name = arguments.topic
     is_new = create and name not in cluster.topics
     if is_new:
@@ -146,9 +152,17 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
     except BaseException:
         if is_new:
             with suppress(StreamlogError):
-                if not any(partition.log_end_offset for partition in topic):
+                if _is_only_writer(cluster) and not any(partition.log_end_offset for partition in topic):
                     topic.delete()
         raise
+
+
+def _is_only_writer(cluster: Any) -> bool:
+    """Return whether no other process has the cluster open for writing. On Kafka, that is never certain."""
+    if not cluster.is_owner:
+        return False
+    backend = backend_of(cluster)
+    return all(one.incarnation == backend.own_name for one in live_guests(backend.directory.location))
 
 
 def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:

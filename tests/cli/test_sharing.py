@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from streamlog.backends.local.opening import open_for_command
 from tests.waiting import until
 
 
@@ -40,6 +41,19 @@ def test_commands_and_a_program_join_a_running_command(cli, process, store) -> N
     feed(producing, store, b"3")
     assert producing.communicate(timeout=60)[1] == b"" and producing.returncode == 0
     assert stored(store, "logs") == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize("other", ["program", "command"])
+def test_failed_command_keeps_a_new_topic_that_another_process_uses(process, store, other) -> None:
+    failing = process("produce", "logs", "--create", "--format", "json")
+    until(lambda: Path(store, "FORMAT").exists(), seconds=60)
+    opened = streamlog.open(store, shared=True) if other == "program" else open_for_command(store)
+    with opened as cluster, cluster.producer(linger_ms=600_000) as producer:
+        until(lambda: "logs" in cluster.topics, seconds=60)
+        batched = producer.send("logs", b"1")
+        assert b"invalid JSON" in failing.communicate(b"{]\n", timeout=60)[1]
+        batched.result()
+    assert stored(store, "logs") == [b"1"]
 
 
 def test_server_admits_commands_and_programs(cli, process, store) -> None:
