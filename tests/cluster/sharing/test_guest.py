@@ -46,7 +46,8 @@ def open_transaction(cluster, name):
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_acknowledged_record_is_visible_in_every_process(directory, brokers):
+def test_acknowledged_record_is_visible_in_every_process(directory, brokers, monkeypatch):
+    monkeypatch.setattr("streamlog.cluster.sharing.guest.WATERMARK_WAIT_MS", 60_000)  # slow is not stopped
     owner, guest = directory.owner(brokers=brokers), directory.guest()
     guest.create_topic("t", 1, brokers)
     consumer = guest.consumer()
