@@ -1,12 +1,15 @@
 """Deferred handling of Ctrl-C and SIGTERM, so that a command stops between records.
 
 The first signal only sets `requested`, which loops check at least every SLICE_SECONDS. A second signal raises
-an exception immediately.
+an exception immediately. A third one kills the process, because closing can wait for minutes if the
+directory's owner is stopped or Kafka is unreachable.
 """
 
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from streamlog.cli.failures import INTERRUPTED, TERMINATED, Terminated
@@ -15,8 +18,31 @@ SLICE_SECONDS: Final = 0.1
 """The longest time that a loop may block before it checks `requested` again."""
 
 
+@contextmanager
+def command_signals() -> Iterator[None]:
+    """Make SIGTERM stop a command like Ctrl-C, and restore the handlers of both signals afterwards."""
+    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        if before[signal.SIGTERM] is signal.SIG_DFL:
+            with suppress(ValueError):  # only the main thread can install signal handlers
+                signal.signal(signal.SIGTERM, _terminate)
+        yield
+    finally:
+        for number, handler in before.items():
+            if handler is not None and signal.getsignal(number) is not handler:
+                with suppress(ValueError):
+                    signal.signal(number, handler)
+
+
+def _terminate(number: int, frame: object) -> None:
+    raise Terminated
+
+
 class Interrupts:
-    """A context manager that defers signals for a loop that checks `requested`."""
+    """A context manager that defers signals for a loop that checks `requested`.
+
+    After a second signal, the signals remain fatal until the enclosing `command_signals` ends.
+    """
 
     def __init__(self) -> None:
         self.requested: int | None = None
@@ -33,11 +59,14 @@ class Interrupts:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        for number, handler in self._previous_handlers.items():
+        for number, handler in list(self._previous_handlers.items()):
             signal.signal(number, handler)
 
     def _on_signal(self, number: int, frame: object) -> None:
-        self.raise_requested()
+        if self.requested is not None:
+            while self._previous_handlers:
+                signal.signal(self._previous_handlers.popitem()[0], signal.SIG_DFL)
+            self.raise_requested()
         self.requested = number
 
     def raise_requested(self) -> None:

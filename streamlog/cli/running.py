@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 from collections.abc import Sequence
 
 from streamlog.cli import failures
 from streamlog.cli.arguments import build_parser, with_joined_names
+from streamlog.cli.interrupts import command_signals
 from streamlog.cli.terminal import Terminal
 
 
@@ -28,7 +28,7 @@ def run(argv: Sequence[str] | None) -> int:
             getattr(arguments, "family", parser).print_help(sys.stderr)
             return failures.USAGE
         terminal = Terminal(json=arguments.json, quiet=arguments.quiet)
-        with _Termination():
+        with command_signals():
             code: int = arguments.run(arguments, terminal)
             terminal.flush()
         return code
@@ -59,26 +59,6 @@ def _open_closed_streams() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
-
-
-class _Termination:
-    """A context manager that makes SIGTERM stop a command like Ctrl-C. It works only in the main thread."""
-
-    def __enter__(self) -> None:
-        self._previous_handler = None
-        try:
-            if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-                self._previous_handler = signal.signal(signal.SIGTERM, _terminate)
-        except ValueError:
-            pass  # not the main thread
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if self._previous_handler is not None:
-            signal.signal(signal.SIGTERM, self._previous_handler)
-
-
-def _terminate(number: int, frame: object) -> None:
-    raise failures.Terminated
 
 
 def _report_signal(how: str, code: int) -> int:

@@ -8,23 +8,24 @@ import signal
 import pytest
 
 from streamlog.cli.failures import Terminated
-from streamlog.cli.interrupts import Interrupts
+from streamlog.cli.interrupts import Interrupts, command_signals
 
 
 @pytest.mark.parametrize(
     ("number", "code", "second"), [(signal.SIGINT, 130, KeyboardInterrupt), (signal.SIGTERM, 143, Terminated)]
 )
-def test_first_signal_requests_a_stop_and_second_raises(
+def test_first_signal_requests_a_stop_second_raises_and_third_is_fatal(
     number: int, code: int, second: type[BaseException]
 ) -> None:
     before = [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)]
-    with Interrupts() as interrupts:
-        assert (interrupts.requested, interrupts.exit_code) == (None, 0)
-        os.kill(os.getpid(), number)
-        assert (interrupts.requested, interrupts.exit_code) == (number, code)
-        with pytest.raises(second):
-            os.kill(os.getpid(), number)
-            signal.sigtimedwait([], 1)
+    with command_signals():
+        with Interrupts() as interrupts:
+            assert (interrupts.requested, interrupts.exit_code) == (None, 0)
+            signal.raise_signal(number)
+            assert (interrupts.requested, interrupts.exit_code) == (number, code)
+            with pytest.raises(second):
+                signal.raise_signal(number)
+        assert signal.getsignal(number) is signal.SIG_DFL  # also while the cluster is closed
     assert [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)] == before
 
 
