@@ -139,6 +139,8 @@ def _backend_attribute(shared: SharedDirectory, name: str) -> Any:
 def pytest_configure(config: pytest.Config) -> None:
     config.add_cleanup(_patch.undo)
     _patch.setattr(SharedDirectory, "__getattr__", _backend_attribute)
+    # An owner's `poll(0)` runs the turn for its join itself. A guest's must wait for it on a busy machine too.
+    _patch.setattr("streamlog.cluster.sharing.guest_groups.ACCEPTANCE_MS_MAX", 10_000)
     for opener in OPENERS:
         _patch.setattr(opener, open_through_guest)
 
