@@ -12,6 +12,7 @@ not succeed quickly is lifted and tried again. If none succeeds, the child gets 
 from __future__ import annotations
 
 import os
+import sys
 import weakref
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -19,7 +20,7 @@ from streamlog.client.cluster.internals import renew_after_fork
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
-from streamlog.runtime import ThreadedRuntime, TurnLock, new_reentrant_lock
+from streamlog.runtime import ThreadedRuntime, TurnLock, call_all, new_reentrant_lock
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.storage.env import Environment, environments_in
 
@@ -45,6 +46,34 @@ def watch(opened: OpenCluster) -> None:
     if isinstance(opened.backend.runtime, ThreadedRuntime):
         with _forking:
             _watched.add(opened)
+            _worker_exit.register()
+
+
+class _WorkerExit:
+    """Flushes producers when a `multiprocessing` worker ends, because it skips the `atexit` hooks.
+
+    It does not close them, since the worker's threads may still be running.
+    """
+
+    _finalizer: Any = None
+
+    def register(self) -> None:
+        util: Any = sys.modules.get("multiprocessing.util")
+        if not _watched or not hasattr(util, "Finalize"):
+            return
+        if self._finalizer is None:
+            util.register_after_fork(self, _WorkerExit.register)  # a starting worker drops all finalizers
+        if self._finalizer is None or not self._finalizer.still_active():
+            self._finalizer = util.Finalize(None, self._flush, exitpriority=0)
+
+    def _flush(self) -> None:
+        clusters = [cluster for opened in list(_watched) for cluster in list(opened.handles)]
+        call_all(
+            [one.flush for cluster in clusters for one in list(cluster._producers) if one.pending_records]
+        )
+
+
+_worker_exit: Final = _WorkerExit()
 
 
 def _directories() -> list[SharedDirectory]:
@@ -125,6 +154,7 @@ def _in_child() -> None:
         for cluster in list(opened.handles):
             for producers in renew_after_fork(cluster):
                 InheritedProducer(cluster, producers)
+    _worker_exit.register()
 
 
 class InheritedProducer:

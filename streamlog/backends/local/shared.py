@@ -26,6 +26,7 @@ import msgspec
 
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
+from streamlog.backends.local.opening import SYNC_MODES
 from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.sharing.frames import Terms
@@ -215,12 +216,28 @@ class SharedDirectory:
         """Connect to the owner. If there is none, try to become it, and return None."""
         if self._is_handing_over:
             return None
+        self._check_not_deleted()
         connection = self._transport.connect(self.location) if read_owner(self.location).shared else None
         if connection is not None:
             self._ownerless_since_ms = None
+            try:
+                self._check_not_deleted()  # the socket may belong to a cluster that was created just now
+            except BaseException:
+                connection.close()
+                raise
         elif self.local is None and not self._defers_to_program() and self._try_to_own() and self.guest:
             return self._transport.connect(self.location)  # the guest of its own host
         return connection
+
+    def _check_not_deleted(self) -> None:
+        """Keep a guest, which reads the old stores, from writing to a new cluster at the same path."""
+        guest = self.guest
+        if guest is not None and (
+            guest.incarnation not in guests.incarnations(self.location) or read_format(self.location) is None
+        ):
+            raise NotAStreamlogDirectoryError(
+                f"{self.location} was deleted while it was open", path=self.location
+            )
 
     def _defers_to_program(self) -> bool:
         if self.role is not Role.COMMAND or all(one.adopts for one in guests.live_guests(self.location)):
@@ -232,10 +249,6 @@ class SharedDirectory:
 
     def _try_to_own(self) -> bool:
         guest = self.guest
-        if guest is not None and (identity(self.location) != self._key or read_format(self.location) is None):
-            raise NotAStreamlogDirectoryError(
-                f"{self.location} was deleted while it was open", path=self.location
-            )
         with self._lock:
             if guest is not None and guest.closed:
                 return False
@@ -258,7 +271,11 @@ class SharedDirectory:
         guest = self.guest
         if guest is None or guest.welcome is None:
             return self.terms
-        return msgspec.structs.replace(guest.welcome.terms, adopts=self.terms.adopts)
+        terms = msgspec.structs.replace(guest.welcome.terms, adopts=self.terms.adopts)
+        if self.role is Role.COMMAND:  # weaker durability ends with the process that asked for it
+            sync = min(terms.sync or "full", self.terms.sync or "full", key=SYNC_MODES.index)
+            return msgspec.structs.replace(terms, sync=sync)
+        return terms
 
     def _agreed_terms(self) -> Terms:
         """Return the terms for the brokers. A new process must accept those of the guests that are left."""
