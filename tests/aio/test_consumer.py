@@ -527,7 +527,8 @@ async def test_a_thousand_idle_consumers_need_few_threads() -> None:
         assert threading.active_count() <= before + THREADS_MAX
         async with cluster.producer() as producer:
             await producer.send("orders", b"1")
-            assert threading.active_count() <= before + THREADS_MAX + 1  # plus the producer's thread
+            extra = 1 if cluster.is_owner else 2  # the producer's thread and, in a guest, the dispatcher's
+            assert threading.active_count() <= before + THREADS_MAX + extra
         assert [values(records) for records in await asyncio.gather(*polls)] == [[1]] * 1_000
 
 
