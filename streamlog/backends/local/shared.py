@@ -20,13 +20,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 import msgspec
 
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
-from streamlog.backends.local.opening import SYNC_MODES
 from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.sharing.frames import Terms
@@ -43,6 +42,7 @@ from streamlog.errors import (
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all, call_in_thread, new_reentrant_lock
 from streamlog.storage import guests
 from streamlog.storage.directory import ClusterDirectory, locked_error, read_format
+from streamlog.storage.env import Sync
 from streamlog.storage.ownership import live_owner, read_owner
 from streamlog.version import VERSION
 
@@ -273,7 +273,7 @@ class SharedDirectory:
             return self.terms
         terms = msgspec.structs.replace(guest.welcome.terms, adopts=self.terms.adopts)
         if self.role is Role.COMMAND:  # weaker durability ends with the process that asked for it
-            sync = min(terms.sync or "full", self.terms.sync or "full", key=SYNC_MODES.index)
+            sync = min(terms.sync or "full", self.terms.sync or "full", key=get_args(Sync).index)
             return msgspec.structs.replace(terms, sync=sync)
         return terms
 

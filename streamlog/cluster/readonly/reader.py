@@ -327,7 +327,7 @@ class ClusterReader:
 
     def new_partition(self, topic: TopicImage, number: int) -> ReaderPartition:
         config = TopicConfig.with_overrides(topic.config, self.config)
-        return ReaderPartition(self, topic, number, config, self._topic_meters(topic.name))
+        return ReaderPartition(self, topic, number, config, self.topic_meters(topic.name))
 
     def drop_partition(self, partition: Partition) -> None:
         """Make the next lookup create a new object for a partition."""
@@ -336,7 +336,7 @@ class ClusterReader:
 
     any_replica = partition  # a reader has one view of a partition, regardless of its leader
 
-    def _topic_meters(self, name: str) -> TopicMeters:
+    def topic_meters(self, name: str) -> TopicMeters:
         meters = self._meters.get(name)
         if meters is None:
             meters = TopicMeters(partial(self._topic_meter, name), times=self._request_times)

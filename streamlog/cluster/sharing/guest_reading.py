@@ -129,7 +129,7 @@ class GuestReader(ClusterReader):
         except LeaderNotAvailableError:
             image = self.topic(topic)
             return _LeaderlessPartition(
-                self, image, number, self.topic_config(topic), self._topic_meters(topic)
+                self, image, number, self.topic_config(topic), self.topic_meters(topic)
             )
 
     def new_partition(self, topic: TopicImage, number: int) -> ReaderPartition:
