@@ -63,12 +63,12 @@ async def test_slow_disk_does_not_block_the_loop(monkeypatch: pytest.MonkeyPatch
     turned = 0
     commit = WriteTransaction.commit
 
-    def slow(transaction: WriteTransaction) -> None:
+    def slow(*given: Any) -> None:
         begun = turned
         give_up = threading.Event()
         while turned < begun + 100:
             assert not give_up.wait(0.0001) and threading.current_thread() is not threading.main_thread()
-        commit(transaction)
+        commit(*given)
 
     async def turn() -> None:
         nonlocal turned
@@ -179,9 +179,7 @@ async def test_send_many_is_deferred_while_the_buffer_is_full(monkeypatch: pytes
         producer = cluster.producer(batch_size=1_000, buffer_memory=4_000)
         gate = threading.Event()
         commit = WriteTransaction.commit
-        monkeypatch.setattr(
-            WriteTransaction, "commit", lambda transaction: (gate.wait(), commit(transaction))[1]
-        )
+        monkeypatch.setattr(WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1])
         for start in range(0, 200, 10):
             producer.send_many("orders", [(None, b"%04d" % n + b"x" * 96) for n in range(start, start + 10)])
         draining = asyncio.ensure_future(producer.drain())
@@ -204,9 +202,7 @@ async def test_close_reports_records_that_send_many_could_not_batch(monkeypatch:
         producer = cluster.producer(batch_size=1_000, buffer_memory=1_000, max_block_ms=20, linger_ms=0)
         gate = threading.Event()
         commit = WriteTransaction.commit
-        monkeypatch.setattr(
-            WriteTransaction, "commit", lambda transaction: (gate.wait(), commit(transaction))[1]
-        )
+        monkeypatch.setattr(WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1])
         for _ in range(3):
             producer.send("orders", b"x" * 1_000)
         with pytest.raises(BufferExhaustedError):
@@ -332,9 +328,7 @@ async def test_full_buffer_delays_await_but_never_blocks_send(
         producer = cluster.producer(batch_size=1_000, buffer_memory=4_000)
         gate = threading.Event()
         commit = WriteTransaction.commit
-        monkeypatch.setattr(
-            WriteTransaction, "commit", lambda transaction: (gate.wait(), commit(transaction))[1]
-        )
+        monkeypatch.setattr(WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1])
         futures = [producer.send("orders", b"%04d" % number + b"x" * 96) for number in range(200)]
         assert any(type(future).__name__ == "DeferredSend" for future in futures)
         assert not futures[-1].done()  # type: ignore[attr-defined]
@@ -356,9 +350,7 @@ async def test_deferred_records_fail_if_the_buffer_stays_full(monkeypatch: pytes
         producer = cluster.producer(batch_size=1_000, buffer_memory=1_000, max_block_ms=20, linger_ms=0)
         gate = threading.Event()
         commit = WriteTransaction.commit
-        monkeypatch.setattr(
-            WriteTransaction, "commit", lambda transaction: (gate.wait(), commit(transaction))[1]
-        )
+        monkeypatch.setattr(WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1])
         for _ in range(3):
             producer.send("orders", b"x" * 1_000)
         late = producer.send("orders", b"awaited")

@@ -189,7 +189,9 @@ async def test_deferred_records_commit_with_the_transaction_or_fail_on_abort(mon
             with pytest.raises(RuntimeError):
                 async with producer.transaction():
                     gate, commit = threading.Event(), WriteTransaction.commit
-                    monkeypatch.setattr(WriteTransaction, "commit", lambda one: (gate.wait(), commit(one))[1])
+                    monkeypatch.setattr(
+                        WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1]
+                    )
                     try:  # Nothing is written while the gate is closed, so the buffer fills up.
                         late = [producer.send("out", b"no" + bytes(1_000)) for _ in range(200)]
                     finally:
