@@ -382,9 +382,10 @@ class Engine:
         return [fold for task in self.tasks.values() for fold in task.folds.values()]
 
     def _maintain(self) -> None:
-        """Write the checkpoints that are due, and periodically trim the internal topics."""
+        """Write the checkpoints that are due, and trim the internal topics if that is due."""
         for fold in self._folds():
             self._checkpoints.keep_up(fold)
+            self._trimming.keep_up(fold)
         if self._trimming.is_due(self.clock.monotonic_ms()):
             self._trim()
 

@@ -84,7 +84,7 @@ class Fold:
 
     __slots__ = (
         *("spec", "store", "place", "large_values"),
-        *("next_offset", "until_offset", "grown", "ages", "time_ms", "made_ms", "_last"),
+        *("next_offset", "until_offset", "grown", "ages", "time_ms", "made_ms", "_last", "_expired_offset"),
     )
 
     def __init__(self, spec: StoreSpec, store: Any, place: TopicPartition) -> None:
@@ -102,6 +102,7 @@ class Fold:
         self.made_ms = 0
         """The wall-clock time of the last checkpoint."""
         self._last: Any = None
+        self._expired_offset = 0
 
     def __repr__(self) -> str:
         return f"<Fold of {self.place} up to {self.next_offset}>"
@@ -137,11 +138,10 @@ class Fold:
             self.time_ms = time_ms
 
     def expired_offset(self) -> int:
-        """Return an offset before which all records have expired, or 0 if there is no new one."""
-        before_offset = 0
+        """Return an offset before which all records have expired."""
         while self.ages and self.ages[0][1] < self.store.now_ms - (self.spec.keep_ms or 0):
-            before_offset, _ = self.ages.pop(0)
-        return before_offset
+            self._expired_offset, _ = self.ages.pop(0)
+        return self._expired_offset
 
     def commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Advance after a transaction that has committed these input offsets."""

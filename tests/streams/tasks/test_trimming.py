@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 import streamlog
+from streamlog.errors import StreamlogTimeoutError
 from streamlog.streams import Streams, session, sliding, tumbling
+from streamlog.streams.tasks import trimming
 
 HOUR_MS = 3_600_000
 
@@ -46,6 +48,61 @@ def test_window_changelogs_are_trimmed_by_stream_time(windows):
         before = {key: app.store("n").windows(str(key)) for key in range(20)}
         again = run(cluster, build, [39], keys=0)
         assert {key: again.store("n").windows(str(key)) for key in range(20)} == before
+
+
+def step_through(cluster, windows, hours, keys=20):
+    """Count each hour's records in one run. Yield the application after each hour, without a shutdown."""
+    cluster.create_topic("in", retention_ms=-1)
+    app = Streams(cluster, "app")
+    app.stream("in", key="str").group_by_key().window(windows).count("n")
+    engine = app.program.create_engine(cluster)
+    try:
+        for hour in hours:
+            with cluster.producer() as producer:
+                producer.send_columns(
+                    "in", [b"x"] * keys, [b"%d" % key for key in range(keys)], timestamps=hour * HOUR_MS
+                )
+            while not engine.is_caught_up(engine.ends()):
+                engine.step(0.0)
+            yield app
+    finally:
+        app.program.close_engine()
+
+
+@pytest.fixture
+def by_volume_only(monkeypatch):
+    monkeypatch.setattr(trimming, "EVERY_MS", 1_000 * HOUR_MS)
+    monkeypatch.setattr(trimming, "EXPIRED_RECORDS_MAX", 100)
+
+
+@pytest.mark.usefixtures("by_volume_only")
+@pytest.mark.parametrize(
+    "windows", [tumbling("1h", keep="3h"), session("10m", keep="3h"), sliding("10m", keep="3h")]
+)
+def test_many_expired_records_are_trimmed_before_the_interval_ends(windows):
+    with streamlog.open(":memory:") as cluster:
+        sizes = [held(cluster, "app-n-changelog") for _ in step_through(cluster, windows, range(40))]
+        assert max(kept for kept, _ in sizes) < 100 + 6 * 21
+        assert 4 <= len({written - kept for kept, written in sizes}) <= 40 * 21 // 100 + 1
+
+        again = Streams(cluster, "app")
+        again.stream("in", key="str").group_by_key().window(windows).count("n")
+        again.run(stop_at_end=True)
+        assert len(again.store("n").windows("7")) >= 3
+
+
+@pytest.mark.usefixtures("by_volume_only")
+def test_failed_trimming_is_not_repeated_for_each_batch(monkeypatch):
+    attempts = []
+
+    def time_out(_, before_offset):
+        attempts.append(before_offset)
+        raise StreamlogTimeoutError("a follower has stalled")
+
+    with streamlog.open(":memory:") as cluster:
+        monkeypatch.setattr(type(cluster.create_topic("other")[0]), "delete_records", time_out)
+        counts = [len(attempts) for _ in step_through(cluster, tumbling("1h", keep="3h"), range(30))]
+        assert counts[-1] == 1
 
 
 def test_join_changelogs_are_trimmed_by_stream_time():
