@@ -157,6 +157,8 @@ class Over(Node, frozen=True):
     """
     span: tuple[float | None, float | None] | None = None
     """For RANGE with an offset, the frame as offsets from the row's ORDER BY value. An INTERVAL is in ms."""
+    window: str | None = None
+    """The name in `OVER name`, until the parser replaces it with its definition."""
 
 
 class Type(Node, frozen=True):

@@ -46,6 +46,11 @@ WINDOW_COLUMNS: Final = ("windowstart", "windowend")
 
 _PREDICATES: Final = (syntax.Between, syntax.In, syntax.Like, syntax.IsNull, syntax.IsDistinct, InSet)
 _BOOLEAN_OPERATORS: Final = ("AND", "OR", "=", "<>", "<", "<=", ">", ">=")
+_WITHOUT_OVER: Final = {
+    **{name: f"{name} requires OVER (...)" for name in ("ROW_NUMBER", "RANK", "DENSE_RANK", "LAG", "LEAD")},
+    "FIRST_VALUE": "FIRST_VALUE requires OVER (...); as an aggregate, use EARLIEST_BY_OFFSET",
+    "LAST_VALUE": "LAST_VALUE requires OVER (...); as an aggregate, use LATEST_BY_OFFSET",
+}
 
 Named = tuple["str | None", str]
 """The source of a column and the column's name within that source."""
@@ -299,7 +304,8 @@ class Plan:
         """Report an unknown or misplaced function before any errors in its arguments."""
         for part in own_parts_of(self.query):
             if isinstance(part, syntax.Call) and part.name not in AGGREGATES and not is_function(part.name):
-                raise error_at(self.text, part.at, part.width, unknown_function(part.name, AGGREGATES))
+                message = _WITHOUT_OVER.get(part.name) or unknown_function(part.name, AGGREGATES)
+                raise error_at(self.text, part.at, part.width, message)
             if isinstance(part, syntax.Over):
                 self._reject_windows(*part.arguments, *part.partition_by, *part.order_by)
         if self.query.having is not None:

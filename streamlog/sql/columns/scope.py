@@ -74,7 +74,12 @@ class Scope:
         near = closest(name.name.upper(), [one.upper() for one in names])
         hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
         message = f"there is no column {name.name!r}{hint}; the columns are {', '.join(names) or 'none'}"
-        if self.text[name.at : name.at + 1] == '"':
+        if name.source is not None and (same := self._by_name.get(name.name.upper())):
+            others = " or ".join(f"{source}.{known.name}" if source else known.name for source, known in same)
+            message = f"there is no column {name.name!r} in {name.source}; did you mean {others}?"
+            if all(name.source.upper() != (source or "").upper() for source, _ in self.columns):
+                message += f" This SELECT has no source {name.source}, and a subquery cannot use those of an outer query"
+        elif self.text[name.at : name.at + 1] == '"':
             message = f"there is no column {name.name!r}; use single quotes for a string"
         elif names and not near and set(names) == set(OF_RECORDS):
             message += (

@@ -82,11 +82,14 @@ def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     for part in parts_of(query):
         if isinstance(part, Source) and part.is_topic:
             raise error_at(text, part.at, part.width, "TOPIC 'name' is allowed only in a pull query")
-    for order in query.order_by:
-        message = "ORDER BY is not supported in a persistent or push query, except with LIMIT in a subquery"
-        raise error_at(text, order.at, order.width, message)
     names = [name.upper() for name, _ in query.counts]
     names += ["LIMIT"] * (query.limit is not None) + ["OFFSET"] * (query.offset > 0)
-    if names and not is_push:
-        message = f"{names[0]} is not supported in a persistent query"
+    if query.order_by and (is_push or "LIMIT" not in names):
+        message = (
+            "ORDER BY is not supported in a persistent or push query, except with LIMIT in a subquery or in "
+            "CREATE TABLE ... AS SELECT"
+        )
+        raise error_at(text, query.order_by[0].at, query.order_by[0].width, message)
+    if names and not is_push and not query.order_by:
+        message = f"{names[0]} is not supported in a persistent query without ORDER BY"
         raise error_at(text, query.at, query.width, f"{message}; use it with SELECT ... EMIT CHANGES")

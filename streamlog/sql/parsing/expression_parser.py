@@ -82,6 +82,7 @@ class ExpressionParser:
         self._place = 0
         self._depth = 0
         self._parameters = 0
+        self._uses_named_windows = False
         self._named: dict[str, Query] = {}
         """The common table expressions defined by WITH, by name."""
 
@@ -275,6 +276,11 @@ class ExpressionParser:
             return Name(self._name("a column"), word.text, at=at, width=width)
         return Name(word.text, at=at, width=width)
 
+    def _is_name(self, ahead: int = 0) -> bool:
+        """Return whether the current token, or a later one, is a name and cannot start a clause."""
+        word = self._words[min(self._place + ahead, len(self._words) - 1)]
+        return word.kind == "quoted" or (word.kind == "word" and word.upper not in NO_ALIAS)
+
     def _is_call(self, ahead: int = 0) -> bool:
         """Return whether `(` follows the current token, or a later one. Keywords such as LEFT are also functions."""
         return self._words[min(self._place + ahead + 1, len(self._words) - 1)].upper == "("
@@ -380,6 +386,7 @@ class ExpressionParser:
         "TRY_CAST": _cast, "ARRAY": _array, "MAP": _pairs, "STRUCT": _pairs, "INTERVAL": phrases.interval,
         "DATE": phrases.time_literal, "TIMESTAMP": phrases.time_literal, "TIME": phrases.time_literal,
         "EXISTS": phrases.exists, "CURRENT_DATE": phrases.now, "CURRENT_TIMESTAMP": phrases.now,
+        "FLOOR": phrases.floor,
     }  # fmt: skip
 
     def _type(self) -> Type:

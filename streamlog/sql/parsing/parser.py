@@ -166,6 +166,9 @@ class _Parser(QueryParser):
             return self._create_type(word)
         or_replace = self._take("OR") is not None and self._need("REPLACE") == "REPLACE"
         is_source = self._take("SOURCE") is not None
+        if self._is("VIEW", "MATERIALIZED", "TEMPORARY"):
+            message = "views are not supported; use WITH name AS (SELECT ...), or CREATE STREAM or TABLE ... AS SELECT"
+            raise error_at(self._text, self._word.at, self._word.width, message)
         kind = self._need("STREAM", "TABLE")
         if_not_exists = self._exists(is_not=True)
         name = self._name()
@@ -204,6 +207,9 @@ class _Parser(QueryParser):
             if self._is("WATERMARK") and self._words[self._place + 1].upper == "FOR":
                 self._place += 2
                 watermarks.append(time_windows.watermark(self))
+            elif self._is("PRIMARY") and self._words[self._place + 1].upper == "KEY" and self._is_call(1):
+                message = "write PRIMARY KEY after the type of each key column, as in (id INT PRIMARY KEY, name STRING)"
+                raise error_at(self._text, self._word.at, self._word.width, message)
             else:
                 columns.append(self._column())
 
@@ -249,7 +255,13 @@ class _Parser(QueryParser):
 
     def _column(self) -> Column:
         word = self._word
-        name, type, role, header = self._name("a column"), self._type(), None, None
+        name = self._name("a column")
+        if self._is("AS"):
+            message = (
+                f"computed columns are not supported; select the expression AS {name} in a query or subquery"
+            )
+            raise error_at(self._text, word.at, word.width, message)
+        type, role, header = self._type(), None, None
         if self._take("PRIMARY"):
             self._need("KEY")
             role = "PRIMARY KEY"

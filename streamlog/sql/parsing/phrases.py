@@ -2,6 +2,7 @@
 
 Written as                                      Parsed as
 EXTRACT(YEAR FROM t)                            EXTRACT('YEAR', t)
+FLOOR(t TO HOUR)                                DATE_TRUNC('hour', t)
 SUBSTRING(s FROM 2 FOR 3)                       SUBSTRING(s, 2, 3)
 TOPK(ms, page, 3)                               TOPK(STRUCT(sort_col := ms, col0 := page), 3)
 SUM(ms) FILTER (WHERE ok)                       SUM(CASE WHEN ok THEN ms END)
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from streamlog.sql.parsing.expression_parser import ExpressionParser
 
 _MS: Final = timedelta(milliseconds=1)
+_FLOOR_UNITS: Final = ("YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")
 _OF_DISTINCT: Final = {
     "COUNT": "COUNT_DISTINCT", "SUM": "SUM_DISTINCT", "AVG": "AVG_DISTINCT", "STRING_AGG": "STRING_AGG_DISTINCT",
     "LISTAGG": "STRING_AGG_DISTINCT", "COLLECT_LIST": "COLLECT_SET", "ARRAY_AGG": "COLLECT_SET", "MIN": "MIN",
@@ -79,6 +81,25 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
         fields = [("sort_col", given[0]), *((f"col{n}", one) for n, one in enumerate(given[1:-1]))]
         return MakeStruct(tuple(fields), at=given[0].at, width=given[0].width), given[-1]
     return given
+
+
+def floor(parser: ExpressionParser, at: int, width: int) -> Expression | None:
+    """Parse `FLOOR(time TO unit)`. Return None for any other use of the word."""
+    depth = 0
+    for place in range(parser._place + 1, len(parser._words)):
+        depth += (parser._words[place].upper == "(") - (parser._words[place].upper == ")")
+        if depth < 1:
+            break
+    if not parser._is_call() or parser._words[place - 2].upper != "TO":
+        return None
+    if parser._words[place - 1].upper not in _FLOOR_UNITS:
+        return None
+    parser._place += 2
+    time = parser._expression()
+    parser._need("TO")
+    unit = Literal(parser._need(*_FLOOR_UNITS).lower(), at=at, width=width)
+    parser._need(")")
+    return Call("DATE_TRUNC", (unit, time), at=at, width=width)
 
 
 def distinct(parser: ExpressionParser, name: str) -> str:
@@ -121,13 +142,18 @@ def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
             for number, one in enumerate(arguments)
         )
     if parser._is("OVER") and parser._is_call():
-        return _over(parser, Over(name, arguments, at=call.at, width=call.width))
+        parser._need("OVER")
+        return over_definition(parser, Over(name, arguments, at=call.at, width=call.width))
+    if parser._is("OVER") and parser._is_name(1):
+        parser._need("OVER")
+        parser._uses_named_windows = True
+        return Over(name, arguments, window=parser._name(), at=call.at, width=call.width)
     return call if arguments is call.arguments else Call(name, arguments, at=call.at, width=call.width)
 
 
-def _over(parser: ExpressionParser, made: Over) -> Over:
-    """Parse `OVER (PARTITION BY ... ORDER BY ... ROWS ...)`."""
-    parser._place += 2
+def over_definition(parser: ExpressionParser, made: Over) -> Over:
+    """Parse the `(PARTITION BY ... ORDER BY ... ROWS ...)` of a window function."""
+    parser._need("(")
     partition_by: tuple[Expression, ...] = ()
     order_by: tuple[Order, ...] = ()
     rows: tuple[int | None, int | None] | None = None

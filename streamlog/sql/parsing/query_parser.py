@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import Word, error_at
 from streamlog.sql.parsing import phrases, time_windows
-from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, NO_ALIAS, ExpressionParser
-from streamlog.sql.parsing.rewriting import parts_of
+from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, ExpressionParser
+from streamlog.sql.parsing.rewriting import changed, parts_of
 from streamlog.sql.syntax import (
     Expression,
     Join,
     Literal,
+    Name,
+    Node,
     Over,
     Query,
     Selected,
@@ -24,10 +26,12 @@ from streamlog.sql.syntax import (
     Window,
 )
 
+T = TypeVar("T")
+
 SOURCES_MAX: Final = 1_000
 """The maximum number of sources in a WITH query, after the names of other WITH queries are expanded."""
 SET_OPERATORS: Final = ("UNION", "EXCEPT", "INTERSECT")
-_OF_ROWS: Final = ("select", "source", "joins", "window", "where", "having")
+_OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "having")
 """The clauses that are evaluated before DISTINCT."""
 
 
@@ -59,7 +63,9 @@ class QueryParser(ExpressionParser):
         query: dict[str, Any] = {}
         if self._take("ORDER"):
             self._need("BY")
-            query["order_by"] = self._list(self._order)
+            query["order_by"] = self._with_windows(self._list(self._order), {})
+            if self._is("LIMIT", "OFFSET", "FETCH"):
+                query |= self._counts("LIMIT", "OFFSET", "FETCH")
         if self._take("GRACE"):
             self._need("PERIOD")
             query["grace_ms"] = self._duration_ms()
@@ -67,24 +73,38 @@ class QueryParser(ExpressionParser):
             query["retention_ms"] = self._duration_ms()
         if self._take("EMIT"):
             query["emit"] = self._need("CHANGES", "FINAL")
-        query |= self._counts("LIMIT", "OFFSET", "FETCH")
+        if "counts" not in query:
+            query |= self._counts("LIMIT", "OFFSET", "FETCH")
         if not self._ends_query():
+            for word in self._words[
+                self._place - 1 : self._place + 1
+            ]:  # It may have been taken for an alias.
+                if word.upper == "QUALIFY":
+                    message = (
+                        "QUALIFY is not supported; select the window function in a subquery, and use WHERE"
+                    )
+                    raise error_at(self._text, word.at, word.width, message)
             self._fail([*CLAUSES, ";"], [*CLAUSES, "JOIN", "UNION"])
         self._named = outer
         return self._rewritten(replace(made, **query))
 
     def _rewritten(self, query: Query) -> Query:
-        """Rewrite the forms that stand for others: USING, windows in GROUP BY, and DISTINCT after OVER."""
+        """Rewrite the forms that stand for others: USING, windows in GROUP BY, and DISTINCT after those or OVER."""
         if any(join.using for join in query.joins):
             query = phrases.without_using(query)
+        is_grouped = bool(query.group_by)
         query = time_windows.with_group_window(self._text, query)
-        if query.is_distinct and any(
-            isinstance(part, Over) for one in query.select for part in parts_of(one)
+        if query.is_distinct and (
+            is_grouped or any(isinstance(part, Over) for one in query.select for part in parts_of(one))
         ):
             place: dict[str, Any] = {"at": query.at, "width": query.width}
             rows = {name: getattr(query, name) for name in _OF_ROWS}
             source = Source("", None, Query(**rows, **place), **place)
-            rows = dict.fromkeys(("window", "where", "having"), None) | {"joins": (), "source": source}
+            rows = dict.fromkeys(("window", "where", "having"), None) | {
+                "joins": (),
+                "group_by": (),
+                "source": source,
+            }
             return replace(query, select=(Selected(Star(**place), **place),), **rows)
         return query
 
@@ -127,7 +147,7 @@ class QueryParser(ExpressionParser):
         joins = []
         while self._is(*JOINS, ","):
             joins.append(self._join())
-        window = self._window() if self._take("WINDOW") else None
+        window = self._window() if not self._is_named_window() and self._take("WINDOW") else None
         if self._take("WHERE"):
             query["where"] = self._expression()
         for clause, field in (("GROUP", "group_by"), ("PARTITION", "partition_by")):
@@ -136,10 +156,35 @@ class QueryParser(ExpressionParser):
                 query[field] = self._key_list()
         if self._take("HAVING"):
             query["having"] = self._expression()
-        if query["is_distinct"] and "group_by" in query:
-            message = "SELECT DISTINCT cannot be combined with GROUP BY"
-            raise error_at(self._text, begin.at, begin.width, message)
+        named = self._list(self._named_window) if self._is_named_window() and self._take("WINDOW") else ()
+        select = self._with_windows(select, dict(named))
         return Query(select, source, tuple(joins), window, at=begin.at, width=begin.width, **query)
+
+    def _is_named_window(self) -> bool:
+        return self._is("WINDOW") and self._is_name(1) and self._words[self._place + 2].upper == "AS"
+
+    def _named_window(self) -> tuple[str, Over]:
+        """Parse `name AS (PARTITION BY ...)` into a window function without a name."""
+        word, name = self._word, self._name("a window name")
+        self._need("AS")
+        return name.upper(), phrases.over_definition(self, Over("", (), at=word.at, width=word.width))
+
+    def _with_windows(self, nodes: tuple[T, ...], named: Mapping[str, Over]) -> tuple[T, ...]:
+        """Replace each `OVER name` with its definition."""
+
+        def defined(node: Node) -> Node | None:
+            if not isinstance(node, Over) or node.window is None:
+                return node if isinstance(node, Query) else None
+            if node.window.upper() not in named:
+                message = (
+                    f"there is no window {node.window!r} here; only the select list can use one, after "
+                    f"WINDOW {node.window} AS (...) has been added to the query"
+                )
+                raise error_at(self._text, node.at, node.width, message)
+            found = named[node.window.upper()]
+            return replace(found, name=node.name, arguments=node.arguments, at=node.at, width=node.width)
+
+        return changed(nodes, defined) if self._uses_named_windows else nodes
 
     def _key_list(self) -> tuple[Expression, ...]:
         """Parse the expressions of GROUP BY or PARTITION BY, which may be in parentheses: `(a, b)`."""
@@ -160,14 +205,36 @@ class QueryParser(ExpressionParser):
         """Parse `name AS (SELECT ...)`, and make the name available to later FROM clauses."""
         word = self._word
         name = self._name()
+        columns = self._list(self._name, ")") if self._take("(") else ()
         self._need("AS")
         self._need("(")
-        query = self._named[name.upper()] = self._subquery(word).query
+        query = self._subquery(word).query
+        query = self._named[name.upper()] = self._with_columns(query, columns, word) if columns else query
         # Each reference is a copy of the query, so a chain of names can double in size at every step.
         sources = (part for part in parts_of(query) if isinstance(part, Source))
         if next(islice(sources, SOURCES_MAX, None), None) is not None:
             message = f"{name} expands to more than the limit of {SOURCES_MAX:,} sources"
             raise error_at(self._text, word.at, word.width, message)
+
+    def _with_columns(self, query: Query, columns: Sequence[str], word: Word) -> Query:
+        """Give the result columns of a query the names in a list such as that of `WITH name (a, b)`."""
+        place: dict[str, Any] = {"at": word.at, "width": word.width}
+        first = query.select[0]
+        is_added = isinstance(first.expression, Star) and first.at == query.at  # around a UNION or DISTINCT
+        if is_added and query.source.query is not None and not query.order_by:
+            inner = self._with_columns(query.source.query, columns, word)
+            return replace(query, source=replace(query.source, query=inner))
+        if len(columns) != len(query.select) or any(isinstance(one.expression, Star) for one in query.select):
+            message = (
+                f"a list of {len(columns)} column names requires a query that selects as many, without *"
+            )
+            raise error_at(self._text, word.at, word.width, message)
+        own = [replace(one, alias=one.alias or f"column {number}") for number, one in enumerate(query.select)]
+        select = tuple(
+            Selected(Name(str(one.alias), **place), name, **place)
+            for one, name in zip(own, columns, strict=True)
+        )
+        return Query(select, Source("", None, replace(query, select=tuple(own)), **place), **place)
 
     def _selected(self) -> Selected:
         word, expression = self._word, self._expression()
@@ -177,11 +244,9 @@ class QueryParser(ExpressionParser):
     def _alias(self) -> str | None:
         if self._take("AS"):
             return self._name("an alias")
-        word = self._word
         if self._is_as_of() or (self._is("RETENTION") and self._words[self._place + 1].kind == "number"):
             return None
-        is_name = word.kind == "quoted" or (word.kind == "word" and word.upper not in NO_ALIAS)
-        return self._name() if is_name else None
+        return self._name() if self._is_name() else None
 
     def _is_as_of(self) -> bool:
         return self._is("FOR") and self._words[self._place + 1].upper == "SYSTEM_TIME"
@@ -189,10 +254,14 @@ class QueryParser(ExpressionParser):
     def _source(self) -> Source:
         is_function = self._is("TABLE", *time_windows.KINDS) and self._is_call()
         source = time_windows.window_table(self) if is_function else self._named_source()
-        alias, as_of = self._alias(), None
+        word, alias, as_of = self._word, self._alias(), None
+        if source.query is not None and source.windows is None and alias is not None and self._take("("):
+            source = replace(
+                source, query=self._with_columns(source.query, self._list(self._name, ")"), word)
+            )
         if self._is_as_of():
-            for word in ("FOR", "SYSTEM_TIME", "AS", "OF"):
-                self._need(word)
+            for keyword in ("FOR", "SYSTEM_TIME", "AS", "OF"):
+                self._need(keyword)
             as_of = self._expression()
         return replace(source, alias=alias or self._alias(), as_of=as_of)
 

@@ -28,6 +28,7 @@ _INTERVALS: Final = {
     "HOP": "two intervals, the advance and the size",
     "SESSION": "one interval, the gap",
 }
+_INTERVAL_NAMES: Final = {"TUMBLE": ("SIZE",), "HOP": ("SLIDE", "SIZE"), "SESSION": ("GAP",)}
 _BOUNDS: Final = ("START", "END", "ROWTIME")
 _MS: Final = timedelta(milliseconds=1)
 
@@ -36,8 +37,14 @@ def window_table(parser: QueryParser) -> Source:
     """Parse a window table function, with or without the enclosing `TABLE(...)`."""
     is_enclosed = parser._take("TABLE") is not None and parser._need("(") == "("
     word = parser._word
+    if parser._is("CUMULATE"):
+        message = (
+            "CUMULATE is not supported; the results of TUMBLE are already updated while a window is open"
+        )
+        raise error_at(parser._text, word.at, word.width, message)
     function = parser._need(*KINDS)
     parser._need("(")
+    _skip_name(parser, "DATA")
     if not parser._is("("):
         parser._need("TABLE")
     source = parser._named_source()
@@ -46,19 +53,33 @@ def window_table(parser: QueryParser) -> Source:
         parser._need("BY")
         keys += parser._list(parser._expression, ")") if parser._take("(") else [parser._expression()]
     parser._need(",")
-    while keys and not parser._is("DESCRIPTOR"):
+    while keys and not parser._is("DESCRIPTOR", "TIMECOL"):
         keys.append(parser._expression())
         parser._need(",")
+    _skip_name(parser, "TIMECOL")
     parser._need("DESCRIPTOR")
     parser._need("(")
     column = parser._word
     time = Name(parser._name("a column"), at=column.at, width=column.width)
     parser._need(")")
     parser._need(",")
-    call = Call(function, (time, *parser._list(parser._expression, ")")), at=word.at, width=word.width)
+    names = iter(_INTERVAL_NAMES[function])
+
+    def interval() -> Expression:
+        _skip_name(parser, next(names, ")"))
+        return parser._expression()
+
+    call = Call(function, (time, *parser._list(interval, ")")), at=word.at, width=word.width)
     if is_enclosed:
         parser._need(")")
     return replace(source, windows=replace(_window(parser._text, call), partition_by=tuple(keys)))
+
+
+def _skip_name(parser: QueryParser, name: str) -> None:
+    """Consume the optional `name =>` of an argument. Named arguments must be in their usual order."""
+    if parser._is_name() and parser._words[parser._place + 1].upper == "=>":
+        parser._need(name)
+        parser._need("=>")
 
 
 def _window(text: str, call: Call) -> Window:

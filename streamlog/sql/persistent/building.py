@@ -234,11 +234,18 @@ class Builder:
         scope = self._step.expressions(flow.shape)
         until = closing(relation.partition_by, flow, scope)
         if relation.limit is None:
-            result = over(self._named("over"), flow, calls, columns, until)
+            result = over(self._named("over"), flow, calls, columns, until, relation.is_by_arrival)
         else:
             ((name, call),) = calls.items()
             number = name if name in names else None
-            spec = RankSpec(call=call, limit=relation.limit, number=number, columns=columns, until=until)
+            spec = RankSpec(
+                call=call,
+                limit=relation.limit,
+                number=number,
+                columns=columns,
+                until=until,
+                is_by_arrival=relation.is_by_arrival,
+            )
             result = rank(self._named("rank"), flow, spec)
             if self._step.is_final and until is not None and not flow.is_table:
                 return _with_final_times(

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 GRACE_MS: Final = 86_400_000
 """The default grace period of windows and joins: one day, as in ksqlDB."""
-NULL_KEY: Final = b"\xff"
-"""The record key for NULL in a key of one column. No string or JSON value has these bytes."""
 
 
 class Flow(msgspec.Struct):
@@ -154,6 +152,8 @@ class RankSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The input columns that later steps use."""
     until: Until | None = None
     """The time after which a partition no longer changes. Its expression is one of PARTITION BY."""
+    is_by_arrival: bool = False
+    """Whether the rows are ordered only by processing time."""
 
 
 def shape_of(columns: Mapping[str, SqlType], unsure: Collection[str] = ()) -> Shape:

@@ -15,10 +15,10 @@ from streamlog.sql.columns.event_time import milliseconds
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.persistent.exact_folds import read_back
-from streamlog.sql.persistent.flows import NULL_KEY, Flow, GroupSpec, Step, shape_of
+from streamlog.sql.persistent.flows import Flow, GroupSpec, Step, shape_of
 from streamlog.sql.persistent.group_states import GroupStates, is_decimal_average, retraction_error
 from streamlog.sql.persistent.groups import windows_of
-from streamlog.sql.persistent.keys import IN_KEYS
+from streamlog.sql.persistent.keys import IN_KEYS, NULL_KEY
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions, Shape
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import written_keys

@@ -15,7 +15,8 @@ from typing import Any, Final
 from streamlog.config.durations import format_duration
 from streamlog.sql import syntax
 from streamlog.sql.parsing.writing import written
-from streamlog.sql.persistent.flows import NULL_KEY, Flow, JoinSpec, Step, Until, shape_of
+from streamlog.sql.persistent.flows import Flow, JoinSpec, Step, Until, shape_of
+from streamlog.sql.persistent.keys import NULL_KEY
 from streamlog.sql.persistent.row_expressions import Shape
 from streamlog.sql.persistent.stored_rows import RowFormat, key_of, lifetime_of, row_loop
 from streamlog.streams.rows.topology import Node

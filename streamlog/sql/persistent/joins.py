@@ -13,7 +13,7 @@ Invariant: only the columns that the query refers to are repartitioned and store
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
@@ -29,11 +29,13 @@ from streamlog.sql.parsing.rewriting import conditions_of
 from streamlog.sql.parsing.writing import written
 from streamlog.sql.persistent.flows import GRACE_MS
 from streamlog.sql.persistent.inputs import Flow, Side, flow_of
+from streamlog.sql.persistent.keys import contains_null, is_null
 from streamlog.sql.persistent.row_expressions import Computed, RowExpressions, Shape
 from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joining_foreign import join_foreign
+from streamlog.streams.steps.joining_tables import join_tables
 
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 _MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
@@ -265,6 +267,8 @@ class Joined:
         if is_foreign:
             name = plain_name(f"{word}-with-{side.name.lower()}")
             of = join_foreign(of, word, other, joiner, moving[0], shape.type, name)
+        elif left.is_table:
+            of = join_tables(of, word, other, joiner, shape.type, self._null_test(second.by))
         else:
             of = getattr(of, word)(other, joiner, **options)
         partitions = (
@@ -281,6 +285,12 @@ class Joined:
             left.keys if is_foreign else self._keys(how.kind, first, second),
             partitions,
         )
+
+    def _null_test(self, key: Sequence[syntax.Expression]) -> Callable[[bytes], bool] | None:
+        """Return the function that finds the record keys with a NULL, which equal no other key."""
+        if len(key) > 1:
+            return contains_null
+        return None if self._expressions.check(key[0]).type.name == "BYTES" else is_null
 
     def _check(self, join: syntax.Join, kind: str, first: Half, second: Half) -> None:
         """Raise SqlError if this kind of join is not supported for these two sides."""

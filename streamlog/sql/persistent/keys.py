@@ -43,6 +43,8 @@ IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
 )
 """Types whose values can be recovered from the text of a key."""
+NULL_KEY: Final = b"\xff"
+"""The record key for NULL in a key of one column. No string or JSON value has these bytes."""
 _ONE_SPELLING: Final = ("STRING", "BYTES", "BOOLEAN", "INTEGER", "BIGINT", "ANY")
 EITHER: Final = "PLAIN OR JSON"
 """The key format under `format='JSON'`, which reads JSON keys too but writes PLAIN ones."""
@@ -103,7 +105,7 @@ class Keys(msgspec.Struct, frozen=True):
             ]
         if report is not None:
             for (name, type), before, after in zip(self.columns, given, columns, strict=True):
-                if failed := losses(before, after, type):
+                if failed := [index for index in losses(before, after, type) if before[index] != NULL_KEY]:
                     report(column_name(name, type), failed, before)
         return columns
 
@@ -185,6 +187,16 @@ class Keys(msgspec.Struct, frozen=True):
         if self.needs_conversion or any(type.name not in _ONE_SPELLING for _, type in self.columns):
             return self.converted(keys, self.as_plain())
         return keys
+
+
+def is_null(key: bytes) -> bool:
+    """Return whether a PLAIN key of one column that is not BYTES stands for NULL."""
+    return key == NULL_KEY
+
+
+def contains_null(key: bytes) -> bool:
+    """Return whether any column of a PLAIN key of several columns is NULL."""
+    return b"null" in key and type(parts := json_or_string(key)) is list and None in parts
 
 
 def stored(value: Any, type: SqlType, format: str) -> bytes | None:

@@ -34,7 +34,6 @@ from streamlog.sql.persistent.relations import (
     Distinct,
     Group,
     Join,
-    Over,
     Project,
     Relation,
     Scan,
@@ -43,6 +42,7 @@ from streamlog.sql.persistent.relations import (
     filtered,
     is_processing_time,
     renamed,
+    with_calls,
 )
 from streamlog.sql.persistent.stars import Expansions, expansions_of
 
@@ -91,12 +91,14 @@ class Nesting:
         return error_at(self._text, node.at, node.width, message)
 
     def statement(self, query: syntax.Query) -> Rows:
-        """Translate the outermost query, whose LIMIT and OFFSET count the rows of a push query.
+        """Translate the outermost query, whose LIMIT and OFFSET count the rows of a push query unless it has ORDER BY.
 
         Raises:
             SqlError: The query is invalid.
         """
-        return self._query(replace(query, limit=None, offset=0), is_outermost=True)
+        return self._query(
+            query if query.order_by else replace(query, limit=None, offset=0), is_outermost=True
+        )
 
     def _query(self, query: syntax.Query, is_outermost: bool = False) -> Rows:
         if query.partition_by and (not is_outermost or query.is_distinct):
@@ -353,7 +355,8 @@ class Nesting:
             if isinstance(part, syntax.Subquery):
                 message = (
                     "a persistent or push query allows a subquery only in FROM and JOIN, or in a WHERE condition "
-                    "such as x IN (SELECT ...) or x > (SELECT AVG(...) ...) that is not under OR or NOT"
+                    "such as x IN (SELECT ...) or x > (SELECT AVG(...) ...) that is not under OR or NOT. JOIN the "
+                    "subquery instead; for NOT IN, use LEFT JOIN and test its column with IS NULL"
                 )
                 raise self._error(part, message)
         return query, found
@@ -411,23 +414,23 @@ class Nesting:
             groups.setdefault(key, {})[name] = call
         for some in groups.values():
             types = {name: scope.check(call).type for name, call in some.items()}
-            relation = Over(next(iter(some.values())), (relation,), {**relation.columns, **types}, some)
+            relation = with_calls(relation, some, types)
         return relation, values
 
     def _limited(
         self, relation: Relation, query: syntax.Query, order: tuple[syntax.Order, ...], explodes: bool
     ) -> Relation:
-        """Apply the ORDER BY, LIMIT and OFFSET of a subquery, as a condition on ROW_NUMBER."""
+        """Apply the ORDER BY, LIMIT and OFFSET clauses, as a condition on ROW_NUMBER."""
         has_over = any(isinstance(part, syntax.Over) for part in own_parts_of(query))
         if not order or query.limit is None or query.is_distinct or explodes or has_over:
             message = (
-                "a subquery of a persistent or push query allows LIMIT and OFFSET only as ORDER BY ... LIMIT, "
+                "in a persistent or push query, LIMIT and OFFSET select rows only as ORDER BY ... LIMIT, "
                 "and not together with DISTINCT, EXPLODE or OVER"
             )
             raise self._error(query, message)
         place: dict[str, Any] = {"at": order[0].at, "width": order[0].width}
         call, number = syntax.Over("ROW_NUMBER", (), (), order, **place), syntax.Name("row number", **place)
-        relation = Over(call, (relation,), {**relation.columns, number.name: BIGINT}, {number.name: call})
+        relation = with_calls(relation, {number.name: call}, {number.name: BIGINT})
         conditions = [syntax.Binary("<=", number, syntax.Literal(query.offset + query.limit), **place)]
         if query.offset:
             conditions.append(syntax.Binary(">", number, syntax.Literal(query.offset), **place))

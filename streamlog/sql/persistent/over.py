@@ -1,8 +1,8 @@
 """Window functions (OVER) in nested queries.
 
 Over a stream that is ordered by its event time, functions that need no later rows give a stream: the rows are
-sorted within the grace period, and each result is emitted once. Anything else gives a table, whose results are
-updated when rows arrive or change.
+sorted within the grace period, and each result is emitted once. Rows that are ordered by processing time need no
+sorting. Anything else gives a table, whose results are updated when rows arrive or change.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import accumulate, chain
 from typing import Any
+
+from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
@@ -33,14 +35,34 @@ from streamlog.streams.steps.time_order import in_time_order
 
 
 def over(
-    step: Step, flow: Flow, calls: Mapping[str, syntax.Over], columns: Sequence[str], until: Until | None
+    step: Step,
+    flow: Flow,
+    calls: Mapping[str, syntax.Over],
+    columns: Sequence[str],
+    until: Until | None,
+    is_by_arrival: bool = False,
 ) -> Flow:
-    """Add the steps for window functions with the same PARTITION BY and ORDER BY, and return their rows."""
+    """Add the steps for window functions with the same PARTITION BY and ORDER BY, and return their rows.
+
+    `is_by_arrival` tells whether the rows are ordered only by processing time.
+    """
     program, first = flow.of.program, next(iter(calls.values()))
+    is_by_arrival = is_by_arrival and not first.order_by[0].is_descending
+    if is_by_arrival:  # Rows that happen to be processed in the same batch are not peers.
+        calls = {
+            name: call if call.rows or call.span else replace(call, rows=(None, 0))
+            for name, call in calls.items()
+        }
     functions = Functions(step, flow.shape, calls, columns)
     rows, lifetime = partitioned(step, flow, first.partition_by), lifetime_of(step, flow, until)
-    is_stream = is_in_time_order(flow, first.order_by) and all(one.is_causal for one in functions.all)
-    if is_stream:
+    is_causal = all(one.is_causal for one in functions.all)
+    if is_by_arrival and not is_causal:
+        message = (
+            "a window function that is ordered by processing time cannot use later rows; order by event time"
+        )
+        raise step.error(first, message)
+    is_stream = is_causal and (is_by_arrival or is_in_time_order(flow, first.order_by))
+    if is_stream and not is_by_arrival:
         waits_for_ties = len(first.order_by) > 1 or any(one.uses_peers for one in functions.all)
         rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties)
         spans = [one.span_ms for one in functions.all if one.span_ms is not None]

@@ -133,6 +133,9 @@ class Planner:
             query = with_semantics(query, before.semantics)
         nodes = sources_of(query)
         is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
+        # The first version accepted ORDER BY and ignored it.
+        ignores_order = before is not None and before.semantics == FIRST_SEMANTICS and text == before.query
+        is_nested = is_nested or (bool(query.order_by) and not ignores_order)
         sides: list[Side] = []
         by_name: dict[str, Side] = {}
         for node in nodes:

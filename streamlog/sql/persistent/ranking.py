@@ -27,6 +27,7 @@ from streamlog.sql.persistent.stored_rows import (
     sorting_grace_ms,
     spread_of,
 )
+from streamlog.sql.persistent.time_ranges import range_of
 from streamlog.streams.rows.ordering import Order
 from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
@@ -42,7 +43,7 @@ Number = Callable[[list[Any]], list[Any]]
 def rank(step: Step, flow: Flow, spec: RankSpec) -> Flow:
     """Add the steps that keep the first rows of each partition, and return them."""
     call, program = spec.call, flow.of.program
-    ranking = Ranking(order_of(step, flow.shape, call.order_by), spec.limit, call.name)
+    ranking = _ranking(step, flow, spec)
     if spec.limit < 1:
         raise step.error(call, f"{call.name} is at least 1, so this condition excludes all rows")
     shape, number = _numbering(flow.shape, spec, ranking)
@@ -56,8 +57,11 @@ def rank(step: Step, flow: Flow, spec: RankSpec) -> Flow:
         lists = program.stream(node, keys, None)
         numbered = Computed("ranked rows", lambda some: list(map(number, some)))
         return Flow(lists.flat_map(numbered, value=shape.type), shape, False, spread=spread)
-    if step.is_final and is_single and len(call.order_by) == 1 and is_in_time_order(flow, call.order_by):
-        rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties=False)
+    is_first_to_arrive = spec.is_by_arrival and not ranking.prefers_later
+    is_earliest = step.is_final and len(call.order_by) == 1 and is_in_time_order(flow, call.order_by)
+    if is_single and (is_first_to_arrive or is_earliest):
+        if is_earliest:
+            rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties=False)
         firsts = program.stream(deduplication.distinct(rows, step.name, detail, lifetime), keys, None)
         numbered = Computed("first rows", lambda some: [number([row])[0] for row in some])
         return Flow(firsts.map(numbered, value=shape.type), shape, False, spread=spread)
@@ -70,6 +74,20 @@ def rank(step: Step, flow: Flow, spec: RankSpec) -> Flow:
     return Flow(
         of, shape, True, key_columns=key_columns if len(key_columns) == len(names) else (), spread=spread
     )
+
+
+def _ranking(step: Step, flow: Flow, spec: RankSpec) -> Ranking:
+    """Compile the order. If it is by descending time, the later of two records with the same time is the newer."""
+    call = spec.call
+    last = call.order_by[-1] if call.order_by else None
+    prefers_later = (
+        last is not None
+        and last.is_descending
+        and (spec.is_by_arrival or range_of(last.expression, flow, step.expressions(flow.shape)) is not None)
+    )
+    is_plain_arrival = spec.is_by_arrival and call.name == ROW_NUMBER  # The clock can go back.
+    order = Order() if is_plain_arrival else order_of(step, flow.shape, call.order_by)
+    return Ranking(order, spec.limit, call.name, prefers_later)
 
 
 def _numbering(shape: Shape, spec: RankSpec, ranking: Ranking) -> tuple[Shape, Number]:

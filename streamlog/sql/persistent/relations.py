@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, Folded
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, Expressions, Folded
 from streamlog.sql.columns.window_tables import BOUNDS
 from streamlog.sql.functions.functions import SYNONYMS
 from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
@@ -180,6 +180,12 @@ class Over(Relation, eq=False):
         return next(iter(self.calls.values())).partition_by
 
     @property
+    def is_by_arrival(self) -> bool:
+        """Whether the rows are ordered only by processing time."""
+        order_by = next(iter(self.calls.values())).order_by
+        return len(order_by) == 1 and is_processing_time(self.inputs[0], order_by[0].expression)
+
+    @property
     def expressions(self) -> Sequence[syntax.Expression]:
         return list(self.calls.values())
 
@@ -259,6 +265,25 @@ def is_processing_time(relation: Relation, time: syntax.Expression) -> bool:
     if isinstance(relation, Project):
         return is_processing_time(relation.inputs[0], relation.values[time.name])
     return isinstance(relation, Filter) and is_processing_time(relation.inputs[0], time)
+
+
+def with_calls(relation: Relation, calls: Mapping[str, syntax.Over], types: Columns) -> Over:
+    """Add window functions. Expressions such as PROCTIME() become columns first, so each row has one value."""
+    fixed: dict[Any, tuple[str, syntax.Call]] = {}
+
+    def column(node: syntax.Node) -> syntax.Node | None:
+        if not isinstance(node, syntax.Call) or node.arguments or volatile_call(node) is None:
+            return None
+        name, _ = fixed.setdefault(shape(node), (f"{node.name}() of {next(iter(calls))}", node))
+        return syntax.Name(name, at=node.at, width=node.width)
+
+    calls = {name: changed(call, column) for name, call in calls.items()}
+    if fixed:
+        scope, values = Expressions("", {}, ()), dict(fixed.values())
+        columns = {**relation.columns, **{name: scope.check(one).type for name, one in values.items()}}
+        copies = {name: syntax.Name(name) for name in relation.columns}
+        relation = Project(relation.node, (relation,), columns, {**copies, **values})
+    return Over(next(iter(calls.values())), (relation,), {**relation.columns, **types}, calls)
 
 
 def filtered(relation: Relation, conditions: Sequence[syntax.Expression]) -> Relation:

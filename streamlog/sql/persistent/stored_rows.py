@@ -18,7 +18,8 @@ from streamlog.client.serde import Serde
 from streamlog.sql import syntax
 from streamlog.sql.columns.event_time import milliseconds
 from streamlog.sql.functions.types import ANY, NESTED
-from streamlog.sql.persistent.flows import GRACE_MS, NULL_KEY, Flow, Step, Until
+from streamlog.sql.persistent.flows import GRACE_MS, Flow, Step, Until
+from streamlog.sql.persistent.keys import NULL_KEY
 from streamlog.sql.persistent.row_expressions import Computed, Shape
 from streamlog.streams.rows.expressions import Column
 from streamlog.streams.rows.formats import Bytes, Format, format_of, json_column

@@ -126,6 +126,13 @@ def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> Non
     has_windows = any(isinstance(part, syntax.Window) for part in parts_of(made.query))
     if persistent.is_table and has_windows and made.query.emit != "FINAL":
         message += ", or add EMIT FINAL to emit each window once"
+    elif persistent.is_table and any(isinstance(part, syntax.Over) for part in parts_of(made.query)):
+        message += (
+            ". OVER gives a stream only if it is ordered by PROCTIME() or by event time (see WATERMARK FOR), "
+            "and the first row by event time also needs EMIT FINAL"
+        )
+    elif is_nested and persistent.is_table and any(join.kind != "INNER" for join in made.query.joins):
+        message += ". An outer join gives a stream only with a range of event time (see WATERMARK FOR)"
     raise error_at(text, made.at, made.width, message)
 
 
@@ -299,7 +306,12 @@ def _make_topic(
                 raise error_at(text, node.at, node.width, message)
     elif inputs:
         # Retention counts from a record's timestamp, so it would delete the results for old events early.
-        retention = {"retention.ms": "-1"} if known.event_time or _has_event_time(context, inputs) else {}
+        has_old_events = (
+            known.event_time
+            or _has_event_time(context, inputs)
+            or any(readable_config(context.cluster, one).get("retention.ms") == "-1" for one in inputs)
+        )
+        retention = {"retention.ms": "-1"} if has_old_events else {}
         options = {**EVENT_TIME, **retention, **known.topic_config}
         DerivedTopics(context.cluster, inputs).create(
             known.topic, known.partitions or partitions, options, known.replicas

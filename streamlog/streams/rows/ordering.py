@@ -5,7 +5,7 @@ NaN is greater than all other numbers, and numbers are less than strings, as in 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime
 from decimal import Decimal
 from functools import total_ordering
@@ -35,9 +35,9 @@ class Order:
     def __init__(self, *columns: SortColumn) -> None:
         self._columns = columns
 
-    def indexes(self, rows: list[Any]) -> list[int]:
-        """Return the indexes of the rows in sorted order. Equal rows keep their order."""
-        indexes = list(range(len(rows)))
+    def indexes(self, rows: list[Any], ties: Iterable[int] | None = None) -> list[int]:
+        """Return the indexes of the rows in sorted order. Equal rows keep their order, or get that of `ties`."""
+        indexes = list(range(len(rows)) if ties is None else ties)
         for column in reversed(self._columns):
             values = column.compute(rows)
             kinds = types_in(values)

@@ -35,7 +35,10 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 Joiner = Callable[[Any, Any], Any]
+KeyTest = Callable[[bytes], bool]
 
+_UNMATCHED_RIGHT: Final = b"\xff"
+"""The suffix that keeps the result of a right row apart from that of a left row with the same key."""
 SIDES: Final = {"join": (True, True), "left_join": (True, False), "outer_join": (False, False)}
 """For each kind of join, whether a result requires a left value and whether it requires a right value."""
 
@@ -178,8 +181,15 @@ class TableJoin:
     """The operator of one table-table join in one task."""
 
     def __init__(
-        self, task: Task, node: Node, joiner: Joiner, needs: tuple[bool, bool], tables: tuple[AsOf, AsOf]
+        self,
+        task: Task,
+        node: Node,
+        joiner: Joiner,
+        needs: tuple[bool, bool],
+        tables: tuple[AsOf, AsOf],
+        never_matches: KeyTest | None,
     ) -> None:
+        self._never_matches = never_matches
         self._task, self._node, self._joiner, self._needs, self._tables = task, node, joiner, needs, tables
 
     def __call__(self, left: Rows | None, right: Rows | None) -> Rows | None:
@@ -196,7 +206,7 @@ class TableJoin:
 
     def _updates(self, changes: Rows, other_changes: Rows | None, side: int) -> list[tuple[Any, ...]]:
         """Join each change of one side with the other side's row as it was at that position."""
-        table, updates = self._tables[1 - side], []
+        table, updates, never_matches = self._tables[1 - side], [], self._never_matches
         for key, old, new, timestamp, position, headers, other, other_ms in zip(
             changes.keys,
             changes.olds or [],
@@ -208,6 +218,8 @@ class TableJoin:
             table.timestamps(changes.keys, changes.order, other_changes),
             strict=True,
         ):
+            if never_matches is not None and key is not None and never_matches(key):
+                key, other = key + _UNMATCHED_RIGHT * side, None
             try:
                 before, after = self._row(old, other, side), self._row(new, other, side)
             except Exception as error:
@@ -229,16 +241,24 @@ class TableJoin:
 
 
 def join_tables(
-    left: Table[Any, Any], word: str, right: Table[Any, Any], function: object, value: object
+    left: Table[Any, Any],
+    word: str,
+    right: Table[Any, Any],
+    function: object,
+    value: object,
+    never_matches: KeyTest | None = None,
 ) -> Table[Any, Any]:
-    """Add a `join`, `left_join` or `outer_join` of two tables to the topology, as `word` specifies."""
+    """Add a `join`, `left_join` or `outer_join` of two tables to the topology, as `word` specifies.
+
+    Rows whose key satisfies `never_matches`, such as SQL's NULL, are unmatched even if both tables have that key.
+    """
     joiner = checked_joiner(function, word)
     left, right = materialized(left), materialized(right)
     program = left.program
 
     def open(task: Task) -> Operate:
         tables = AsOf(left, task, with_timestamps=True), AsOf(right, task, with_timestamps=True)
-        return TableJoin(task, node, joiner, SIDES[word], tables)
+        return TableJoin(task, node, joiner, SIDES[word], tables, never_matches)
 
     node = program.add(
         Node(

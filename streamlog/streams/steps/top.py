@@ -1,7 +1,8 @@
 """Top-N: a table with the first rows of each group in some order, as a list.
 
-Over a stream, only those rows are stored, and of equal rows the earlier one comes first. Over a table, all rows
-are stored, because any of them can move up when another is updated or deleted. Equal rows are then sorted by key.
+Over a stream, only those rows are stored, and of equal rows the earlier one comes first by default. Over a table,
+all rows are stored, because any of them can move up when another is updated or deleted. Equal rows are then sorted
+by key.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ class Ranking(NamedTuple):
     order: Order
     limit: int
     numbering: str = ROW_NUMBER
+    prefers_later: bool = False
+    """Whether the later of two equal rows of a stream comes first."""
 
     def numbers(self, keys: Iterable[Any]) -> list[int]:
         """Return the numbers of the rows to keep, given the sort keys of all rows in order."""
@@ -75,7 +78,7 @@ class StreamTop(UpdatingStep):
         ends = fold_groups(MAX, own_numbers, len(groups), deadlines)
         stored_numbers, data, spans = self._stored(groups, ends)
         values = self._format.decode(data) + rows.shown
-        chosen = self._chosen(stored_numbers + own_numbers, len(groups), values)
+        chosen = self._chosen(stored_numbers + own_numbers, len(groups), values, len(data))
         is_changed = [True] * len(groups)
         for number in spans:
             is_changed[number] = max(chosen[number]) >= len(data)
@@ -115,10 +118,14 @@ class StreamTop(UpdatingStep):
                 ends[number] = deadline_ms
         return numbers, data, spans
 
-    def _chosen(self, numbers: list[int], count: int, values: list[Any]) -> list[list[int]]:
-        """Return the indexes of the rows to keep for each of `count` groups, given the group of each row."""
+    def _chosen(self, numbers: list[int], count: int, values: list[Any], stored: int) -> list[list[int]]:
+        """Return the indexes of the rows to keep for each of `count` groups, given the group of each row.
+
+        The first `stored` rows come from the store, and are already sorted within their groups.
+        """
         ranking = self._ranking
-        indexes = ranking.order.indexes(values)
+        ties = chain(reversed(range(stored, len(values))), range(stored)) if ranking.prefers_later else None
+        indexes = ranking.order.indexes(values, ties)
         ranked: list[list[int]] = fold_groups(LISTS, list(map(numbers.__getitem__, indexes)), count, indexes)
         if ranking.numbering == ROW_NUMBER:
             for own in compress(ranked, map(ranking.limit.__lt__, map(len, ranked))):
