@@ -211,7 +211,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
 
 
 def _windows_of_table(table: Table[Any, Any]) -> Windows | None:
-    """Return the windows within which a table's rows are grouped, or raise ConfigError."""
+    """Prepare a table to be grouped within its windows, and return those. Raise ConfigError if it cannot be."""
     windows = table.windows
     if windows is None:
         return None
@@ -226,7 +226,12 @@ def _windows_of_table(table: Table[Any, Any]) -> Windows | None:
     node: Node = table.node
     while node.kind not in ("final", "aggregate") and node.parents:
         node = node.parents[0]
-    return FinalWindows(windows) if node.kind == "final" else windows
+    if node.kind != "final":
+        return windows
+    from streamlog.streams.steps.aggregation import close_together
+
+    close_together(table.program, node.parents[0])
+    return FinalWindows(windows)
 
 
 def _tagged(number: int) -> Callable[[Any], list[Any]]:

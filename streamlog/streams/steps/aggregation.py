@@ -14,6 +14,7 @@ from streamlog.streams.steps.partials import receive_partials, send_partials
 from streamlog.streams.steps.sessions import KeyWindows
 
 if TYPE_CHECKING:
+    from streamlog.streams.program import Program
     from streamlog.streams.rows.expressions import Column
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.steps.aggregates import Aggregates
@@ -53,6 +54,7 @@ def add_aggregation(
     is_table, has_key_windows = of.kind == "table", isinstance(windows, KeyWindows)
 
     def open_first(task: Task) -> Operate:
+        (parent,) = last.parents
         is_here = not isinstance(parent, Move) or parent.is_inline
         store = task.store(spec.store) if is_here else None
         kind = CombineChanges if is_table else Combine
@@ -64,15 +66,7 @@ def add_aggregation(
 
     parent = first = program.add(_first_node(of.node, spec, is_table, is_net, open_first))
     if (key is not None or of.is_moved) and not is_local:
-        parent = program.add(
-            Move(
-                first,
-                name,
-                send=partial(send_partials, aggregates),
-                receive=partial(receive_partials, aggregates),
-                is_commutative=not aggregates.is_ordered and not has_key_windows,
-            )
-        )
+        parent = program.add(_move(first, spec.store, aggregates))
     last = program.add(
         Node(
             "aggregate",
@@ -85,6 +79,30 @@ def add_aggregation(
         )
     )
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
+
+
+def close_together(program: Program, aggregate: Node) -> None:
+    """Make all tasks of a windowed aggregation close their windows at the same watermark.
+
+    Without repartitioning, each task follows the time of its own partition. A step that combines the final
+    results of all tasks would then get those of an idle partition too late.
+    """
+    (first,), store, nodes = aggregate.parents, aggregate.store, program.topology.nodes
+    if not isinstance(first, Move) and store is not None:
+        program.check_not_running("group_by")
+        aggregate.parents = (_move(first, store, program.aggregates[store.name]),)
+        nodes.insert(nodes.index(aggregate), aggregate.parents[0])
+
+
+def _move(first: Node, store: StoreSpec, aggregates: Aggregates) -> Move:
+    """Return the step that sends partial aggregates to the tasks of their keys."""
+    return Move(
+        first,
+        store.name,
+        send=partial(send_partials, aggregates),
+        receive=partial(receive_partials, aggregates),
+        is_commutative=not aggregates.is_ordered and not isinstance(store.windows, KeyWindows),
+    )
 
 
 def _first_node(parent: Node, spec: Spec, is_table: bool, is_net: bool, open: Any) -> Node:
