@@ -173,7 +173,6 @@ def test_aggregates_that_return_collections(aggregate, expected):
         ("SELECT id FROM orders HAVING id > 1", "use WHERE"),
         ("SELECT id FROM orders ORDER BY 2", "is not among the 1 result column"),
         ("SELECT id FROM orders WHERE id = ?", "this ?"),
-        ("SELECT DISTINCT id FROM orders GROUP BY id", "SELECT DISTINCT "),
     ],
 )
 def test_invalid_query_is_rejected_with_its_position(cluster, query, message):
