@@ -362,6 +362,27 @@ class SharedDirectory:
         backend, local = self.backend or self.connect(), self.local
         return backend if local is None or self.role is Role.COMMAND else local
 
+    # After a takeover, lookups use the brokers too. The guest's snapshots show a commit just before the brokers
+    # apply it, so a new client could be given a topic or an offset that it does not know yet.
+
+    @property
+    def topics(self) -> Any:
+        return self.for_new_clients().topics
+
+    def topic(self, name: str) -> Any:
+        return self.for_new_clients().topic(name)
+
+    def partition(self, topic: str, number: int) -> Any:
+        return self.for_new_clients().partition(topic, number)
+
+    def leader_of(self, partition: Any) -> Any:
+        if self.guest is not None:
+            from streamlog.cluster.readonly.partitions import ReaderPartition
+
+            if isinstance(partition, ReaderPartition):  # it may be from before the takeover
+                return self.guest.leader_of(partition)
+        return self.for_new_clients().leader_of(partition)
+
     def admin(self) -> Admin:
         backend = self.for_new_clients()
         if backend not in self._admins:

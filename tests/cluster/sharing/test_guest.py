@@ -186,6 +186,25 @@ def test_new_clients_of_a_successor_use_the_brokers_directly(directory):
     assert directory.values(guest) == [b"old", b"new"]
 
 
+def test_successor_lists_only_the_topics_that_its_new_clients_know(directory, monkeypatch):
+    owner, successor = directory.owner(), directory.guest()
+    owner.close()
+    until(lambda: successor.is_owner, seconds=60)
+    kind, listed = type(brokers_of(successor).metadata), []
+    apply = kind._apply
+
+    def list_and_apply(metadata, turn):  # the turn is committed, so snapshots already show the topic
+        listed.append(successor.topics == list(metadata.image.topics))
+        apply(metadata, turn)
+
+    monkeypatch.setattr(kind, "_apply", list_and_apply)
+    directory.guest().create_topic("t")
+    assert listed and all(listed)
+    successor.producer().send("t", b"x").result()
+    assert [record.value for record in successor.topic("t")[0].read()] == [b"x"]
+    assert backend_of(successor).partition("t", 0) is brokers_of(successor).partition("t", 0)
+
+
 def test_transaction_commits_although_a_broker_is_added_while_it_is_open(directory, simulation):
     owner, guest = directory.owner(runtime=simulation), directory.guest(runtime=simulation)
     owner.create_topic("t", 2)
