@@ -74,11 +74,13 @@ class Decoded(msgspec.Struct, frozen=True):
         value: The decoded data as dicts, lists, numbers, strings, bytes, decimals, dates and times.
         json: The same data as JSON. Numbers keep all their digits, and bytes are written as base64.
         schema: The schema that it was written with.
+        message: The full name of its Protobuf message, or None for other formats.
     """
 
     value: Any
     json: bytes
     schema: RegisteredSchema
+    message: str | None = None
 
 
 References = Iterable[SchemaReference | tuple[str, str, int] | Mapping[str, Any]]

@@ -10,7 +10,7 @@ gives the type and spelling of each column that is not a string:
 |---|---|---|
 | `boolean` | `bool` | |
 | `integer` | `int`, within 64 bits | none for Python's syntax; `.` or `,`, the decimal mark, for formatted numbers |
-| `double` | `float` | the same |
+| `double` | `float` | the same; `ieee` if a cell may be NaN or infinite |
 | `decimal` | `Decimal` | the same |
 | `date` | `date` | none if no order is needed; `dmy`, `mdy` or `ymd` |
 | `time` | `time` | |
@@ -48,6 +48,7 @@ NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
 INTEGERS: Final = range(-(1 << 63), 1 << 63)
+IEEE_DOUBLE: Final = "double:ieee"
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
@@ -118,7 +119,7 @@ def is_spec(spec: str) -> bool:
     """Return whether `spec` is a type with an optional spelling, such as `date` or `date:dmy`."""
     kind, colon, spelling = spec.partition(":")
     spellings = DECIMAL_MARKS if kind in NUMBERS else DATE_ORDERS if kind in DATES else ()
-    return kind in TYPES and (not colon or spelling in spellings)
+    return spec == IEEE_DOUBLE or (kind in TYPES and (not colon or spelling in spellings))
 
 
 @lru_cache(None)
@@ -142,6 +143,8 @@ def converter(spec: str) -> Converter:
 
 def _parser(spec: str) -> Callable[[str], Any]:
     """Return a function that parses a cell, and returns None or raises if it does not fit."""
+    if spec == IEEE_DOUBLE:
+        return float
     kind, _, spelling = spec.partition(":")
     if kind in NUMBERS:
         number = {"integer": _integer, "double": _double, "decimal": _decimal}[kind]

@@ -38,7 +38,7 @@ def candidate_of(schema: object, type: object, references: References) -> Candid
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidSchemaError(f"the schema cannot be written as JSON: {error}") from None
     check_text(schema)
-    return Candidate(type.upper(), str(schema), references_of(references))
+    return Candidate(type.upper(), str(schema).removeprefix("\ufeff"), references_of(references))
 
 
 def references_of(references: References) -> tuple[SchemaReference, ...]:

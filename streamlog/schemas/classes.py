@@ -48,8 +48,10 @@ _SCALARS: Final[dict[Any, Any]] = {
 _OF_PYDANTIC: Final[dict[str, Any]] = {
     **dict.fromkeys(("AwareDatetime", "PastDatetime", "FutureDatetime"), _TIMESTAMP),
     "NaiveDatetime": {"type": "long", "logicalType": "local-timestamp-micros"},
+    **dict.fromkeys(("PastDate", "FutureDate"), _SCALARS[date]),
     "EmailStr": "string",
 }
+_ENCODINGS: Final = ("Json", "EncodedBytes", "EncodedStr")
 _ARRAYS: Final = (list, set, frozenset, abc.Sequence, abc.Set, abc.MutableSequence)
 _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
@@ -79,10 +81,13 @@ class _AvroTypes:
     """Converts annotations. A field's default remains a Python value until `_fill_defaults`."""
 
     def __init__(self) -> None:
-        self._names: dict[type, str] = {}
+        self.names: dict[type, str] = {}
+        self.alternatives: set[str] = set()
 
     def of(self, annotation: Any, metadata: tuple[Any, ...] = ()) -> Any:
         origin, arguments = get_origin(annotation), get_args(annotation)
+        if encoded := [name for one in metadata if (name := type(one).__name__) in _ENCODINGS]:
+            raise Misfit(f"pydantic's {encoded[0]} would decode the value again when it is read")
         if origin is Annotated:
             return self.of(arguments[0], (*metadata, *arguments[1:]))
         if origin in (Union, UnionType):
@@ -114,14 +119,14 @@ class _AvroTypes:
             return {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
         if cls in _SCALARS or cls.__module__.startswith("pydantic."):
             return _SCALARS.get(cls) or _OF_PYDANTIC.get(cls.__name__)
-        if cls in self._names:
-            return self._names[cls]
+        if cls in self.names:
+            return self.names[cls]
         if issubclass(cls, Enum):
             values = [member.value for member in cls]
             if all(isinstance(value, str) and NAME.fullmatch(value) for value in values):
                 return {"type": "enum", "name": self._name(cls), "symbols": values}
             return self._union([self.of(type(value)) for value in values])
-        if not has_fields(cls):
+        if not has_fields(cls) or getattr(cls, "__pydantic_root_model__", False):
             return None
         record: dict[str, Any] = {"type": "record", "name": self._name(cls), "fields": []}
         for field in fields_of_class(cls):
@@ -138,9 +143,9 @@ class _AvroTypes:
 
     def _name(self, cls: type) -> str:
         name = "_".join(NAME.findall(cls.__name__)) or "Record"
-        while name in self._names.values():  # classes from different modules
+        while name in self.names.values():  # classes from different modules
             name += "_"
-        self._names[cls] = name
+        self.names[cls] = name
         return name
 
     def _union(self, types: list[Any]) -> Any:
@@ -150,6 +155,8 @@ class _AvroTypes:
             first = branches.setdefault(name, branch)
             if first != branch and not (isinstance(first, dict) and "name" in first):
                 raise Misfit(f"an Avro union cannot have two types that are both written as {name}")
+        if len(named := branches.keys() & self.names.values()) > 1:
+            self.alternatives |= named
         listed = sorted(branches.values(), key=lambda branch: branch != "null")
         return listed[0] if len(listed) == 1 else listed
 
@@ -173,6 +180,23 @@ def _fill_defaults(schema: Any, named: Named, checkers: Checkers) -> None:
             if isinstance(field["type"], list):
                 index = list(map(branch_name, flat["type"])).index(checked[0])
                 field["type"].insert(0, field["type"].pop(index))
+
+
+def union_members(cls: Any) -> dict[str, type]:
+    """Return the classes that share a union with another class, by the name of their Avro record."""
+    types = _AvroTypes()
+    types.of(cls)
+    return {name: one for one, name in types.names.items() if name in types.alternatives and has_fields(one)}
+
+
+def with_members(value: Any, builders: dict[str, Callable[[Any], Any]]) -> Any:
+    """Replace the `(name, fields)` of each record in a union with an instance, or else with its fields."""
+    if isinstance(value, tuple):
+        build, fields = builders.get(value[0].rpartition(".")[2]), with_members(value[1], builders)
+        return fields if build is None else build(fields)
+    if isinstance(value, dict):
+        return {name: with_members(one, builders) for name, one in value.items()}
+    return [with_members(one, builders) for one in value] if isinstance(value, list) else value
 
 
 def _as_json(checked: Any) -> Any:
@@ -220,6 +244,23 @@ def forbids_unknown_fields(cls: Any) -> bool:
 
 
 # -- JSON Schema -----------------------------------------------------------------------------------------
+
+
+def check_written_names(cls: Any) -> None:
+    """Raise ConfigError if pydantic would write a field of a model under a name that its schema lacks."""
+    read, written = (pydantic_adapter(cls).json_schema(mode=mode) for mode in ("validation", "serialization"))
+    known = read.get("$defs", {})
+    for own, other in [
+        (written, read),
+        *((one, known.get(key)) for key, one in written.get("$defs", {}).items()),
+    ]:
+        for name, field in own.get("properties", {}).items() if other and "properties" in other else ():
+            if name not in other["properties"] and not field.get("readOnly"):
+                reason = (
+                    f"{own.get('title')} writes the field {name!r}, but reads it under another name; use alias= "
+                    "instead of validation_alias= or serialization_alias="
+                )
+                raise unsupported(cls, "json_schema", reason)
 
 
 def json_schema_of(cls: Any) -> Any:

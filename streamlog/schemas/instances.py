@@ -38,6 +38,19 @@ def _default(value: Any, factory: Any) -> Any:
     return factory() if factory in (list, dict, set, frozenset, tuple) else value
 
 
+def _readable_name(cls: Any, name: str, info: Any) -> str:
+    """Return a name under which pydantic accepts a field, preferring the one that it writes."""
+    alias = info.validation_alias or info.alias or name
+    options = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
+    accepted = [one for one in getattr(alias, "choices", [alias]) if isinstance(one, str)]
+    if options.get("validate_by_alias") is False:
+        accepted = []
+    if options.get("populate_by_name") or options.get("validate_by_name"):
+        accepted.append(name)
+    preferred = [one for one in (info.serialization_alias, name) if one in accepted]
+    return str(next(iter(preferred + accepted), alias))  # an AliasPath is not a valid name in any format
+
+
 @lru_cache(1024)
 def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
     """Return the fields of a class for which `has_fields` is true. Raise NameError for an unknown annotation."""
@@ -46,7 +59,7 @@ def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
         return tuple(
             ClassField(
                 name,
-                info.alias or name,
+                _readable_name(cls, name, info),
                 info.annotation,
                 _default(
                     NO_DEFAULT if info.is_required() or info.default_factory else info.default,
@@ -97,6 +110,8 @@ def _reader(cls: Any) -> Callable[[Any], dict[str, Any]] | None:
         return None
     fields = fields_of_class(cls)
     pairs = [(field.name, field.attribute) for field in fields if field.attribute]
+    if is_pydantic(cls) and getattr(cls, "model_config", {}).get("extra") == "allow":
+        return lambda value: {name: getattr(value, one) for name, one in pairs} | (value.model_extra or {})
     if len(pairs) == len(fields):
         return lambda value: {name: getattr(value, attribute) for name, attribute in pairs}
     tag = {fields[0].name: fields[0].default}

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from functools import partial
+from os import PathLike
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from streamlog.client import serde
+from streamlog.client.foreign_types import is_pydantic, pydantic_adapter
 from streamlog.client.schema_registry import References, RegisteredSchema, SchemaReference
 from streamlog.schemas import classes
 from streamlog.schemas.arguments import Candidate, candidate_of
@@ -98,6 +101,9 @@ class AvroClass(Model):
     def __init__(self, cls: Any) -> None:
         super().__init__(candidate_of(_document(classes.avro_schema_of(cls)), "AVRO", ()), _label(cls))
         self.cls, self._build = cls, classes.builder(cls)
+        members = classes.union_members(cls) if is_pydantic(cls) else {}
+        self._members = {name: classes.builder(one) for name, one in members.items()}
+        """pydantic would choose the first class of a union that has the fields, but Avro records which it was."""
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
         if not has_fields(self.cls):
@@ -106,7 +112,10 @@ class AvroClass(Model):
         return lambda value: encode(instance(value))
 
     def decoder(self, registry: Registry, writer: Writer) -> Decode:
-        build, decode = self._build, writer.codec.decode
+        codec: Any = writer.codec
+        build, decode, members = self._build, codec.decode, self._members
+        if members:
+            return lambda data, start: build(classes.with_members(decode(data, start, None, True), members))
         return lambda data, start: build(decode(data, start))
 
 
@@ -125,12 +134,15 @@ class JsonClass(Model):
         if has_fields(self.cls):
             instance = _instances(self.cls, lambda value: deserialize(serde.json().serialize(value) or b""))
             serialize = self._json.serialize
+        if is_pydantic(self.cls):  # computed fields are not in the schema
+            classes.check_written_names(self.cls)
+            serialize = partial(pydantic_adapter(self.cls).dump_json, by_alias=True, round_trip=True)
 
         def encode(given: Any) -> bytes:
             value = instance(given)
             data = serialize(value) or b""
-            if b"null" in data and has_fields(type(value)):
-                reject_non_finite(fields_of_instance(value))
+            if b"null" in data:
+                reject_non_finite(value)
             deserialize(data)  # a dataclass or Struct accepts any arguments, and a model can be modified
             return data
 
@@ -157,14 +169,15 @@ def _instances(cls: Any, build: Convert) -> Convert:
     exact = dict if hasattr(cls, "__required_keys__") else cls
 
     def instance(value: Any) -> Any:
-        if isinstance(value, exact):
+        if type(value) is exact:
             return value
-        if not isinstance(value, Mapping):
+        is_subclass = isinstance(value, exact)
+        if not is_subclass and not isinstance(value, Mapping):
             raise unexpected(cls.__name__, value)
-        for name in value:
+        for name in fields_of_instance(value):
             if name not in names:
                 raise Misfit(f"{cls.__name__} has no such field", str(name))
-        return build(dict(value))
+        return value if is_subclass else build(dict(value))
 
     return instance
 
@@ -242,6 +255,10 @@ def model_of(type: str, schema: Any, references: References) -> Model:
         return ProtobufClass(schema)
     if isinstance(schema, (str, Mapping, list)):
         return Model(candidate_of(schema, type, references))
+    if isinstance(schema, (PathLike, bytes)):
+        raise classes.unsupported(
+            schema, _FUNCTIONS[type], "pass the text of the schema, as from Path.read_text()"
+        )
     if references:
         raise classes.unsupported(schema, _FUNCTIONS[type], "references need a schema that is given as text")
     return AvroClass(schema) if type == "AVRO" else JsonClass(schema)

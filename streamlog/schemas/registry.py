@@ -18,7 +18,7 @@ from streamlog.schemas.arguments import dependencies_of
 from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
-from streamlog.schemas.shapes import Misfit, decode_exactly, from_json, to_json
+from streamlog.schemas.shapes import Misfit, decode_exactly, to_json
 
 _headers: Final = attrgetter("headers")
 
@@ -83,7 +83,9 @@ class Registry(SchemaRegistry):
 
     def decode(self, record: Record, *, key: bool = False) -> Decoded | None:
         for writer, _, (value,) in self.decoded([record], key).groups:
-            return Decoded(value, json_of(writer, value, record, key), writer.schema)
+            codec: Any = writer.codec
+            message = codec.descriptor.full_name if writer.indexes else None
+            return Decoded(value, json_of(writer, value, record, key), writer.schema, message)
         return None
 
     def to_json(self, records: Sequence[Record]) -> list[Record]:
@@ -101,12 +103,10 @@ class Registry(SchemaRegistry):
     ) -> Callable[[bytes | str], bytes]:
         writer = self.writer(self.get(subject, version), message)
         prefix, codec = prefix_of(writer), writer.codec
-        convert = None if writer.schema.type == "JSON" else from_json(codec.shape)
 
         def encode(document: bytes | str) -> bytes:
             try:
-                value = decode_exactly(document)
-                return prefix + codec.encode(value if convert is None or value is None else convert(value))
+                return prefix + codec.encode_json(decode_exactly(document))
             except Misfit as error:
                 reason = str(error)
             except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:

@@ -70,16 +70,29 @@ class Field(msgspec.Struct, frozen=True):
     aliases: tuple[str, ...] = ()
     number: int | None = None
     """The number that identifies a Protobuf field across versions."""
+    message: str | None = None
+    """The Protobuf message that has the field. The number means something else in other messages."""
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """A type. `element` belongs to arrays and maps, `fields` to records, and the rest to decimals."""
+    """A type. `element` belongs to arrays and maps, `fields` to records, and `precision` to decimals."""
 
     kind: str
     element: Shape | None = None
     fields: tuple[Field, ...] = ()
     precision: int | None = None
     scale: int | None = None
+    per_second: int | None = None
+    """The unit of the integer as which Avro stores a time or timestamp."""
+
+    def has_message_of(self, field: Field) -> bool:
+        """Return whether this record is a version of the Protobuf message that a field belongs to."""
+        return field.message is not None and (not self.fields or self.fields[0].message == field.message)
+
+    def default_of(self, wanted: Field) -> Any:
+        """Return the value of a field that this record lacks. Other messages do not get Protobuf's zeros."""
+        is_other = self.fields and self.fields[0].message and not self.has_message_of(wanted)
+        return None if is_other else wanted.default
 
     def contains(self, *kinds: str) -> bool:
         """Return whether this shape, or any that is nested in it, has one of the kinds."""
@@ -89,7 +102,7 @@ class Shape(msgspec.Struct, frozen=True):
 
     def counterpart(self, wanted: Field) -> Field | None:
         """Return the field of this record that corresponds to a field of another version."""
-        if wanted.number is not None and self.fields and self.fields[0].number is not None:
+        if self.has_message_of(wanted):
             return next((field for field in self.fields if field.number == wanted.number), None)
         named = [
             field for name in (wanted.name, *wanted.aliases) for field in self.fields if field.name == name
@@ -112,6 +125,8 @@ def either(shapes: Iterable[Shape]) -> Shape:
             fields.setdefault(field.name, []).append(field)
         merged = [Field(name, either(one.shape for one in same)) for name, same in fields.items()]
         return Shape("record", fields=tuple(merged))
+    if len(kinds) == 1 and any(one.per_second for one in (first, *others)):
+        return Shape(first.kind)
     return Shape("long") if kinds == {"int", "long"} else ANY
 
 
@@ -146,7 +161,43 @@ _PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
     **{("boolean", kind): int for kind in ("int", "long", "ulong")},
     ("string", "bytes"): str.encode,
     ("local", "timestamp"): lambda value: value.replace(tzinfo=timezone.utc),
+    ("timestamp", "local"): lambda value: value.replace(tzinfo=None),
+    ("date", "timestamp"): lambda value: datetime.combine(value, time(), timezone.utc),
+    ("date", "local"): lambda value: datetime.combine(value, time()),
+    ("int", "date"): lambda days: EPOCH.date() + timedelta(days),
+    **{("date", kind): lambda value: (value - EPOCH.date()).days for kind in ("int", "long")},
 }
+_TIMES: Final = ("time", "timestamp", "local")
+
+
+def _of_integer(kind: str, per_second: int) -> Convert:
+    def convert(number: int) -> Any:
+        found = EPOCH + timedelta(microseconds=number * 1_000_000 // per_second)
+        return (
+            found if kind == "timestamp" else found.time() if kind == "time" else found.replace(tzinfo=None)
+        )
+
+    return convert
+
+
+def _as_integer(per_second: int) -> Convert:
+    def convert(value: datetime | time) -> int:
+        found = value if isinstance(value, datetime) else datetime.combine(EPOCH, value)
+        return (found.replace(tzinfo=timezone.utc) - EPOCH) // timedelta(microseconds=1) * per_second // 10**6
+
+    return convert
+
+
+def _lenient(convert: Convert) -> Convert:
+    """Leave a value that cannot be converted as it is, so that only its own column reports it."""
+
+    def lenient(value: Any) -> Any:
+        try:
+            return convert(value)
+        except (ValueError, OverflowError, TypeError, AttributeError):
+            return value
+
+    return lenient
 
 
 def conversion(source: Shape, target: Shape) -> Convert | None:
@@ -163,12 +214,17 @@ def conversion(source: Shape, target: Shape) -> Convert | None:
         return lambda value: {name: read(value) for name, read in readers}
     if source.kind == target.kind and source.element is not None and target.element is not None:
         return _each(source.kind, conversion(source.element, target.element))
-    return _PROMOTIONS.get((source.kind, target.kind))
+    convert = _PROMOTIONS.get((source.kind, target.kind))
+    if source.kind in ("int", "long") and target.kind in _TIMES and target.per_second:
+        convert = _of_integer(target.kind, source.per_second or target.per_second)
+    elif source.kind in _TIMES and target.kind in ("int", "long") and source.per_second:
+        convert = _as_integer(target.per_second or source.per_second)
+    return convert and _lenient(convert)
 
 
 def field_reader(record: Shape, wanted: Field) -> Convert:
     """Return a function that reads a field of another version from a value of the shape `record`."""
-    default, found = wanted.default, record.counterpart(wanted)
+    default, found = record.default_of(wanted), record.counterpart(wanted)
     if found is None:
         return lambda value: default
     name, convert = found.name, conversion(found.shape, wanted.shape)
@@ -222,16 +278,20 @@ def _finite(value: Any) -> Any:
     return [_finite(one) for one in value] if isinstance(value, list) else value
 
 
-def from_json(shape: Shape) -> Convert | None:
+def from_json(shape: Shape, is_lenient: bool = False) -> Convert | None:
     """Return the function that converts the result of `decode_exactly` to a shape, or None if it has it.
 
-    The function raises `Misfit` for a malformed string. It leaves other mismatches to the format's encoder.
+    The function raises `Misfit` for a malformed string, unless `is_lenient` is true. It leaves other
+    mismatches to the format's encoder.
     """
     if shape.element is not None:
-        return _each(shape.kind, from_json(shape.element))
+        return _each(shape.kind, from_json(shape.element, is_lenient))
     if shape.kind != "record":
-        return _FROM_JSON.get(shape.kind)
-    converters = [(field.name, convert) for field in shape.fields if (convert := from_json(field.shape))]
+        found = _FROM_JSON.get(shape.kind)
+        return _lenient(found) if found and is_lenient else found
+    converters = [
+        (one.name, convert) for one in shape.fields if (convert := from_json(one.shape, is_lenient))
+    ]
 
     def record(value: Any) -> Any:
         for name, convert in converters if isinstance(value, dict) else ():
@@ -271,6 +331,11 @@ def _timestamp(text: str) -> datetime:
     return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found.astimezone(timezone.utc)
 
 
+def _time(text: str) -> time:
+    found = datetime.combine(EPOCH, msgspec.convert(text, time))
+    return (found.astimezone(timezone.utc) if found.tzinfo else found).time()
+
+
 def _double(value: Any) -> Any:
     return float(value) if isinstance(value, Decimal) or value in NON_FINITE else value
 
@@ -291,7 +356,7 @@ _FROM_JSON: Final[dict[str, Convert]] = {
     "date": _parser("an ISO 8601 date", date.fromisoformat, lambda days: EPOCH.date() + timedelta(days)),
     "time": _parser(
         "an ISO 8601 time",
-        lambda text: msgspec.convert(text, time),
+        _time,
         lambda ms: (EPOCH + timedelta(milliseconds=ms)).time(),
     ),
     "timestamp": _parser("an ISO 8601 timestamp", _timestamp, lambda ms: EPOCH + timedelta(milliseconds=ms)),

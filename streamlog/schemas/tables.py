@@ -2,6 +2,7 @@
 
 A topic has the shape of its subject's latest version, and older records are read as that version. Without a
 subject, as under Confluent's record name strategies, it has the fields of all the schemas that were seen.
+A topic with several Protobuf messages has the fields of all of them.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any
+
+from msgspec.structs import replace
 
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.schemas.decoding import Group
@@ -38,15 +41,25 @@ class TopicSchema:
             codec: Any = writer.codec
             if writer.indexes:
                 messages[codec.descriptor.full_name] += len(rows)
-        self._message = next((name for name, _ in messages.most_common(1)), None)
+        self._messages: list[str | None] = [name for name, _ in messages.most_common()] or [None]
 
     def _shape_of(self, schema: Any) -> Shape | None:
-        for message in (self._message, None) if schema.type == "PROTOBUF" else (None,):
-            try:
-                return self._registry.writer(schema, message).codec.shape
-            except SchemaNotFoundError:
-                continue
-        return None
+        if schema.type != "PROTOBUF":
+            return self._shape_of_message(schema, None)
+        found = [shape for name in self._messages if (shape := self._shape_of_message(schema, name))]
+        if len(found) < 2:
+            return found[0] if found else self._shape_of_message(schema, None)
+        fields: dict[str, Field] = {}
+        for field in (field for shape in found for field in shape.fields):
+            first = fields.setdefault(field.name, field)
+            fields[field.name] = replace(first, shape=either([first.shape, field.shape]))
+        return Shape("record", fields=tuple(fields.values()))
+
+    def _shape_of_message(self, schema: Any, message: str | None) -> Shape | None:
+        try:
+            return self._registry.writer(schema, message).codec.shape
+        except SchemaNotFoundError:
+            return None
 
     def _history(self) -> Iterator[Shape]:
         """Yield the shapes of the data that was seen, and then those of the subject's versions, newest first."""

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from streamlog.cli.records.schema_input import read_schema
 from tests.schemas.samples import BIG, CITY, ID, decimal, field, http, proto, record
 
 
@@ -71,3 +72,19 @@ def test_serve_prints_the_address_and_requires_its_users(process, tmp_path):
     url = next(filter(None, (re.search(r"http://\S+", line.decode()) for line in server.stdout)))[0]
     assert http(url, "GET", "/subjects")[0] == 401
     assert http(url, "GET", "/subjects", Authorization="Basic YWxpY2U6c2VjcmV0") == (200, [])
+
+
+@pytest.mark.parametrize(
+    ("text", "type"),
+    [
+        ('{"type": "array", "items": {"type": "object"}}', "JSON"),
+        ('{"type": "string", "maxLength": 5}', "JSON"),
+        ('{"type": ["string", "null"]}', "JSON"),
+        ('{"type": "array", "items": "string"}', "AVRO"),
+        ('syntax = "proto3";\r\nmessage A {}', "PROTOBUF"),
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_encoding_and_type_of_a_schema_file_are_detected(tmp_path, text, type, encoding):
+    (tmp_path / "schema").write_bytes(text.encode(encoding))
+    assert read_schema(str(tmp_path / "schema"), None) == (text, type)

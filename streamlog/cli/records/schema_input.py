@@ -12,12 +12,17 @@ import msgspec
 
 from streamlog.cli.failures import CommandError, about
 from streamlog.errors import InvalidSchemaError, SerializationError
+from streamlog.files import content_of
 from streamlog.files.column_types import types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
+_JSON_KEYWORDS: Final = {
+    "$schema", "$id", "$ref", "properties", "anyOf", "oneOf", "allOf", "enum", "const", "format", "pattern",
+    "minLength", "maxLength", "minItems", "maxItems", "uniqueItems",
+}  # fmt: skip
 _READ_BYTES_MAX: Final = 1 << 20
 """More than the registry accepts, so that it reports its own limit."""
 
@@ -44,9 +49,13 @@ def add_schema_arguments(parser: argparse.ArgumentParser) -> None:
 def read_schema(path: str, type: str | None) -> tuple[str, str]:
     """Return the text of a schema file, or of stdin for `-`, and its type, which is detected unless given."""
     with about(path), sys.stdin.buffer if path == "-" else open(path, "rb") as file:
-        data = file.read(_READ_BYTES_MAX)
+        data = b""
+        for chunk in content_of(iter(lambda: file.read(_READ_BYTES_MAX), b""), path):
+            data += chunk
+            if len(data) >= _READ_BYTES_MAX:
+                break
     try:
-        text = data.decode("utf-8-sig", "strict" if len(data) < _READ_BYTES_MAX else "replace")
+        text = data.decode("utf-8", "strict" if len(data) < _READ_BYTES_MAX else "replace")
     except UnicodeDecodeError:
         raise CommandError(f"{path} is not a schema, because it is not UTF-8 text") from None
     return text, type or _type_of(path, text)
@@ -60,16 +69,18 @@ def _type_of(path: str, text: str) -> str:
         return "PROTOBUF"
     try:
         document = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
-        return "AVRO"
-    if not isinstance(document, dict) or document.get("type") in _AVRO_TYPES:
-        return "AVRO"
-    marks = ("$schema", "$id", "$ref", "properties", "anyOf", "oneOf", "allOf")
-    return (
-        "JSON"
-        if document.get("type") in ("object", "integer", "number") or any(map(document.get, marks))
-        else "AVRO"
-    )
+    except (msgspec.DecodeError, RecursionError):  # the format's parser reports the error
+        return "JSON" if '"$schema"' in text else "AVRO"
+    while isinstance(document, dict) and document.get("type") not in _AVRO_TYPES:
+        kind = document.get("type")
+        if (
+            kind in ("object", "integer", "number")
+            or isinstance(kind, list)
+            or document.keys() & _JSON_KEYWORDS
+        ):
+            return "JSON"
+        document = document.get("items")
+    return "AVRO"
 
 
 def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
@@ -101,7 +112,9 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         try:
             encoded: bytes = encode(data)
         except SerializationError as error:
-            raise BadLine(str(error).replace("the value", "the key", is_key)) from None
+            is_csv = not is_key and b"," in data and not data.lstrip().startswith((b"{", b"["))
+            hint = "; for CSV, add --format csv" if is_csv else ""
+            raise BadLine(str(error).replace("the value", "the key", is_key) + hint) from None
         return encoded
 
     return convert

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.errors import DeserializationError
-from streamlog.files.column_types import HEADER
+from streamlog.files.column_types import HEADER, IEEE_DOUBLE
 from streamlog.schemas.registry import json_of, registry_of, with_data
 from streamlog.schemas.shapes import Shape, to_json
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 _COLUMN_TYPES: Final = {
-    "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": "double",
+    "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": IEEE_DOUBLE,
     "decimal": "decimal", "date": "date", "time": "time", "timestamp": "timestamptz", "local": "timestamp",
 }  # fmt: skip
 
@@ -53,7 +53,7 @@ def decoded_records(
         for row, value in zip(rows, values, strict=True):
             data = (
                 _cells(value, shape, decimals)
-                if header and value
+                if header and value and isinstance(value, dict)
                 else json_of(writer, value, records[row], False)
             )
             record = with_data(converted[row], data, False)

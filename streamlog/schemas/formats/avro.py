@@ -8,6 +8,7 @@ Source: the Apache Avro specification, version 1.12.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from importlib import import_module
@@ -28,7 +29,7 @@ from streamlog.schemas.formats.avro_names import (
     invalid,
     resolved,
 )
-from streamlog.schemas.formats.avro_values import Checkers, is_decimal
+from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
 from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, Shape, either
@@ -38,18 +39,7 @@ _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
 """The name of the marker's field and type, which no schema can have chosen too."""
 _SHALLOW_BYTES: Final = 200
 """The size up to which recursive data cannot be nested deeply enough to overflow the C stack."""
-_KINDS: Final = {"float": "double", "enum": "string", "fixed": "bytes", "null": "any"}
-_LOGICAL_KINDS: Final = {
-    ("int", "date"): "date",
-    ("int", "time-millis"): "time",
-    ("long", "time-micros"): "time",
-    ("long", "timestamp-millis"): "timestamp",
-    ("long", "timestamp-micros"): "timestamp",
-    ("long", "local-timestamp-millis"): "local",
-    ("long", "local-timestamp-micros"): "local",
-    ("string", "uuid"): "uuid",
-    ("fixed", "duration"): "any",
-}
+_STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*"?)|//[^\n]*|/\*.*?(?:\*/|$)', re.DOTALL)
 
 
 class AvroSchema(Parsed, Codec):
@@ -66,9 +56,9 @@ class AvroSchema(Parsed, Codec):
         self.named: Named = {}
         for name, other in dependencies:
             own: Named = {}
-            resolved(loaded(other, f"referenced schema {name}"), own)
+            resolved(loaded(_without_comments(other), f"referenced schema {name}"), own)
             self.named |= own
-        document, own = loaded(text, "Avro schema"), {}
+        document, own = loaded(_without_comments(text), "Avro schema"), {}
         self.root, self.text = resolved(document, own), dumped(document)
         self.named |= own
         self._check_node(self.root)
@@ -157,15 +147,27 @@ class AvroSchema(Parsed, Codec):
         schemaless_writer(buffer, schema, check(value))
         return buffer.getvalue()
 
-    def decode(self, data: bytes, start: int, reader: Any = None) -> Any:
-        """Decode a value. `reader` is the `for_resolution` of a schema to convert it to."""
+    @cached_property
+    def _check_json(self) -> Convert:
+        return JsonCheckers(self.named).of(self.root)
+
+    def encode_json(self, document: Any) -> bytes:
+        buffer = BytesIO()
+        schemaless_writer(buffer, self._writing[1], self._check_json(document))
+        return buffer.getvalue()
+
+    def decode(self, data: bytes, start: int, reader: Any = None, has_names: bool = False) -> Any:
+        """Decode a value. `reader` is the `for_resolution` of a schema to convert it to.
+
+        If `has_names` is true, a record in a union is returned as a tuple of its name and its fields.
+        """
         buffer = BytesIO(data)
         buffer.seek(start)
         read: Callable[..., Any] = schemaless_reader
         if self._is_recursive and len(data) > _SHALLOW_BYTES:
             read = import_module("fastavro._read_py").schemaless_reader  # it raises RecursionError
         try:
-            value = read(buffer, self._for_reading, reader)
+            value = read(buffer, self._for_reading, reader, has_names)
         except (EOFError, IndexError, StopIteration, MemoryError):
             raise ValueError("the data is truncated, or was not written with this schema") from None
         if buffer.tell() != len(data):
@@ -219,12 +221,8 @@ class AvroSchema(Parsed, Codec):
             return Shape(
                 kind, self._shape(definition["items" if kind == "array" else "values"], enclosing, budget)
             )
-        if is_decimal(definition):
-            return Shape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
         if kind != "record":
-            return Shape(
-                _LOGICAL_KINDS.get((kind, str(definition.get("logicalType")))) or _KINDS.get(kind, kind)
-            )
+            return scalar_shape(definition)
         if node in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
             return ANY
         budget[0] -= len(definition["fields"])
@@ -253,6 +251,13 @@ class AvroSchema(Parsed, Codec):
         except (ValueError, OverflowError):  # another registry has accepted it
             return None
         return str(decoded) if type(decoded).__name__ == "UUID" else decoded
+
+
+def _without_comments(text: str) -> str:
+    """Blank out comments, which Java's parser accepts. Errors keep their line and column."""
+    if "//" not in text and "/*" not in text:
+        return text
+    return _STRING_OR_COMMENT.sub(lambda found: found[1] or re.sub(".", " ", found[0]), text)
 
 
 def _parsed(schema: Any) -> Any:

@@ -18,7 +18,7 @@ from uuid import UUID
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.avro_names import Named, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
-from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, unexpected
+from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, Shape, from_json, unexpected
 
 _FLOAT_MAX: Final = 3.4028235e38
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -181,6 +181,28 @@ def is_decimal(definition: dict[str, Any]) -> bool:
     )
 
 
+_KINDS: Final = {"float": "double", "enum": "string", "fixed": "bytes", "null": "any"}
+_LOGICAL_KINDS: Final = {
+    ("int", "date"): "date",
+    ("int", "time-millis"): "time",
+    ("long", "time-micros"): "time",
+    ("long", "timestamp-millis"): "timestamp",
+    ("long", "timestamp-micros"): "timestamp",
+    ("long", "local-timestamp-millis"): "local",
+    ("long", "local-timestamp-micros"): "local",
+    ("string", "uuid"): "uuid",
+}
+
+
+def scalar_shape(definition: dict[str, Any]) -> Shape:
+    """Return the shape of a type other than a record, array, map or union."""
+    if is_decimal(definition):
+        return Shape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
+    kind, logical = definition["type"], str(definition.get("logicalType"))
+    per_second = _UNITS.get(logical.rpartition("-")[2]) if (kind, logical) in _LOGICAL else None
+    return Shape(_LOGICAL_KINDS.get((kind, logical)) or _KINDS.get(kind, kind), per_second=per_second)
+
+
 def _with_logical_type(definition: dict[str, Any], check: Convert) -> Convert:
     """Extend a checker to the Python values of a logical type. The underlying values remain valid."""
     found = _LOGICAL.get((definition["type"], str(definition.get("logicalType"))))
@@ -223,8 +245,10 @@ class Checkers:
             return _array(self.of(definition["items"]))
         if kind == "map":
             return _map(self.of(definition["values"]))
-        if kind == "enum":
-            return _enum(definition["symbols"])
+        return _enum(definition["symbols"]) if kind == "enum" else self._scalar(definition)
+
+    def _scalar(self, definition: dict[str, Any]) -> Convert:
+        kind = definition["type"]
         return _with_logical_type(
             definition, _fixed(definition["size"]) if kind == "fixed" else _PRIMITIVES[kind]
         )
@@ -325,6 +349,30 @@ class Checkers:
                 except Misfit as error:
                     deepest = error if len(error.path) > len(deepest.path) else deepest
             raise deepest
+
+        return check_union
+
+
+class JsonCheckers(Checkers):
+    """Creates checkers for decoded JSON. An integer for a date or time is the number that Avro stores."""
+
+    def _scalar(self, definition: dict[str, Any]) -> Convert:
+        check, convert = super()._scalar(definition), from_json(scalar_shape(definition))
+        if convert is None:
+            return check
+        return lambda value: check(value if type(value) is int else convert(value))
+
+    def _union(self, nodes: list[Any]) -> Convert:
+        check, names = super()._union(nodes), set(map(branch_name, nodes))
+        definitions = [definition_of(node, self._named) for node in nodes]
+        has_text = any(one["type"] == "string" and "logicalType" not in one for one in definitions)
+        has_bytes = any(one["type"] in ("bytes", "fixed") for one in definitions)
+        has_floats = bool(names & {"double", "float"}) and not any(map(is_decimal, definitions))
+
+        def check_union(value: Any) -> Any:
+            if has_text and isinstance(value, str) and has_bytes:
+                return "string", value  # many words are also valid base64
+            return check(float(value) if has_floats and isinstance(value, Decimal) else value)
 
         return check_union
 

@@ -18,6 +18,7 @@ from streamlog.client.foreign_types import encode_hook
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.json_evolution import Comparison
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
+from streamlog.schemas.instances import fields_of_instance, has_fields
 from streamlog.schemas.shapes import (
     ANY,
     DEPTH_MAX,
@@ -44,6 +45,7 @@ _OF_SCHEMAS: Final = (
 _OF_NAMED_SCHEMAS: Final = (
     *("properties", "patternProperties", "dependentSchemas", "dependencies", "definitions", "$defs"),
 )
+_ALTERNATIVES_MAX: Final = 1_000
 _encode: Final = msgspec.json.Encoder(enc_hook=encode_hook, decimal_format="number").encode
 _decode: Final = msgspec.json.Decoder().decode
 
@@ -78,6 +80,7 @@ class JsonSchema(Parsed, Codec):
         others = [(name, self._resource(loaded(other, f"schema {name}"))) for name, other in dependencies]
         registry: Any = Registry().with_resources(others)
         self.targets: dict[int, Any] = {}
+        self._expanded: dict[int, list[dict[str, Any]]] = {}
         self._link(self.root, registry.resolver_with_root(self._resource(self.root)), set())
         self._validator = kind(self.root, registry=registry)
 
@@ -145,7 +148,7 @@ class JsonSchema(Parsed, Codec):
     @cached_property
     def _typed(self) -> Convert | None:
         is_native = not self.shape.contains("bytes", "decimal", "date", "time", "timestamp")
-        return None if is_native else from_json(self.shape)
+        return None if is_native else from_json(self.shape, is_lenient=True)
 
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
         convert = self._typed if is_typed else None
@@ -163,21 +166,18 @@ class JsonSchema(Parsed, Codec):
         """Expand references and unions into schemas that each have at most one type."""
         if not isinstance(node, dict) or depth > 8:
             return [{}]
-        if id(node) in self.targets:
-            return self._alternatives(self.targets[id(node)], depth + 1)
-        types = node.get("type")
-        if isinstance(types, list):
-            return [{**node, "type": one} for one in types]
-        if types is not None or "properties" in node:
-            return [node]
-        if values := [node["const"]] if "const" in node else node.get("enum"):
-            return [{"type": name} for name in {_TYPE_NAMES.get(type(value)) for value in values}]
-        branches = node.get("anyOf") or node.get("oneOf") or node.get("allOf")
-        return (
-            [one for branch in branches for one in self._alternatives(branch, depth + 1)]
-            if branches
-            else [{}]
-        )
+        if id(node) not in self._expanded:
+            groups = [[one] for one in node.get("allOf", ())]
+            groups += [node[key] for key in ("anyOf", "oneOf") if node.get(key)]
+            groups += [[self.targets[id(node)]]] if id(node) in self.targets else []
+            found = _by_type(node)
+            for branches in groups:
+                others = [one for branch in branches for one in self._alternatives(branch, depth + 1)]
+                if len(found) * len(others) > _ALTERNATIVES_MAX:
+                    break
+                found = [both for one in found for other in others if (both := _both(one, other)) is not None]
+            self._expanded.setdefault(id(node), found or [{}])
+        return self._expanded[id(node)]
 
     def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> Shape:
         alternatives = [one for one in self._alternatives(node) if one.get("type") != "null"]
@@ -210,6 +210,33 @@ class JsonSchema(Parsed, Codec):
                 default = None
         is_nullable = any(one.get("type", "null") == "null" for one in self._alternatives(node))
         return Field(name, shape, default, is_nullable)
+
+
+def _by_type(node: dict[str, Any]) -> list[dict[str, Any]]:
+    """Split a schema into one for each of the types that its own keywords allow."""
+    types = node.get("type")
+    if types is None and (values := [node["const"]] if "const" in node else node.get("enum")):
+        types = list(dict.fromkeys(_TYPE_NAMES.get(type(value)) for value in values))
+    return [{**node, "type": one} for one in types] if isinstance(types, list) else [node]
+
+
+def _both(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any] | None:
+    """Merge two schemas that a value must both match. Return None if their types exclude each other."""
+    types = {one.get("type"), other.get("type")} - {None}
+    if len(types) > 1 and types != {"integer", "number"}:
+        return None
+    merged = {**other, **one, **({"type": min(types, key=str)} if types else {})}
+    own, more = one.get("properties"), other.get("properties")
+    if own and more:
+        typed = {name: schema for name, schema in more.items() if not _has_type(own.get(name))}
+        merged["properties"] = {**own, **typed}
+    elif own or more:
+        merged["properties"] = own or more  # the same object, by which `_shape_of_type` detects recursion
+    return merged
+
+
+def _has_type(node: Any) -> bool:
+    return isinstance(node, dict) and not node.keys().isdisjoint(("type", "$ref", "allOf", "anyOf", "oneOf"))
 
 
 def _scalar(node: dict[str, Any], name: Any) -> Shape:
@@ -250,6 +277,8 @@ def reject_non_finite(value: Any) -> None:
     """Raise Misfit if a value contains NaN or an infinity, which would be written as null."""
     if isinstance(value, float) and value - value != 0:
         raise Misfit(f"JSON has no {value}")
+    if has_fields(type(value)):
+        value = fields_of_instance(value)
     children = (
         value.items()
         if isinstance(value, dict)

@@ -29,6 +29,10 @@ class Codec:
         """Validate and encode a plain value. Raise `Misfit` if it does not match the schema."""
         raise NotImplementedError
 
+    def encode_json(self, document: Any) -> bytes:
+        """Like `encode`, but for the result of `decode_exactly`, in which times and bytes are strings."""
+        return self.encode(document)
+
     def decode(self, data: bytes, start: int) -> Any:
         """Decode `data[start:]`. Raise an exception if it is not exactly one value."""
         raise NotImplementedError

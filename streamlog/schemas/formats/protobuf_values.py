@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from functools import cached_property
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -29,6 +29,7 @@ from streamlog.schemas.shapes import (
     Field,
     Misfit,
     Shape,
+    from_json,
     unexpected,
 )
 
@@ -151,6 +152,9 @@ class MessageCodec(Codec):
         data: bytes = message.SerializeToString(deterministic=True)
         return data
 
+    def encode_json(self, document: Any) -> bytes:
+        return self.encode(_message_from_json(self.descriptor, document))
+
     def _reader(self, descriptor: Any) -> Convert:
         name = descriptor.full_name
         if name in _WELL_KNOWN:
@@ -198,13 +202,45 @@ class MessageCodec(Codec):
             if element.message_type is not None:
                 shape = self._shape(element.message_type, (*enclosing, name), budget)
             else:
-                shape = Shape("bytes" if element.type == element.TYPE_BYTES else _KINDS[element.cpp_type])
+                shape = _scalar_shape(element)
             if is_repeated(field):
                 shape = Shape("map" if is_map(field) else "array", shape)
-            fields.append(
-                Field(field.name, shape, defaults[field.name], _is_nullable(field), (), field.number)
-            )
+            identity = field.number, name.removeprefix(f"{descriptor.file.package}.")
+            fields.append(Field(field.name, shape, defaults[field.name], _is_nullable(field), (), *identity))
         return Shape("record", fields=tuple(fields))
+
+
+def _scalar_shape(field: Any) -> Shape:
+    return Shape("bytes" if field.type == field.TYPE_BYTES else _KINDS[field.cpp_type])
+
+
+def _message_from_json(descriptor: Any, value: Any) -> Any:
+    """Convert JSON to a plain value. Unlike a shape, a descriptor also describes recursive messages."""
+    if (known := _WELL_KNOWN.get(descriptor.full_name)) is not None:
+        return _scalar_from_json(Shape(known.kind), value)
+    for field in descriptor.fields if isinstance(value, dict) else ():
+        try:
+            if value.get(field.name) is not None:
+                value[field.name] = _field_from_json(field, value[field.name])
+        except Misfit as error:
+            raise error.within(field.name) from None
+    return value
+
+
+def _field_from_json(field: Any, value: Any) -> Any:
+    if is_map(field) and isinstance(value, dict):
+        element = field.message_type.fields_by_name["value"]
+        return {key: _field_from_json(element, one) for key, one in value.items()}
+    if field.message_type is None:
+        convert = partial(_scalar_from_json, _scalar_shape(field))
+    else:
+        convert = partial(_message_from_json, field.message_type)
+    return list(map(convert, value)) if is_repeated(field) and isinstance(value, list) else convert(value)
+
+
+def _scalar_from_json(shape: Shape, value: Any) -> Any:
+    convert = from_json(shape)
+    return value if convert is None else convert(value)
 
 
 def _is_nullable(field: Any) -> bool:

@@ -12,6 +12,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from streamlog.schemas import frames, shapes
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
@@ -170,17 +172,20 @@ class SchemaValues(Values):
                 wanted = named(written, name) or wanted
             if wanted is None:
                 return [None] * len(values)
+            source = (written.counterpart(wanted) or wanted).shape
+            if type_of_shape(source) == type:  # a declared column keeps its type when the subject changes
+                wanted = replace(wanted, shape=source)
             rows = [{} if value is None else value for value in values] if None in values else values
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
-            source = (written.counterpart(wanted) or wanted).shape
-        if source.kind == shape.kind == "timestamp":
+        is_json = group.writer.schema.type == "JSON"
+        if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if one is None else EPOCH + (one - shapes.EPOCH) for one in column]
         elif any(one.contains("timestamp", "uuid", "any") for one in (source, shape)):
             column = list(map(sql_value, column))
-        is_exact = group.writer.schema.type != "JSON" and type_of_shape(source) == type
+        is_exact = not is_json and type_of_shape(source) == type
         if type.name == ANY or (is_exact and not source.contains("ulong")):
             return column
-        convert = from_json if group.writer.schema.type == "JSON" else conformed
+        convert = from_json if is_json else conformed
         return self._converted(name, column, convert, _at(group.rows, stored, report))
 
     def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
