@@ -10,6 +10,7 @@ import pytest
 
 import streamlog
 from tests.ui.consoles import MODES, VIEWS, client_of, opened
+from tests.waiting import until
 
 
 def stored(path: Path) -> object:
@@ -25,8 +26,15 @@ def test_every_view_works_and_changes_nothing(shop: Path, mode: str) -> None:
         for url, text in VIEWS.items():
             client.page(url, text)
             assert client.json(url)
-        assert [probe.problem for probe in client.site.sampler.probes] == [None] * 6
-        (orders,) = client.json("/topics?q=orders&sort=records")["topics"][:1]
+        until(lambda: [probe.problem for probe in client.site.sampler.probes] == [None] * 6, seconds=60)
+        seen = []
+
+        def has_lag() -> bool:  # a sample omits a group that does not respond within a short timeout
+            seen.append(client.json("/topics?q=orders&sort=records")["topics"][0])
+            return "billing" in seen[-1]["lag"]
+
+        until(has_lag)
+        orders = seen[-1]
         assert (orders["name"], orders["records"], orders["lag"]["billing"]) == ("orders", 30, 0)
         assert (orders["size_bytes"] is None) == (mode == "kafka")
         knows_brokers = mode in ("owner", "shared")

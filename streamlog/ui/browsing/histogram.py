@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 BARS_MAX: Final = 120
 BARS_MIN: Final = 12
 LOOKUPS_MAX: Final = 1_000
+SKEW_MS: Final = 1_000
+"""The disorder that concurrent producers cause."""
 
 
 class Bars(msgspec.Struct, frozen=True):
@@ -33,10 +35,19 @@ class Histogram(Job):
     """Computes `bars`. Until it has, `bars` is the result of the job that it replaces."""
 
     def __init__(
-        self, runtime: Runtime, cluster: Cluster, topic: str, ranges: Ranges, previous: Histogram | None
+        self,
+        runtime: Runtime,
+        cluster: Cluster,
+        topic: str,
+        ranges: Ranges,
+        whole: Ranges,
+        previous: Histogram | None,
     ) -> None:
+        """Count the offsets in `ranges`. They may be the part of `whole` that belongs to a period."""
         super().__init__(runtime)
-        self._cluster, self._topic, self.ranges = cluster, topic, ranges
+        self._cluster, self._topic, self.ranges, self._whole = cluster, topic, ranges, whole
+        self.is_unordered: bool = previous is not None and previous.is_unordered
+        """Whether there are no bars because the time index cannot tell the times of the records."""
         self.bars: Bars | None = None if previous is None else previous.bars
         self.boundaries: dict[int, dict[int, int]] = {} if previous is None else previous.boundaries
         """The offset of the first record at or after each time, by partition."""
@@ -50,6 +61,10 @@ class Histogram(Job):
                 return
             first, last = min(first, last), max(first, last)
             step_ms = time_step(last - first + 1, max(BARS_MIN, min(BARS_MAX, LOOKUPS_MAX // len(ranges))))
+            self.is_unordered = not scanner.is_in_time_order(self._whole, max(step_ms, SKEW_MS))
+            if self.is_unordered:
+                self.bars = None
+                return
             start_ms = first - first % step_ms
             known, boundaries = self.boundaries, {}
             for time_ms in range(start_ms + step_ms, last + 1, step_ms):

@@ -10,6 +10,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -24,8 +25,11 @@ POLL_RECORDS_MAX: Final = 5_000
 RUN_GAP: Final = 20
 """Offsets that are at most this far apart are fetched with one read."""
 RUN_MAX: Final = 200
+ORDER_SAMPLES: Final = 8
 MARKER_MS: Final = 1_000
 _WHERE: Final = re.compile(r"\s*where\s+(.*)", re.IGNORECASE | re.DOTALL)
+_NEVER_ESCAPED: Final = re.compile(r"[\w .,:@-]*", re.ASCII)
+_ESCAPES: Final = re.compile(r"(?:\\u[0-9a-fA-F]{4})+|\\[\\/]")
 
 Ranges = Mapping[int, tuple[int, int]]
 """A start offset and an exclusive end offset for each partition."""
@@ -34,11 +38,13 @@ Matches = dict[int, list[tuple[int, int]]]
 
 
 class Filter(msgspec.Struct, frozen=True):
-    """A condition on records. At most one attribute is set."""
+    """A condition on records. At most one of `text`, `where` and `key` is set."""
 
     text: str = ""
     where: str = ""
     key: bytes | None = None
+    period: tuple[float, float] | None = None
+    """The first timestamp, and the exclusive last one."""
 
     @classmethod
     def parse(cls, typed: str) -> Filter:
@@ -47,7 +53,7 @@ class Filter(msgspec.Struct, frozen=True):
         return cls(where=found[1].strip().rstrip(";")) if found else cls(text=typed.strip())
 
     def __bool__(self) -> bool:
-        return bool(self.text or self.where or self.key is not None)
+        return bool(self.text or self.where or self.key is not None or self.period)
 
 
 def sql_source(cluster: Cluster, topic: str) -> str:
@@ -73,8 +79,7 @@ class Scanner:
         self.warnings: dict[str, None] = {}
         escaped = (msgspec.json.encode(filter.text)[1:-1], filter.text.encode("unicode_escape"))
         self._needles = {one.lower() for one in (filter.text.encode(), *escaped)}
-        if not filter.text.isascii():
-            self._needles.add("".join(map(_json_escaped, filter.text)).encode().lower())
+        self._may_be_escaped = not _NEVER_ESCAPED.fullmatch(filter.text)
 
     def __enter__(self) -> Scanner:
         return self
@@ -111,6 +116,17 @@ class Scanner:
                 firsts[tp.partition] = first if time_at(first) < math.inf else None
         return firsts
 
+    def is_in_time_order(self, ranges: Ranges, tolerance_ms: int) -> bool:
+        """Return whether the timestamps of a sample of records rise with their offsets."""
+        for number, (start, end) in list(ranges.items())[:ORDER_SAMPLES]:
+            offsets = range(start, end, (end - start) // ORDER_SAMPLES + 1)
+            times = [self._time_at(number, offset) for offset in (*offsets, max(start, end - 1))]
+            if any(
+                later < earlier - tolerance_ms for earlier, later in pairwise(filter(math.isfinite, times))
+            ):
+                return False
+        return True
+
     def _time_at(self, number: int, offset: int) -> float:
         """Return the timestamp of the first record at or after an offset, or infinity if there is none."""
         if (number, offset) not in self._times:
@@ -128,10 +144,22 @@ class Scanner:
                 for number, offset, timestamp in self._select(numbers, start, end):
                     if number in numbers and ranges[number][0] <= offset < ranges[number][1]:
                         matches[number].append((offset, timestamp))
-            return {number: sorted(found) for number, found in matches.items()}
+            if self._filter.period is None:
+                return {number: sorted(found) for number, found in matches.items()}
+        # SQL's timestamps may come from a declared column, so it does not decide on the period.
+        selected = {number: {offset for offset, _ in found} for number, found in matches.items()}
+        matches = {number: [] for number in ranges}
+        since, until = self._filter.period or (-math.inf, math.inf)
         for part in self._parts(ranges):
             times = part.timestamps or ()
-            matches[part.partition] += [(part.offsets[row], times[row]) for row in self._matching(part)]
+            if not times or min(times) >= until or max(times) < since:
+                continue
+            found = [
+                (part.offsets[row], times[row]) for row in self._matching(part) if since <= times[row] < until
+            ]
+            matches[part.partition] += (
+                [one for one in found if one[0] in selected[part.partition]] if self._filter.where else found
+            )
         return matches
 
     def fetch(self, number: int, offsets: Sequence[int]) -> Iterator[Record]:
@@ -198,7 +226,7 @@ class Scanner:
         for tp, (start, _) in remaining.items():
             consumer.seek(tp, start)
         fields = ["timestamp", "key", "value", "headers"][
-            : 4 if self._filter.text else 2 if self._filter else 1
+            : 4 if self._filter.text else 1 if self._filter.key is None else 2
         ]
         count = min(POLL_RECORDS_MAX, max(end - start for start, end in ranges.values()))
         while remaining:
@@ -219,7 +247,7 @@ class Scanner:
             return range(len(part))
         keys, values, headers = part.keys or [], part.values or [], part.headers or ()
         has_headers = any(headers)
-        if has_headers or any(one and one[0] == 0 for one in (*keys[:1], *keys[-1:], *values)):
+        if has_headers or min(filter(None, (*keys, *values)), default=b"\2") < b"\2":
             keys, values = self._decoded(keys, values, headers)
         columns = [keys, values]
         if has_headers:
@@ -247,13 +275,16 @@ class Scanner:
         lower, text = data.lower(), self._filter.text
         if any(needle in lower for needle in self._needles):
             return True
-        return not text.isascii() and text.casefold() in data.decode(errors="replace").casefold()
+        if not self._may_be_escaped or (text.isascii() and b"\\" not in data):
+            return False
+        return text.casefold() in _ESCAPES.sub(_unescaped, data.decode(errors="replace")).casefold()
 
 
-def _json_escaped(character: str) -> str:
-    """Return a character as JSON writes it when it is limited to ASCII."""
-    units = character.encode("utf-16-be").hex(" ", 2).split()
-    return character if character.isascii() else "".join(f"\\u{unit}" for unit in units)
+def _unescaped(found: re.Match[str]) -> str:
+    """Return the characters that JSON escapes represent. Writers differ in which ones they escape."""
+    if found[0][1] != "u":
+        return found[0][1]
+    return bytes.fromhex(found[0].replace("\\u", "")).decode("utf-16-be", "replace")
 
 
 def _aligned(ranges: Ranges) -> Iterator[tuple[list[int], int, int]]:

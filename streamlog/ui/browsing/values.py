@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 from datetime import date, time
@@ -40,6 +41,8 @@ class Value(msgspec.Struct, frozen=True):
     problem: str | None = None
     """The reason why it could not be decoded further."""
     schema_id: int | None = None
+    message: str | None = None
+    """The name of its Protobuf message."""
 
 
 class Cell(msgspec.Struct, frozen=True, gc=False):
@@ -52,14 +55,20 @@ class Cell(msgspec.Struct, frozen=True, gc=False):
 def decode(cluster: Cluster, record: Record, *, is_key: bool = False) -> Value:
     """Decode a record's value or key with its registered schema, or else as `decode_plain` does."""
     raw = record.key if is_key else record.value
-    if raw is None or not (raw[:1] in (b"\0", b"") or record.headers) or len(raw) > PARSED_BYTES_MAX:
+    if raw is None or not (raw[:1] in (b"\0", b"\1", b"") or record.headers) or len(raw) > PARSED_BYTES_MAX:
         return decode_plain(raw)
     try:
         decoded = cluster.schemas.decode(record, key=is_key)
         if decoded is not None:
             schema = decoded.schema
             return Value(
-                SCHEMA_FORMATS[schema.type], raw, decoded.json, _parse(decoded.json), None, schema.id
+                SCHEMA_FORMATS[schema.type],
+                raw,
+                decoded.json,
+                _parse(decoded.json),
+                None,
+                schema.id,
+                decoded.message,
             )
     except (StreamlogError, ValueError, RecursionError) as error:
         return Value("Binary", raw, problem=str(error))
@@ -102,6 +111,15 @@ def preview(value: Value, characters_max: int = CELL_CHARACTERS_MAX) -> str:
     return visible(text, characters_max).replace("\n", " " if value.json else "\\n")
 
 
+def with_finite_numbers(value: Any) -> Any:
+    """Replace NaN and the infinities in a value with strings, because JSON would turn them into null."""
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(Decimal(value))
+    if isinstance(value, dict):
+        return {name: with_finite_numbers(one) for name, one in value.items()}
+    return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value
+
+
 def as_text(value: Any) -> str:
     """Format a decoded or SQL value exactly, with nested values as JSON."""
     if isinstance(value, str):
@@ -112,7 +130,7 @@ def as_text(value: Any) -> str:
         return "0x" + value.hex()
     if isinstance(value, (dict, list, tuple)):
         try:
-            return _encode(value).decode()
+            return _encode(with_finite_numbers(value)).decode()
         except (TypeError, ValueError, RecursionError):
             return f"<{type(value).__name__} that cannot be shown as JSON>"
     if isinstance(value, int):

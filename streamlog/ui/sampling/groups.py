@@ -22,6 +22,8 @@ COMMIT_SPAN_MS: Final = 10_000
 """The span over which consumption is averaged. It covers two automatic commits."""
 TREND_SPAN_MS: Final = 20_000
 TIMEOUT_MS: Final = 300
+SKEW_MS: Final = 60_000
+"""How far a timestamp may be ahead of this clock and still count as the present."""
 READS_MAX: Final = 200
 """The number of records that one sample reads for their timestamps. The ages of any others are unknown."""
 
@@ -168,7 +170,7 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
         written_ms = self._used[key] = self._timestamps[key]
         if written_ms is None:
             return 0
-        return None if written_ms < 0 else max(0, now_ms - written_ms)
+        return None if not 0 <= written_ms <= now_ms + SKEW_MS else max(0, now_ms - written_ms)
 
     def _record(self, groups: list[GroupSample], now_ms: int) -> None:
         before = self._totals

@@ -6,12 +6,14 @@ user inspects its records.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Generator, Iterator
 from itertools import accumulate, chain
 from typing import Final
 
 from flask import Blueprint, Response, request
+from msgspec.structs import replace
 from werkzeug.exceptions import BadRequest, TooManyRequests
 
 from streamlog import Cancellation
@@ -44,6 +46,8 @@ HISTOGRAM_MS: Final = 5_000
 FILTER_CHARACTERS_MAX: Final = 4_000
 EXPORTS_MAX: Final = 2
 COLUMNS_MAX: Final = 200
+LATE_OFFSETS_MAX: Final = 1_000_000
+"""The number of offsets after a period that are searched for late records."""
 _RANGE: Final = re.compile(r"(\d{1,9}):(\d{1,18})-(\d{1,18})")
 
 blueprint = Blueprint("messages", __name__)
@@ -53,10 +57,13 @@ def _filter() -> Filter:
     typed, key = request.args.get("q", ""), request.args.get("key")
     if len(typed) > FILTER_CHARACTERS_MAX:
         raise BadRequest(f"The filter has {len(typed):,} characters; the limit is {FILTER_CHARACTERS_MAX:,}.")
+    since, until = request.args.get("since"), request.args.get("until")
+    bounds = parse_time(since) if since else 0, parse_time(until) if until else math.inf
+    period = bounds if since or until else None
     if key is None:
-        return Filter.parse(typed)
+        return replace(Filter.parse(typed), period=period)
     try:
-        return Filter(key=bytes.fromhex(key.removeprefix("0x")))
+        return Filter(key=bytes.fromhex(key.removeprefix("0x")), period=period)
     except ValueError:
         raise BadRequest("Invalid key: expected hexadecimal digits.") from None
 
@@ -80,18 +87,26 @@ def _between(topic: str, ranges: Ranges, since: str, until: str) -> Ranges:
     return _clipped(ranges, bounds)
 
 
-def _selected(topic: TopicSample) -> Ranges:
-    """Return the committed offsets in the partitions and the period that the URL selects."""
+def _committed(topic: TopicSample) -> Ranges:
+    """Return the committed offsets in the partitions that the URL selects."""
     wanted = {parse_integer("partition", one) for one in request.args.getlist("partition") if one}
     if wanted and max(wanted) >= len(topic.partitions):
         raise BadRequest(f"Topic {topic.name} has no partition {max(wanted)}.")
-    ranges = {
+    return {
         one.number: (one.log_start_offset, max(one.log_start_offset, one.last_stable_offset))
         for one in topic.partitions
         if one.log_start_offset is not None and one.last_stable_offset is not None
         if not wanted or one.number in wanted
     }
-    return _between(topic.name, ranges, request.args.get("since", ""), request.args.get("until", ""))
+
+
+def _of_period(topic: str, ranges: Ranges) -> tuple[Ranges, Ranges]:
+    """Return the offsets that the time index gives for the URL's period, and those to search for its records."""
+    indexed = _between(topic, ranges, request.args.get("since", ""), request.args.get("until", ""))
+    margin = LATE_OFFSETS_MAX // max(1, len(ranges))
+    return indexed, _clipped(
+        {number: (start, end + margin) for number, (start, end) in indexed.items()}, ranges
+    )
 
 
 def _from_start(topic: str, ranges: Ranges, start: str) -> Ranges:
@@ -138,14 +153,14 @@ def _listing(topic: str, filter: Filter, ranges: Ranges, start: str) -> Listing:
     return search
 
 
-def _histogram(topic: str, ranges: Ranges) -> Histogram:
+def _histogram(topic: str, ranges: Ranges, whole: Ranges) -> Histogram:
     site, args = current_site(), request.args
     key = ("histogram", topic, tuple(ranges), args.get("since"), args.get("until"))
     previous = site.jobs.find(key)
 
     def create() -> Histogram:
         reusable = previous if isinstance(previous, Histogram) and is_poll() else None
-        return Histogram(site.runtime, site.cluster, topic, ranges, reusable)
+        return Histogram(site.runtime, site.cluster, topic, ranges, whole, reusable)
 
     def is_outdated(job: Histogram) -> bool:
         is_old = site.runtime.clock.monotonic_ms() - job.started_ms > max(HISTOGRAM_MS, 50 * job.elapsed_ms)
@@ -191,11 +206,12 @@ def messages(name: str) -> Response:
         choice("from", ("newest", "oldest", "offset", "time")),
         bool(request.args.get("follow")),
     )
-    selected = _selected(topic)
+    committed = _committed(topic)
+    indexed, selected = _of_period(name, committed)
     ranges = _at_cursor(_from_start(name, selected, start))
     job = _listing(name, filter, ranges, start)
     is_running, found = not job.is_done, job.found
-    histogram = _histogram(name, selected)
+    histogram = _histogram(name, indexed, committed)
     is_drawing, bars = not histogram.is_done, histogram.bars
     detail = record_detail(topic, request.args["record"]) if request.args.get("record") else None
     kinds, shown = _columns(found.entries, detail is not None)
@@ -213,7 +229,11 @@ def messages(name: str) -> Response:
             "total": length(ranges),
             "skipped": job.skipped if isinstance(job, Follow) else None,
             "elapsed_ms": job.elapsed_ms,
-            "warnings": [*_omissions(topic), *found.warnings],
+            "warnings": [
+                *_omissions(topic),
+                *_time_warnings(histogram, selected, committed),
+                *found.warnings,
+            ],
             "next": here(cursor=_cursor(found.rest), record=None)
             if length(found.rest) and not is_following
             else None,
@@ -223,7 +243,10 @@ def messages(name: str) -> Response:
     }
     chart = None
     if bars is not None and not is_json():
-        is_searched, before = bool(filter) and not is_following, length(selected) - length(ranges)
+        is_searched, before = (
+            bool(filter) and not (is_following or filter.period),
+            length(selected) - length(ranges),
+        )
         lit = _lit(bars, found, before, is_searched, start != "newest")
         chart = charts.histogram(bars.start_ms, bars.step_ms, bars.counts, lit)
     pinned = None if is_following else _cursor(ranges)
@@ -251,6 +274,13 @@ def _omissions(topic: TopicSample) -> Iterator[str]:
         yield f"The newest {pending:,} offsets are hidden until an open transaction ends."
 
 
+def _time_warnings(histogram: Histogram, selected: Ranges, committed: Ranges) -> Iterator[str]:
+    if histogram.is_unordered:
+        yield "The records are not in time order, so there is no histogram, and each partition is listed by offset."
+    if skipped := sum(committed[number][1] - end for number, (_, end) in selected.items()):
+        yield f"The newest {skipped:,} offsets are far past this period, and were not searched for late records."
+
+
 @action(blueprint, "/cancel", needs=None)
 def cancel() -> str:
     current_site().jobs.cancel(request.form.get("job", ""))
@@ -263,7 +293,8 @@ def export_records(name: str) -> Response:
     kind = choice("format", ("jsonl", "csv"))
     if topic.records is None:
         raise BadRequest("The export would be incomplete, because a partition has no leader.")
-    ranges = _from_start(name, _selected(topic), choice("from", ("newest", "oldest", "offset", "time")))
+    selected = _between(name, _committed(topic), request.args.get("since", ""), "")
+    ranges = _from_start(name, selected, choice("from", ("newest", "oldest", "offset", "time")))
     if len(site.exports) >= EXPORTS_MAX:
         raise TooManyRequests(f"{EXPORTS_MAX} exports are already running. Try again when one has finished.")
 

@@ -163,11 +163,13 @@ def produce_form(name: str) -> Response:
         "key": ("", "null"),
         "value": ("", "schema" if subjects["value"] else "text"),
         "headers": "",
+        "messages": {},
     }
     if request.args.get("record"):
         record = find_record(topic, request.args["record"])
         for part in subjects:
-            form[part] = _editable(decode(site.cluster, record, is_key=part == "key"), subjects[part])
+            value = decode(site.cluster, record, is_key=part == "key")
+            form[part], form["messages"][part] = _editable(value, subjects[part]), value.message
         replaced = {f"__{part}_schema_id" for part in subjects if form[part][1] == "schema"}
         lines = [_header_line(*header) for header in record.headers if header[0] not in replaced]
         form.update(partition=record.partition, headers="\n".join(lines))
@@ -184,7 +186,8 @@ def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
             raise BadRequest(f"The {part} is not empty, but its format is null. Choose a format or clear it.")
         return None
     if kind == "schema":
-        return cluster.schemas.json_encoder(f"{topic}-{part}")(text)
+        message = request.form.get(f"{part}_message") or None
+        return cluster.schemas.json_encoder(f"{topic}-{part}", message=message)(text)
     try:
         if kind == "json":
             msgspec.json.decode(text, type=msgspec.Raw)

@@ -17,7 +17,7 @@ from werkzeug.exceptions import BadRequest, NotFound
 from streamlog.errors import ReadOnlyError, SqlError
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
-from streamlog.ui.browsing.values import as_text, cell
+from streamlog.ui.browsing.values import as_text, cell, with_finite_numbers
 from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
 from streamlog.ui.formatting import EPOCH, compact, number, timestamp, visible
 from streamlog.ui.views.pages import (
@@ -119,7 +119,7 @@ def sql() -> Response:
         "warnings": query.warnings,
         "columns": columns,
         "key_columns": query.key_columns,
-        "rows": shown,
+        "rows": with_finite_numbers(shown) if is_json() else shown,
         "paging": paging,
     }
     kind = choice("chart", ("none", "line", "bar"))
@@ -213,7 +213,11 @@ def export_result() -> Response:
     query.wait(0 if query.is_live else JSON_WAIT_MS)
     if query.error is not None or not (query.is_done or query.is_live):
         raise BadRequest(str(query.error or "The statement is still running."))
-    return download(export.as_csv(query.columns, query.rows), "result.csv")
+    if query.is_cancelled and not query.columns:
+        raise BadRequest("The statement was stopped before it had a result.")
+    rows = query.rows
+    part = f"-{'latest' if query.is_live else 'first'}-{len(rows)}-rows" if query.is_truncated else ""
+    return download(export.as_csv(query.columns, rows), f"result{part}.csv")
 
 
 @blueprint.get("/sql/names.json")

@@ -55,6 +55,8 @@ def test_large_results_are_truncated_and_say_so(client: Client, monkeypatch: pyt
         assert "LIMIT 3" in queries.with_limit(statement)
         result = result_of(client, statement)
         assert (result["rows"], result["is_truncated"]) == ([[1], [-2]], True)
+        download = client.http.get(f"/sql/export?run={result['run']}")
+        assert "result-first-2-rows.csv" in download.headers["Content-Disposition"]
     for statement in ("SELECT 1 LIMIT 5", "SELECT * FROM clicks EMIT CHANGES", "SELECT 1; SHOW TOPICS", ""):
         assert queries.with_limit(statement) is None
     assert not result_of(client, "SELECT 'LIMIT;' FROM clicks WHERE ms > 0")["is_truncated"]
@@ -113,6 +115,12 @@ def test_results_can_be_charted(client: Client, chart: str) -> None:
 def test_csv_keeps_numbers_and_disarms_text(client: Client) -> None:
     run = result_of(client, 'SELECT page AS "=x", ms FROM clicks WHERE ms < 0')["run"]
     assert client.http.get(f"/sql/export?run={run}").text == "'=x,ms\r\n'=a,-2\r\n"
+
+
+def test_infinity_is_not_shown_as_null(client: Client) -> None:
+    result = result_of(client, "SELECT CAST('NaN' AS DOUBLE) AS a, ARRAY[CAST('-Infinity' AS DOUBLE)] AS b")
+    assert result["rows"] == [["NaN", ["-Infinity"]]]
+    assert "-Infinity" in client.http.get(f"/sql/export?run={result['run']}").text
 
 
 def test_names_are_offered_for_completion(client: Client) -> None:

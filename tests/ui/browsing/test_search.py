@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog.ui.browsing import search
+from streamlog.ui.views import messages
 from tests.ui.consoles import Client
 from tests.waiting import until
 
@@ -22,6 +23,7 @@ FILTERS = {
     "where n = 3 OR n = 398": lambda value: value["n"] in (3, 398),
     "TURKU": lambda value: value["city"] == "Turku",
     "jyväskylä": lambda value: value["city"] == "Jyväskylä",
+    "JYVÄSKYLÄ": lambda value: value["city"] == "Jyväskylä",
 }
 
 
@@ -75,6 +77,34 @@ def test_seeking_by_offset_time_and_period(cluster: streamlog.Cluster, client: C
     )
     records = all_pages(client, "/topics/t/messages?since=500&until=600")
     assert [record["timestamp"] for record in records] == list(range(590, 490, -10))
+
+
+def test_period_is_exact_for_records_that_are_not_in_time_order(
+    cluster: streamlog.Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.create_topic("t", retention_ms=-1)
+    with cluster.producer(value_serializer="json") as producer:
+        for series in range(3):
+            for minute in range(20):
+                producer.send("t", {"series": series}, timestamp=minute * 60_000)
+    period = "since=300000&until=420000"
+    for query, offsets in (("", [5, 6, 25, 26, 45, 46]), ("WHERE+series=1", [25, 26])):
+        found = all_pages(client, f"/topics/t/messages?{period}&from=oldest&q={query}")
+        assert [one["offset"] for one in found] == offsets
+        assert len(client.http.get(f"/topics/t/export?{period}&q={query}").text.splitlines()) == len(offsets)
+    until(lambda: client.json("/topics/t/messages")["search"]["warnings"])
+    assert client.json("/topics/t/messages")["histogram"] is None
+    monkeypatch.setattr(messages, "LATE_OFFSETS_MAX", 3)
+    assert "50 offsets" in client.json(f"/topics/t/messages?{period}")["search"]["warnings"][-1]
+
+
+@pytest.mark.parametrize("text", ["a/b", "<ÅLAND>", "\N{GRINNING FACE}"])
+def test_text_is_found_however_json_escapes_it(cluster: streamlog.Cluster, client: Client, text: str) -> None:
+    cluster.create_topic("t")
+    with cluster.producer() as producer:
+        for value in (rb'["a\/b \u003c\u00E5land\u003e \ud83d\ude00"]', rb'["a\\/b \\u003c\u00e5land>"]'):
+            producer.send("t", value)
+    assert [one["offset"] for one in all_pages(client, "/topics/t/messages?" + urlencode({"q": text}))] == [0]
 
 
 def test_histogram_counts_records_by_time(cluster: streamlog.Cluster, client: Client) -> None:

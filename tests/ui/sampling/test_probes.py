@@ -67,6 +67,17 @@ def test_time_lag_is_the_age_of_the_oldest_uncommitted_record(cluster: streamlog
     assert (progress.lag, progress.age_ms, progress.rate) == (0, 0, 3)
 
 
+def test_time_lag_of_records_from_the_future_is_unknown(cluster: streamlog.Cluster) -> None:
+    clock = ManualClock(1_000_000)
+    cluster.create_topic("t", retention_ms=-1)
+    with cluster.producer() as producer:
+        producer.send("t", b"v", timestamp=HOUR_MS)
+    cluster.consumer_group("g", ["t"]).reset_offsets("earliest")
+    probe = GroupsProbe(cluster, ThreadedRuntime(clock), Budget())
+    tick(clock, probe)
+    assert (probe.result["g"].progress.lag, probe.result["g"].progress.age_ms) == (1, None)
+
+
 @pytest.mark.parametrize(
     ("lag", "age_ms", "rate", "slope", "has_members", "trend", "caught_up_in_ms"),
     [

@@ -96,6 +96,19 @@ def test_registered_values_are_edited_as_json(shop: Path) -> None:
         assert len(client.json("/topics/payments/messages?q=%22id%22:1")["records"]) == 2
 
 
+def test_edited_protobuf_record_keeps_its_message(cluster: streamlog.Cluster, client: Client) -> None:
+    text = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 2; }'
+    cluster.schemas.register("t-value", text, "PROTOBUF")
+    cluster.create_topic("t")
+    with cluster.producer() as producer:
+        producer.send("t", cluster.schemas.json_encoder("t-value", message="B")('{"n": 5}'))
+    client.sample()
+    client.page("/topics/t/produce?record=0@0", 'name="value_message" value="B"')
+    client.post("/topics/t/produce", value='{"n": 5}', value_format="schema", value_message="B")
+    first, second = cluster.topic("t")[0].read()
+    assert first.value == second.value
+
+
 def test_invalid_records_are_not_sent(cluster: streamlog.Cluster, client: Client) -> None:
     cluster.create_topic("t")
     for form in (
