@@ -255,6 +255,7 @@ def _steps(component: FlowNode) -> Response:
         if parent != index and 0 <= parent < len(nodes)
     }
     layout = lay_out(tuple(node.id for node in nodes), tuple(sorted(pairs)))
-    data = {"name": component.name, "steps": component.steps}
+    steps = [msgspec.structs.replace(one, detail=without_passwords(one.detail)) for one in component.steps]
+    data = {"name": component.name, "steps": steps}
     edges = [Edge(*pair, records_per_second=1) for pair in sorted(pairs)]
     return render("steps.html", data, is_live=False, nodes=nodes, edges=edges, layout=layout)

@@ -39,6 +39,16 @@ def test_passwords_in_options_are_redacted() -> None:
     assert "hunter2" not in redacted("remote.url", "postgresql://shop:hunter2@db/orders")
 
 
+def test_passwords_in_steps_are_redacted_in_json_too(console: Client) -> None:
+    app = streamlog.Streams(console.site.cluster, "audit")
+    orders = app.stream("orders", value="json")
+    orders.filter(streamlog.col.id != "postgresql://shop:hunter2@db").to("audited")
+    app.run(stop_at_end=True)
+    console.sample()
+    steps = str(console.json("/flow?node=application:audit&steps=1")["steps"])
+    assert "postgresql://shop" in steps and "hunter2" not in steps
+
+
 def test_reset_commits_what_the_preview_showed(console: Client) -> None:
     group = console.site.cluster.consumer_group("billing")
     page = console.page("/group?name=billing&to=shift&value=-4", "Reads 4 offsets again")
