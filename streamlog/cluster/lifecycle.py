@@ -36,6 +36,13 @@ CONTROL_WAIT_MS: Final = 30_000
 CATCH_UP_WAIT_MS: Final = 5_000
 """The time that `stop` gives followers to catch up (Kafka's controlled.shutdown.retry.backoff.ms)."""
 CATCH_UP_POLL_MS: Final = 2
+_PAST_TENSE: Final = {
+    "crashes": "crashed",
+    "stops": "stopped",
+    "starts": "started",
+    "pauses": "was paused",
+    "resumes": "was resumed",
+}
 
 
 def open_peers(cluster: BrokerCluster, peers: Peers) -> None:
@@ -137,14 +144,14 @@ def crash(cluster: BrokerCluster, broker_id: int, lose_unsynced: bool = False) -
     _leave(cluster, broker, abruptly=True)
 
 
-def _report(cluster: BrokerCluster, broker_id: int, change: str) -> None:
-    """Add a change of a broker's state to the cluster's events and to the simulation's trace."""
-    cluster.peers.trace(f"broker {broker_id} {change}")
-    cluster.metrics.events.add("broker", f"broker {broker_id} {change}", broker=broker_id)
+def _report(cluster: BrokerCluster, broker_id: int, action: str) -> None:
+    """Add a change of a broker's state to the simulation's trace and to the cluster's events."""
+    cluster.peers.trace(f"broker {broker_id} {action}")
+    cluster.metrics.events.add("broker", f"broker {broker_id} {_PAST_TENSE[action]}", broker=broker_id)
 
 
 def _leave(cluster: BrokerCluster, broker: Broker, *, abruptly: bool) -> None:
-    _report(cluster, broker.id, "crashed" if abruptly else "stopped")
+    _report(cluster, broker.id, "crashes" if abruptly else "stops")
     cluster.peers.leaving[broker.id] = broker, abruptly
     _finish_leaving(cluster, broker.id)
 
@@ -218,7 +225,7 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
     _join(cluster, broker)
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())
-    _report(cluster, broker_id, "started")
+    _report(cluster, broker_id, "starts")
     _catch_up(cluster, broker)
     broker.coordinators.load_unfinished()
     peers.starting.pop(broker_id, None)
@@ -249,7 +256,7 @@ def pause(cluster: BrokerCluster, broker_id: int) -> None:
     broker.paused = True  # no new turn starts; taking the lock waits for the current one
     with broker.turn_lock:
         pass
-    _report(cluster, broker_id, "was paused")
+    _report(cluster, broker_id, "pauses")
 
 
 def resume(cluster: BrokerCluster, broker_id: int) -> None:
@@ -257,7 +264,7 @@ def resume(cluster: BrokerCluster, broker_id: int) -> None:
     broker = running(cluster, broker_id)
     if not broker.paused:
         raise IllegalStateError(f"broker {broker_id} is not paused", broker_id=broker_id)
-    _report(cluster, broker_id, "was resumed")
+    _report(cluster, broker_id, "resumes")
     # Update its roles first, so that it does not write the queued requests as a stale leader.
     broker.paused = False
     cluster.peers.catch_up(broker)

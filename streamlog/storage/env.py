@@ -139,6 +139,8 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
     id: int
     changes: Any = None
     """The `journal_format.Changes` so far, or None if the store is not journaled."""
+    may_defer_sync: bool = False
+    """Whether `commit` leaves the journal's sync to a later `Journal.settle`."""
 
     def put(self, key: bytes, value: bytes) -> None:
         try:
@@ -176,19 +178,16 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
         cursor: Cursor = self.transaction.cursor()
         return cursor
 
-    def commit(self, may_defer_sync: bool = False) -> None:
+    def commit(self) -> None:
         """Commit the transaction.
 
         If this raises, nothing was stored, unless the error came from a sync that follows the commit.
-
-        Args:
-            may_defer_sync: Leave the journal's sync to a later `Journal.settle`.
         """
         environment = self.environment
         journal, store = environment.journal, environment.journaled
         try:
             if journal is not None and store is not None and self.changes:
-                journal.commit(store, self.transaction, self.changes, may_defer_sync)
+                journal.commit(store, self.transaction, self.changes, self.may_defer_sync)
                 return
             if journal is not None and store is None:
                 journal.sync()  # LMDB syncs this commit, which must not overtake those in the journal

@@ -1,4 +1,4 @@
-"""Reconstruct data files after a simulated power loss from recorded writes and syncs.
+"""Reconstruct the data files and the journal after a simulated power loss from recorded writes and syncs.
 
     strace of a writer --> Recording (writes, syncs, acknowledgements) --> cut(k) --> a directory
 
@@ -124,7 +124,7 @@ class Recording:
         if path == self.acks:
             return self._note_ack(text) if name == "write" else None
         path = path.removesuffix(".new")  # a new file is renamed before the first cut
-        if not path.startswith(self.directory) or not path.endswith("data.mdb"):
+        if not path.startswith(self.directory) or not path.endswith(("data.mdb", "JOURNAL")):
             return None
         if name in ("fdatasync", "fsync"):
             self.events.append(Sync(path, began))
@@ -174,13 +174,12 @@ class Recording:
         for place, event in enumerate(self.events[:index]):
             if not isinstance(event, Write) or event.file != file:
                 continue
-            for start in range(0, len(event.data), PAGE_BYTES):
+            end = event.offset + len(event.data)
+            for base in range(event.offset - event.offset % PAGE_BYTES, end, PAGE_BYTES):
                 if place < synced or event.is_durable or chance.random() < share:
-                    offset = event.offset + start
-                    base = offset - offset % PAGE_BYTES
+                    offset = max(base, event.offset)
                     page = bytearray(pages.get(base, bytes(PAGE_BYTES)))
-                    piece = event.data[start : start + PAGE_BYTES]
-                    assert offset - base + len(piece) <= PAGE_BYTES
+                    piece = event.data[offset - event.offset : base + PAGE_BYTES - event.offset]
                     page[offset - base : offset - base + len(piece)] = piece
                     pages[base] = bytes(page)
         return pages

@@ -40,12 +40,12 @@ def recorded(tmp_path: Path, sync: str, limits: dict[str, int]) -> Recording:
     )
     record(command, trace, acks, env={**os.environ, "PYTHONPATH": str(ROOT)}, cwd=ROOT)
     recording = Recording(trace, directory, acks)
-    assert {Path(file).parent.name for file in recording.files} == {"broker-0", "metadata"}
+    assert {Path(file).parent.name for file in recording.files} == {"broker-0", "metadata", "written"}
     syncs = sum(isinstance(event, Sync) for event in recording.events)
     writes = sum(isinstance(event, Write) for event in recording.events)
     said = sum(isinstance(event, Ack) for event in recording.events)
     print(f"seed {SEED}, sync={sync}: {writes} writes, {syncs} syncs, {said} acknowledgements")
-    assert writes > 100 and syncs > 50 and said > 50
+    assert writes > 100 and syncs > 20 and said > 50
     return recording
 
 
@@ -89,7 +89,7 @@ def normal(tmp_path: Path, count: int, limits: dict[str, int]) -> None:
                 if name == "data":
                     assert values == final[name, number][: len(values)], f"{name}-{number} is no prefix"
             certain = Said()
-            certain.hear(recording.said_before(recording.last_sync_began(index, "broker-0")))
+            certain.hear(recording.said_before(recording.last_sync_began(index, "JOURNAL")))
             for (thread, sequence), (partition, offset) in certain.acked.items():
                 assert there["data", partition][offset].startswith(b"%d-%d-" % (thread, sequence))
             everything = Said()

@@ -95,7 +95,7 @@ def test_reader_sees_topics_groups_and_the_owner(
     ) as caught:
         reader.create_topic("v")
     assert caught.value.facts["pid"] == owner.pid
-    with pytest.raises(ClusterLockedError, match=r'`streamlog serve` .*streamlog\.connect\("kafka://'):
+    with pytest.raises(ClusterLockedError, match="pass shared=True"):
         streamlog.open(path)
 
 

@@ -548,7 +548,8 @@ class RequestHandler:
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
         """Commit a transaction, and record its duration or add the injected delay."""
         begun_us = self.clock.monotonic_us()
-        transaction.commit(self._may_defer_sync(turn))
+        transaction.may_defer_sync = self._may_defer_sync(turn)
+        transaction.commit()
         if self.commit_delay_ms:
             self.runtime.waiter().wait(self.commit_delay_ms)
         elif self.commit_times is not None:
