@@ -21,7 +21,7 @@ import tracemalloc
 from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote_plus
 
 import streamlog
@@ -31,6 +31,9 @@ from streamlog.ui.sampling.sampler import Sampler
 
 Result = tuple[str, float, str, str, float]
 """A name, a value and its unit, and the target: "<" or ">" and a limit."""
+
+SYNC: Final = "off"
+"""The mode of every cluster here. Without waits for the disk, the console's cost is at its most visible."""
 
 PAGES = (
     *("/", "/flow", "/topics", "/topics?sort=rate&page=7", "/topics/t7/messages", "/topics/t7/partitions"),
@@ -91,7 +94,7 @@ def create_topics(cluster: streamlog.Cluster, count: int, groups: int) -> None:
 
 
 def pages(directory: str, is_quick: bool) -> Iterator[Result]:
-    with streamlog.open(directory, sync="off") as cluster:
+    with streamlog.open(directory, sync=SYNC) as cluster:
         create_topics(cluster, 1_000, 50)
         with cluster.ui() as console:
             browser, seconds = Browser(console), 8 if is_quick else 60
@@ -112,7 +115,7 @@ def pages(directory: str, is_quick: bool) -> Iterator[Result]:
 
 def records(directory: str, is_quick: bool) -> Iterator[Result]:
     count, batch = 2_000_000 if is_quick else 10_000_000, values(10_000)
-    with streamlog.open(directory, sync="off") as cluster:
+    with streamlog.open(directory, sync=SYNC) as cluster:
         cluster.create_topic("t", partitions=4)
         with cluster.producer() as producer:
             producer.send("t", b'{"id":-1,"total":900,"country":"SE","status":"PAID"}', partition=0)
@@ -143,7 +146,7 @@ def records(directory: str, is_quick: bool) -> Iterator[Result]:
 def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
     """A producer that saturates the interpreter loses the CPU time that the console's threads take."""
     batch, seconds = values(100), 5 if is_quick else 20
-    with streamlog.open(directory, sync="off") as cluster, cluster.producer() as producer:
+    with streamlog.open(directory, sync=SYNC) as cluster, cluster.producer() as producer:
         cluster.create_topic("t", partitions=4, retention_bytes=100_000_000)
         create_topics(cluster, 10, 5)
 
@@ -172,7 +175,7 @@ def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
 
 
 def failover(directory: str, is_quick: bool) -> Iterator[Result]:
-    with streamlog.open(directory, brokers=3, sync="off") as cluster:
+    with streamlog.open(directory, brokers=3, sync=SYNC) as cluster:
         cluster.create_topic("t", partitions=12, replication_factor=3)
         with cluster.ui() as console:
             browser, started = Browser(console), time.perf_counter()
@@ -193,7 +196,7 @@ def failover(directory: str, is_quick: bool) -> Iterator[Result]:
 
 def memory(directory: str, is_quick: bool) -> Iterator[Result]:
     clock, step_ms = ManualClock(time.time_ns() // 1_000_000), 30_000 if is_quick else 2_000
-    with streamlog.open(directory, sync="off") as cluster, cluster.producer() as producer:
+    with streamlog.open(directory, sync=SYNC) as cluster, cluster.producer() as producer:
         create_topics(cluster, 5, 2)
         sampler, sizes = Sampler(cluster, ThreadedRuntime(clock), False), []
         tracemalloc.start()

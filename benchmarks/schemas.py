@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from io import BytesIO
 from statistics import median
-from typing import Any
+from typing import Any, Final
 
 import fastavro
 from confluent_kafka.schema_registry import SchemaRegistryClient
@@ -39,6 +39,8 @@ SCHEMA = {
     "name": "Order",
     "fields": [{"name": name, "type": type} for name, type in TYPES.items()],
 }
+SYNC: Final = "off"
+"""The mode of every cluster here. Both sets of serializers use the same cluster."""
 VERSIONS = 10_000
 QUERY = "SELECT city, COUNT(*), SUM(total), MAX(id) FROM orders GROUP BY city"
 
@@ -123,7 +125,7 @@ def fixture_seconds() -> float:
         with served_registry(cluster, is_on_kafka=False):
             pass
 
-    with streamlog.open(":memory:", sync="off") as cluster:
+    with streamlog.open(":memory:", sync=SYNC) as cluster:
         return seconds(partial(start_and_stop, cluster), time.perf_counter)
 
 
@@ -133,7 +135,7 @@ def loading_seconds(repeats: int) -> float:
     Each version is written in a transaction of its own, as a registration writes it.
     """
     with tempfile.TemporaryDirectory() as path:
-        with streamlog.open(path, sync="off") as cluster:
+        with streamlog.open(path, sync=SYNC) as cluster:
             cluster.create_topic("_schemas", cleanup_policy="compact")
             with cluster.producer(
                 transactional_id="fill", key_serializer="json", value_serializer="json"
@@ -152,7 +154,7 @@ def loading_seconds(repeats: int) -> float:
                         producer.send("_schemas", value, {"keytype": "SCHEMA", **place, "magic": 1})
 
         def load() -> None:
-            with streamlog.open(path, sync="off") as cluster:
+            with streamlog.open(path, sync=SYNC) as cluster:
                 assert cluster.schemas.by_id(VERSIONS).id == VERSIONS
 
         return median(seconds(load) for _ in range(repeats))
@@ -164,7 +166,7 @@ def main() -> int:
     parser.add_argument("--repeats", type=int, default=5)
     arguments = parser.parse_args()
     os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
-    with streamlog.open(":memory:", sync="off") as cluster:
+    with streamlog.open(":memory:", sync=SYNC) as cluster:
         runs = contestants(cluster, arguments.records)
         times = [{name: seconds(run) for name, run in runs.items()} for _ in range(arguments.repeats)]
     verdicts = []

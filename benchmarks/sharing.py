@@ -272,17 +272,18 @@ def transactions(options):
 
 
 def reading(options, count=200_000):
+    sync = "off"  # Reads do not depend on the mode.
     with ExitStack() as stack:
         readers = {}
         for route in ("exclusive", "guest"):
             run = stack.enter_context(Run())
-            with streamlog.open(run.place, sync="off") as cluster, cluster.producer() as producer:
+            with streamlog.open(run.place, sync=sync) as cluster, cluster.producer() as producer:
                 cluster.create_topic("t")
                 for _ in range(count // LIST_RECORDS):
                     producer.send_many("t", [(None, VALUE)] * LIST_RECORDS)
             if route == "guest":
-                receive(host := run.start("owner", route, run.place, "off"))
-            readers[route] = run.start("reader", route, run.place, "off", count)
+                receive(host := run.start("owner", route, run.place, sync))
+            readers[route] = run.start("reader", route, run.place, sync, count)
             receive(readers[route])
         ratios = []
         for _ in range(options.slices):

@@ -117,7 +117,8 @@ def test_bench_with_unequal_durability_is_rejected(store, sync):
 
 
 @pytest.mark.parametrize("sync", stores.SYNC_MODES)
-def test_raw_lmdb_uses_the_same_flags_as_streamlog(sync, tmp_path, monkeypatch):
+def test_raw_lmdb_uses_the_same_flags_as_streamlog_without_a_journal(sync, tmp_path, monkeypatch):
+    """A store with a size limit has no journal, so it keeps the promise of its mode with LMDB's own syncs."""
     modes = []
     environment = lmdb.Environment
 
@@ -128,7 +129,7 @@ def test_raw_lmdb_uses_the_same_flags_as_streamlog(sync, tmp_path, monkeypatch):
 
     with monkeypatch.context() as patched:
         patched.setattr(lmdb, "Environment", recording)
-        with common.open_cluster(Cell(tmp_path, True, {}, tmp_path, sync)):
+        with common.open_cluster(Cell(tmp_path, True, {}, tmp_path, sync), disk_bytes_max=1 << 28):
             assert modes[-1] == stores.LMDB_FLAGS[sync]
 
 
