@@ -77,7 +77,7 @@ def test_a_new_directory_gets_a_format_and_a_lock(tmp_path: Path) -> None:
     assert sorted(os.listdir(path)) == ["FORMAT", "LOCK"]
     assert stat.S_IMODE(path.stat().st_mode) == 0o700
     assert {stat.S_IMODE(file.stat().st_mode) for file in path.iterdir()} == {0o600}
-    assert (opened.format.number, opened.format.written_by, opened.read_only) == (1, "1.2.3", False)
+    assert (opened.format.number, opened.format.written_by, opened.read_only) == (2, "1.2.3", False)
     opened.close()
     opened.close()
     again = ClusterDirectory.open(path, written_by="9.9.9")
