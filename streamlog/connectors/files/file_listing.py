@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from glob import glob, has_magic
 from stat import S_ISDIR, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
@@ -13,12 +14,20 @@ INODES: Final = 1 << 64
 
 
 class ListedFile(NamedTuple):
-    """A regular file. Instances sort by modification time, and compare equal until the file changes."""
+    """A regular file. Instances compare equal until the file changes."""
 
     modified_ns: int
     path: str
     inode: int
     size: int
+
+
+def _reading_order(file: ListedFile) -> tuple[int, str]:
+    """Sort by modification time, then by path, with a rotated `app.log.1` before `app.log`.
+
+    File times are coarse, so both have the same time just after a rotation.
+    """
+    return file.modified_ns, file.path + chr(sys.maxunicode)
 
 
 class Listing:
@@ -45,7 +54,7 @@ class Listing:
                 matches = [given]
             if not sum([self._add(path) for path in matches]):
                 self.unmatched.append(given)
-        self.files = sorted(self._files.values())
+        self.files = sorted(self._files.values(), key=_reading_order)
 
     def _add(self, path: str) -> bool:
         """Add a file, or the files below a directory. Return whether the path exists."""

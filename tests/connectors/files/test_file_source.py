@@ -174,6 +174,18 @@ def test_replaced_by_a_longer_version(logs: Path, copy) -> None:
     assert copy() == lines(100, 101)
 
 
+@pytest.mark.parametrize("rotated", ["app.log.1", "app.log-20261226"])
+def test_rotated_file_is_read_before_its_successor_with_the_same_time(logs: Path, copy, rotated: str) -> None:
+    append(logs / "app.log", text(0, 2))
+    assert copy() == lines(0, 2)
+    append(logs / "app.log", text(2, 4))
+    (logs / "app.log").rename(logs / rotated)
+    append(logs / "app.log", text(4, 6))
+    for path in logs.iterdir():
+        os.utime(path, (1, 1))
+    assert copy() == lines(2, 6)
+
+
 def test_multiline_records(logs: Path, copy) -> None:
     trace = b"2026 failed\nTraceback:\n  File x\n"
     append(logs / "a.log", trace + b"2027 fine\n")
