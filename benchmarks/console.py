@@ -145,7 +145,7 @@ def records(directory: str, is_quick: bool) -> Iterator[Result]:
 
 def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
     """A producer that saturates the interpreter loses the CPU time that the console's threads take."""
-    batch, seconds = values(100), 5 if is_quick else 20
+    batch, repeats = values(100), 3 if is_quick else 15
     with streamlog.open(directory, sync=SYNC) as cluster, cluster.producer() as producer:
         cluster.create_topic("t", partitions=4, retention_bytes=100_000_000)
         create_topics(cluster, 10, 5)
@@ -160,18 +160,23 @@ def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
                 count += len(batch)
             return count / elapsed, (time.process_time() - time.thread_time() - others) / elapsed
 
-        produce(1)
-        before = produce(seconds / 2)
-        with cluster.ui() as console:
-            command = [sys.executable, "-c", TABS, str(console.port), Browser(console).token]
-            with subprocess.Popen(command) as browser:
-                produce(3)  # the templates are compiled on first use
-                rate, share = produce(seconds)
-                assert browser.poll() is None
-                browser.kill()
-        alone_rate, alone_share = map(statistics.mean, zip(before, produce(seconds / 2), strict=True))
-        yield "three tabs and the sampler, CPU", (share - alone_share) * 100, "%", "<", 5
-        yield "loss of producer throughput with three tabs", (1 - rate / alone_rate) * 100, "%", "<", 5
+        def produce_with_tabs(seconds: float) -> tuple[float, float]:
+            with cluster.ui() as console:
+                command = [sys.executable, "-c", TABS, str(console.port), Browser(console).token]
+                with subprocess.Popen(command) as browser:
+                    produce(1.5)  # each tab loads once, which compiles its templates
+                    result = produce(seconds)
+                    assert browser.poll() is None
+                    browser.kill()
+            return result
+
+        produce(2)
+        # The machine's speed drifts by more than the target, so short periods with and without tabs alternate.
+        pairs = [(produce(1), produce_with_tabs(1)) for _ in range(repeats)]
+        share = statistics.median(shared[1] - alone[1] for alone, shared in pairs)
+        loss = statistics.median(1 - shared[0] / alone[0] for alone, shared in pairs)
+        yield "three tabs and the sampler, CPU", share * 100, "%", "<", 5
+        yield "loss of producer throughput with three tabs", loss * 100, "%", "<", 5
 
 
 def failover(directory: str, is_quick: bool) -> Iterator[Result]:
