@@ -243,6 +243,8 @@ class _Strikes:
         self.struck: str | None = None
 
     def __call__(self, frame: FrameType, last: int) -> None:
+        if frame.f_code.co_name == "__del__":
+            return  # CPython discards an exception in a finalizer, so the code under test would never see it
         if self.struck is None and _is_place(frame.f_code, last, frame.f_lasti):
             self.seen += 1
             if self.seen == self.strike_at:
