@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.rows import Rows
-from streamlog.errors import SqlError
+from streamlog.errors import SqlError, TopicAlreadyExistsError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
 from streamlog.sql.lexer import error_at
@@ -289,21 +289,7 @@ def _make_topic(
         inputs: The topics that the query reads, if a query fills the topic. It is replicated like them.
     """
     if known.topic in context.cluster.topics:
-        topic = context.cluster.topic(known.topic)
-        has_config = known.retention_ms is not None or known.cleanup_policy is not None
-        config = readable_config(context.cluster, known.topic) if has_config else {}
-        for name, wanted, found in (
-            ("partitions", known.partitions, len(topic)),
-            ("replicas", known.replicas, None if known.replicas is None else topic.replication_factor),
-            ("retention_ms", known.retention_ms, int(config.get("retention.ms", known.retention_ms or 0))),
-            ("cleanup_policy", known.cleanup_policy, config.get("cleanup.policy", known.cleanup_policy)),
-        ):
-            if wanted not in (None, found):
-                message = (
-                    f"{name}={wanted}: the topic {known.topic} already exists with {name}={found}; "
-                    "omit the option, or use another topic"
-                )
-                raise error_at(text, node.at, node.width, message)
+        _check_topic(context, text, node, known)
     elif inputs:
         # Retention counts from a record's timestamp, so it would delete the results for old events early.
         has_old_events = (
@@ -320,6 +306,29 @@ def _make_topic(
         config = known.topic_config
         if known.kind == "STREAM" and known.cleanup_policy is None:
             del config["cleanup.policy"]  # Use the cluster's default.
-        context.cluster.create_topic(
-            known.topic, known.partitions or partitions, known.replicas, config or None
-        )
+        try:
+            context.cluster.create_topic(
+                known.topic, known.partitions or partitions, known.replicas, config or None
+            )
+        except TopicAlreadyExistsError:  # another process was faster
+            context.cluster.create_topic(known.topic, exist_ok=True)  # waits until the topic is visible
+            _check_topic(context, text, node, known)
+
+
+def _check_topic(context: Context, text: str, node: syntax.Node, known: Declared) -> None:
+    """Raise SqlError if an existing topic differs from the statement."""
+    topic = context.cluster.topic(known.topic)
+    has_config = known.retention_ms is not None or known.cleanup_policy is not None
+    config = readable_config(context.cluster, known.topic) if has_config else {}
+    for name, wanted, found in (
+        ("partitions", known.partitions, len(topic)),
+        ("replicas", known.replicas, None if known.replicas is None else topic.replication_factor),
+        ("retention_ms", known.retention_ms, int(config.get("retention.ms", known.retention_ms or 0))),
+        ("cleanup_policy", known.cleanup_policy, config.get("cleanup.policy", known.cleanup_policy)),
+    ):
+        if wanted not in (None, found):
+            message = (
+                f"{name}={wanted}: the topic {known.topic} already exists with {name}={found}; "
+                "omit the option, or use another topic"
+            )
+            raise error_at(text, node.at, node.width, message)

@@ -11,6 +11,7 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.opening import open_guest
+from streamlog.errors import SqlError
 from tests.cli.conftest import ENVIRONMENT
 from tests.waiting import until
 
@@ -44,6 +45,22 @@ def counts(cluster) -> dict[str, int]:
     rows = cluster.sql("SELECT page, n FROM per_page")
     assert not rows.warnings
     return {row.page: row.n for row in rows}
+
+
+def test_create_stream_checks_a_topic_that_another_process_has_just_created(monkeypatch) -> None:
+    create_topic = streamlog.Cluster.create_topic
+
+    def lose_the_race(cluster, name, *arguments, **options):
+        if name in ("clicks", "views") and name not in cluster.topics:
+            create_topic(cluster, name, 3)
+        return create_topic(cluster, name, *arguments, **options)
+
+    monkeypatch.setattr(streamlog.Cluster, "create_topic", lose_the_race)
+    with streamlog.open(":memory:") as cluster:
+        cluster.sql(SCHEMA)
+        assert counts(cluster) == {}
+        with pytest.raises(SqlError, match="already exists with partitions=3"):
+            cluster.sql("CREATE STREAM views (page STRING) WITH (partitions=2)")
 
 
 def test_selects_in_turn_never_read_their_own_old_state(tmp_path) -> None:
