@@ -22,6 +22,7 @@ from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork ho
 from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadedRuntime, TurnLock, call_all, new_reentrant_lock
 from streamlog.runtime.clock import SystemClock, give_way
+from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
 
 if TYPE_CHECKING:
@@ -138,6 +139,8 @@ def _in_parent() -> None:
 
 
 def _in_child() -> None:
+    if _watched:
+        forget_unfinished_imports()
     _forking._at_fork_reinit()
     _gate._at_fork_reinit()
     _held.clear()
