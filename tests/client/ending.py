@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 import threading
@@ -28,9 +29,11 @@ def ended_by(number: int) -> Iterator[Callable[[], None]]:
         assert not finished.wait(HANDLING_SECONDS), "it did not wait for the record in hand"
 
     before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit())
+    gc.disable()  # a finalizer of unrelated garbage would swallow the signal's exception
     try:
         with pytest.raises(KeyboardInterrupt if number == signal.SIGINT else SystemExit):
             yield end
         finished.set()
     finally:
+        gc.enable()
         signal.signal(signal.SIGTERM, before)

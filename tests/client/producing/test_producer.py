@@ -368,17 +368,16 @@ def test_only_the_record_that_is_too_large_for_the_topic_fails(cluster: Cluster)
     assert [len(value or b"") for value in values(topic)] == [10, 20, 30, 40]
 
 
-def assert_written(cluster: Cluster, topic: Topic, count: int) -> None:
-    """Check that records are written without a flush. An owner writes them before `send` returns."""
-    if not cluster.is_owner:
-        until(lambda: topic[0].high_watermark >= count)
+def assert_written(topic: Topic, count: int) -> None:
+    """Check that records are written without a flush. Another thread or process may be writing them."""
+    until(lambda: topic[0].high_watermark >= count)
     assert topic[0].high_watermark == count
 
 
 def test_batch_is_sent_when_it_is_full(cluster: Cluster, single: Topic) -> None:
     with cluster.producer(linger_ms=60_000, batch_size=1000) as producer:
         futures = [producer.send("single", b"x" * 92) for _ in range(10)]
-        assert_written(cluster, single, 10)
+        assert_written(single, 10)
         until(futures[0].done)
         assert not producer.send("single", b"x").done()
 
@@ -390,9 +389,9 @@ def test_each_record_is_sent_immediately_without_lingering(
     with cluster.producer(**{"linger_ms": 60_000, **options}) as producer:
         for number in range(3):
             producer.send("single", b"x")
-            assert_written(cluster, single, number + 1)
+            assert_written(single, number + 1)
         producer.send_many("single", [(None, b"x")] * 4)
-        assert_written(cluster, single, 7)
+        assert_written(single, 7)
 
 
 def test_batch_is_sent_when_linger_ms_expires(cluster: Cluster, single: Topic) -> None:
