@@ -144,7 +144,7 @@ def records(directory: str, is_quick: bool) -> Iterator[Result]:
 
 
 def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
-    """A producer that saturates the interpreter loses the CPU time that the console's threads take."""
+    """Measure the CPU time of the console, and what a producer that saturates the interpreter loses to it."""
     batch, repeats = values(100), 3 if is_quick else 15
     with streamlog.open(directory, sync=SYNC) as cluster, cluster.producer() as producer:
         cluster.create_topic("t", partitions=4, retention_bytes=100_000_000)
