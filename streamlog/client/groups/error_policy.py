@@ -22,7 +22,7 @@ BACKOFF_MS_MAX: Final = 60_000
 """The delay stops doubling at this value. A longer initial delay stays as it is."""
 BACKOFF_SECONDS_LIMIT: Final = 86_400
 SLICE_MS: Final = 100
-"""How often a waiting worker resets its poll timer and checks whether it should stop."""
+"""The interval at which a waiting worker resets its poll timer and checks whether it should stop."""
 POLL_MS_MAX: Final = 1_000
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a dead letter: enough for the largest record plus the error headers."""

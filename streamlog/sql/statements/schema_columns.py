@@ -1,4 +1,4 @@
-"""What CREATE statements do for the formats AVRO, PROTOBUF and JSON_SR: take columns from schemas, and register them.
+"""Take the columns of CREATE statements from AVRO, PROTOBUF and JSON_SR schemas, and register new schemas.
 
 The columns are written into the stored statement, so a stream keeps them when its subject gets a new version.
 """

@@ -23,7 +23,7 @@ COMMIT_SPAN_MS: Final = 10_000
 TREND_SPAN_MS: Final = 20_000
 TIMEOUT_MS: Final = 300
 SKEW_MS: Final = 60_000
-"""How far a timestamp may be ahead of this clock and still count as the present."""
+"""A timestamp that is at most this far ahead of the local clock counts as the present."""
 READS_MAX: Final = 200
 """The number of records that one sample reads for their timestamps. The ages of any others are unknown."""
 
