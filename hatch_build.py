@@ -25,11 +25,11 @@ def build_extension(directory: Path) -> Path:
     extension = Extension(
         "streamlog._native._speedups",
         list(map(os.path.relpath, sources)),
-        depends=[*map(str, SOURCES.glob("*.h"))],  # so that changing only a header triggers a rebuild
         extra_compile_args=["-O3"],
     )
     command: Any = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
     command.build_lib = str(directory)
+    command.force = True  # setuptools compares whole seconds, and would miss a change just after a build
     with tempfile.TemporaryDirectory() as scratch:
         command.build_temp = scratch
         command.ensure_finalized()
