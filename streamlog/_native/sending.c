@@ -166,6 +166,12 @@ static PyObject *write_open_now(PyObject *module, PyObject *batch) {
     (void)module;
     PyObject *buffer = buffer_of_open(batch);
     if (buffer == NULL) Py_RETURN_FALSE;
+    /* While other threads write, the batch stays open for their records; see backends/local/group_commit.py. */
+    PyObject *backend = borrow_attribute(at(batch, PRODUCER), &_backend_of);
+    if (!writes_alone(borrow_attribute(backend, &writer_of))) {
+        PyErr_Clear();
+        Py_RETURN_FALSE;
+    }
     PyObject *time = now_ms(buffer); /* `write_open` repeats the checks */
     if (time == NULL) return NULL;
     int64_t wall_ms = wall_ms_of(time);

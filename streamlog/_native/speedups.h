@@ -65,6 +65,9 @@ static inline int call_method(PyObject *object, PyObject *name, PyObject *first,
 int try_acquire(PyObject *lock);
 void release_lock(PyObject *lock);
 
+/* Return whether `writer` is usable, and this thread has no other threads to share a sync with. */
+int writes_alone(PyObject *writer);
+
 /* Write a batch on the fast path (`writing.c`). Returns whether it is committed, and never sets an
    error. The caller reads `wall_ms` before taking any lock, because a patched clock runs Python code. */
 int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Columns *columns, int64_t wall_ms, Written *written);

@@ -159,10 +159,14 @@ static int is_admitted(const Turn *turn, Py_ssize_t size, int64_t newest_ms) {
 
 /* ---------------------------------------------------------------- turns */
 
+int writes_alone(PyObject *writer) {
+    if (writer == NULL || !Py_IS_TYPE(writer, &writer_type) || ((Writer *)writer)->broker == NULL) return 0;
+    return ((Writer *)writer)->journal == Py_None || is_sole_writer(((Writer *)writer)->journal);
+}
+
 /* Return whether the fast path applies to this partition. The caller must call `end_turn` in either case. */
 static int begin_turn(Turn *turn, PyObject *topic, PyObject *number) {
     Writer *self = turn->writer;
-    if (self->journal != Py_None && !is_sole_writer(self->journal)) return 0;
     turn->has_lock = try_acquire(self->lock);
     /* Reject re-entry: `busy` is non-empty if this thread is already inside a turn, for example in a signal
        handler or finalizer. */
@@ -428,7 +432,7 @@ static int write_in(Turn *turn, const Columns *columns, Written *written) {
 
 int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Columns *columns, int64_t wall_ms, Written *written) {
     *written = (Written){0};
-    if (writer == NULL || !Py_IS_TYPE(writer, &writer_type) || ((Writer *)writer)->broker == NULL) return 0;
+    if (!writes_alone(writer)) return 0;
     Turn turn = {.writer = (Writer *)Py_NewRef(writer), .wall_ms = wall_ms}; /* the cluster drops its reference when a broker is added */
     int is_written = begin_turn(&turn, topic, partition) && write_in(&turn, columns, written);
     written->has_more = end_turn(&turn);

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
+from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.backends.local.sender import Sender
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer, by_partition
@@ -76,6 +77,7 @@ class RecordAccumulator:
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
         self._pool = BufferPool(self.sender, loop)
         self._gate = self._pool.gate
+        self._group_commit = GroupCommit(backend.runtime) if backend.sync == "full" else None
         self._service_planned = False
         self._batches_opened = 0
         self._batches_opened_before = 0
@@ -436,8 +438,10 @@ class RecordAccumulator:
             self._loop.refuse_waiting((batch,))
         self._backend.check_usable()
         if not batch.is_sent:
-            self.send_open((batch,))
-            self._backend.advance()
+            if self._group_commit is not None and not self._backend.is_replicated and _is_patient(timeout):
+                self._group_commit.write(batch, self._write)
+            if not batch.is_sent:
+                self._write((batch,))
             if batch.settle():
                 self.sender.reap()
                 return
@@ -450,9 +454,12 @@ class RecordAccumulator:
         self._backend.check_usable()
         timeout_ms = milliseconds("result", timeout, self._default_timeout_ms)
         if not all(batch.is_sent for batch in batches):
-            self.send_open(batches)
-            self._backend.advance()
+            self._write(batches)
         self.sender.wait(batches, self._runtime.clock.monotonic_ms() + timeout_ms, timeout_ms)
+
+    def _write(self, batches: Sequence[ProducerBatch]) -> None:
+        self.send_open(batches)
+        self._backend.advance()
 
     def end_linger(self, batch: ProducerBatch) -> None:
         batch.linger_until_ms = 0
@@ -543,6 +550,11 @@ class RecordAccumulator:
         """Stop opening batches before the final flush. Return False if another thread already did."""
         was_open, self.is_closed = not self.is_closed, True
         return was_open
+
+
+def _is_patient(timeout: object) -> bool:
+    """Return whether a timeout is long enough to wait for the commit of another thread first."""
+    return timeout is None or (isinstance(timeout, (int, float)) and timeout >= 1)
 
 
 if speedups is not None:

@@ -24,6 +24,10 @@ class WritableBackend(LogBackend, Protocol):
         """The id of this opening, by which coordinators know whether its members are alive."""
 
     @property
+    def sync(self) -> str:
+        """The sync mode."""
+
+    @property
     def has_replicas(self) -> bool:
         """Whether brokers replicate. If not, a transaction's records, offsets and end can share one commit.
 
