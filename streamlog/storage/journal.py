@@ -45,6 +45,8 @@ CHECKPOINT_COMMITS: Final = 1_000
 CHECKPOINT_BYTES: Final = 4 * 1024 * 1024
 GROWTH_BYTES: Final = (32 * 1024, 1024 * 1024)
 """The range of steps in which the file is filled with zeros, so that a sync need not update its size."""
+FILL_BYTES: Final = 16 * 1024
+"""The size of each such write. Linux caches a larger one in one large folio, which slows every small sync."""
 
 
 class JournaledStore:
@@ -318,8 +320,10 @@ class Journal:
         step = min(max(self._filled, GROWTH_BYTES[0]), GROWTH_BYTES[1])
         filled = min(end + step, RING_END)
         try:
-            if self.syncs_commits:
-                self._write(bytes(filled - end), end)
+            while self.syncs_commits and end < filled:
+                size = min(FILL_BYTES - end % FILL_BYTES, filled - end)
+                self._write(bytes(size), end)
+                end += size
         except StorageError:
             return False
         self._filled = filled
