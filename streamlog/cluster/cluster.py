@@ -66,7 +66,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all
-from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas
+from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
 from streamlog.storage.filesystem import device
@@ -82,12 +82,6 @@ if TYPE_CHECKING:
     from streamlog.storage.journal import Journal
 
 CONTROLLER_ID: Final = 0
-ALLOCATOR_HINT_BYTES: Final = 16 * 1024 * 1024
-"""The size of a block that is allocated and freed to raise glibc's dynamic mmap threshold permanently.
-
-Otherwise every batch of about 128 KiB is allocated in freshly mapped, zeroed pages. In measurements, that
-reduced `send_many` of 1 KiB records to a third of its speed.
-"""
 BROKERS_ADDRESS_SPACE_SHARE: Final = 1 / 4
 METADATA_ADDRESS_SPACE_SHARE: Final = 1 / 64
 """The shares of the address space given to the brokers' stores and the metadata store under `ulimit -v`."""
@@ -116,7 +110,7 @@ class BrokerCluster:
         runtime: Runtime | None = None,
         metrics: MetricsRegistry | None = None,
     ) -> None:
-        bytes(ALLOCATOR_HINT_BYTES)
+        raise_mmap_threshold()
         limit_malloc_arenas()
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
         self.directory = directory

@@ -1,13 +1,15 @@
-"""Helpers to stay within the address-space limit (RLIMIT_AS, `ulimit -v`) and to report it in errors."""
+"""Adjust the C allocator, stay within the address-space limit (`ulimit -v`) and report that limit in errors."""
 
 from __future__ import annotations
 
 import os
 import sys
+from functools import cache
 from typing import Final
 
 TIGHT_LIMIT_BYTES: Final = 16 << 30
 MALLOC_ARENAS_MAX: Final = 2
+MMAP_THRESHOLD_BYTES: Final = 16 * 1024 * 1024
 _M_ARENA_MAX: Final = -8  # from glibc's malloc.h
 
 
@@ -19,6 +21,16 @@ def address_space_limit() -> int | None:
         return None
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     return None if limit == resource.RLIM_INFINITY else limit
+
+
+@cache
+def raise_mmap_threshold() -> None:
+    """Allocate and free a large block, which raises glibc's dynamic mmap threshold permanently.
+
+    Otherwise every batch of about 128 KiB is allocated in freshly mapped, zeroed pages. In measurements, that
+    reduced `send_many` of 1 KiB records to a third of its speed.
+    """
+    bytes(MMAP_THRESHOLD_BYTES)
 
 
 def limit_malloc_arenas() -> None:

@@ -89,20 +89,18 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
     best_length, best_type = -1, None
     for line in mountinfo.splitlines():
         # 36 35 98:0 /root /mount/point rw,noatime shared:1 - ext4 /dev/root rw
-        before, separator, after = line.partition(" - ")
-        fields = before.split(" ")
-        if not separator or len(fields) < 5:
+        fields = line.split(" ", 5)
+        if len(fields) < 6 or ("\\" not in fields[4] and not location.startswith(fields[4])):
             continue
         mount_point = _unescape(fields[4])
+        _, separator, after = line.partition(" - ")
         inside = location == mount_point or location.startswith(mount_point.rstrip("/") + "/")
-        if inside and len(mount_point) >= best_length:  # a later mount hides an earlier one on the same point
+        if separator and inside and len(mount_point) >= best_length:  # a later mount hides an earlier one
             best_length, best_type = len(mount_point), after.split(" ", 1)[0]
     return best_type
 
 
 def _unescape(mount_point: str) -> str:
-    if "\\" not in mount_point:
-        return mount_point
     for escape, character in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):
         mount_point = mount_point.replace(escape, character)
     return mount_point
@@ -182,7 +180,7 @@ def sync_data(descriptor: int) -> None:
 def boot_id() -> str:
     """Return an id that changes when the machine restarts, or "" if the system has none."""
     try:
-        with open(BOOT_ID, encoding="ascii") as file:
+        with open(BOOT_ID, encoding="utf-8") as file:
             return file.read().strip()
     except OSError:
         return ""

@@ -12,7 +12,7 @@ Each of these values is a frame: its size and CRC-32C as two big-endian 32-bit i
 import os
 from collections.abc import Iterator
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 from google_crc32c import value as crc32c
@@ -62,6 +62,10 @@ class SteadyState(msgspec.Struct, frozen=True, array_like=True):
     boot_id: str = ""
 
 
+_FIELDS: Final[type[Any]] = tuple[int, int, int, list[tuple[str, bytes, int, int]], str]
+"""A `SteadyState` as it is read. Analyzing the classes would take msgspec a tenth of the time of an opening."""
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True):
     """One commit. `_native/journal.c` writes the same layout."""
 
@@ -109,8 +113,13 @@ def slot_of(number: int) -> int:
 def read_steady_state(descriptor: int) -> SteadyState | None:
     """Return the latest intact steady state, or None if none has been written."""
     slots = (slot_of(0), slot_of(1))
-    frames = [read_frame(descriptor, slot, slot + SLOT_BYTES, SteadyState) for slot in slots]
-    return max((frame[0] for frame in frames if frame), key=lambda state: state.number, default=None)
+    frames = [
+        frame[0] for slot in slots if (frame := read_frame(descriptor, slot, slot + SLOT_BYTES, _FIELDS))
+    ]
+    if not frames:
+        return None
+    number, position, sequence, stores, boot_id = max(frames)
+    return SteadyState(number, position, sequence, [SteadyStore(*store) for store in stores], boot_id)
 
 
 def read_entries(descriptor: int, state: SteadyState) -> Iterator[Entry]:

@@ -24,11 +24,11 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.storage import filesystem
 from streamlog.storage import journal_format as layout
 from streamlog.storage.env import DATA_FILE, Environment
+from streamlog.storage.journal import Journal
 from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, SteadyState, SteadyStore
 
 if TYPE_CHECKING:
     from streamlog.runtime import Runtime
-    from streamlog.storage.journal import Journal
 
 _CLEAN: Final = SteadyState(0, RING_START, 0, [])
 
@@ -69,8 +69,6 @@ def enter(location: str, format_path: str, gate_path: str) -> int:
 
 def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
     """Open or create the journal of a directory that this process owns and has entered. Raises StorageError."""
-    from streamlog.storage.journal import Journal
-
     path = os.path.join(location, JOURNAL_FILE)
     try:
         with ExitStack() as stack:

@@ -4,18 +4,16 @@ Each broker's store holds one stamp, and the metadata store holds a copy of it. 
 renews both whenever the broker starts or stops, and `broker.controller.store_audit` compares them.
 """
 
-from __future__ import annotations
+# No `from __future__ import annotations`: msgspec would have to evaluate every annotation.
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.errors import CorruptStoreError
 from streamlog.storage.checkpoints import get_extra, put_extra
+from streamlog.storage.env import Environment, Snapshot
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
-
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment, Snapshot
 
 OWN_KIND: Final = 0
 """The checkpoint kind, in log 0, of a store's own stamp."""
