@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import processing_producer, runtime_of
+from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
 from streamlog.errors import (
     ConfigError,
     SerializationError,
@@ -60,6 +60,12 @@ STALL_MS: Final = 10
 """The pause when buffered records cannot be processed until another process catches up."""
 LINGER_MS: Final = 1_000
 """Longer than most transactions. The commit sends the buffered records, so no sender thread has to wake up."""
+BUFFER_BYTES: Final = 2 * 1024 * 1024
+"""The output that may be waiting for the brokers of an exclusive cluster.
+
+A background thread that is running a broker's turn also writes all that is waiting, and the C allocator then
+keeps the memory for that with each such thread.
+"""
 _RECORD_ERRORS: Final = (SerializationError, SqlError)
 """The library's own errors that a record can cause, and to which the error policy therefore applies."""
 
@@ -181,6 +187,8 @@ class Engine:
         self._consumer = self._reader.consumer
         self._scheduler = Scheduler(self._timing, self._reader, self._partitions_of, program)
         options: dict[str, Any] = {"linger_ms": LINGER_MS, "max_request_size": self._record_bytes_max}
+        if not backend_of(cluster).own_name:
+            options["buffer_memory"] = max(BUFFER_BYTES, self._record_bytes_max)
         if program.exactly_once:
             options |= {
                 "transactional_id": f"{program.name}-0",
