@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import datetime, timedelta, timezone
+from functools import lru_cache
 from typing import Final
 
 from streamlog.errors import ConfigError
@@ -73,6 +74,7 @@ def listed(names: list[str], shown: int = 2) -> str:
     return " and ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))
 
 
+@lru_cache(maxsize=1024)  # live pages format the same times at every poll
 def timestamp(ms: float | None) -> str:
     """Format milliseconds since the epoch as a UTC date and time, or as a number if there is no such date."""
     if ms is None:

@@ -77,7 +77,7 @@ class MetricsProbe(Probe[MetricsSample]):
 
     name = "metrics"
     share = 0.1
-    interval_ms_min = 2_000
+    interval_ms_min = 4_000
 
     def __init__(self, cluster: Cluster, runtime: Runtime, budget: Budget) -> None:
         super().__init__(cluster, runtime, budget, MetricsSample())
