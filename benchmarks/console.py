@@ -2,7 +2,7 @@
 
 pages      every page of a cluster with 1,000 topics, and the sampler's share of a core
 records    the newest records of a large topic, and filtering compared with the same condition in SQL
-tabs       the CPU time that three open tabs take from a producer in the same process
+tabs       the throughput that three open tabs cost a producer in the same process
 failover   the time from a crash until a poll shows the new leaders
 memory     the sampler's memory after one and after two simulated hours
 
@@ -13,13 +13,16 @@ from __future__ import annotations
 
 import argparse
 import json
+import multiprocessing
 import statistics
 import subprocess
 import sys
 import time
 import tracemalloc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from http.client import HTTPConnection
+from multiprocessing.connection import Connection
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 from urllib.parse import quote_plus
@@ -34,6 +37,9 @@ Result = tuple[str, float, str, str, float]
 
 SYNC: Final = "off"
 """The mode of every cluster here. Without waits for the disk, the console's cost is at its most visible."""
+
+TURN_SECONDS: Final = 0.037
+"""Short, and not in step with the polls of the tabs."""
 
 PAGES = (
     *("/", "/flow", "/topics", "/topics?sort=rate&page=7", "/topics/t7/messages", "/topics/t7/partitions"),
@@ -143,40 +149,83 @@ def records(directory: str, is_quick: bool) -> Iterator[Result]:
             yield "speed of a filter relative to SQL, CPU", sql_ms / search_ms, "", ">", 0.8
 
 
-def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
-    """Measure the CPU time of the console, and what a producer that saturates the interpreter loses to it."""
-    batch, repeats = values(100), 3 if is_quick else 15
-    with streamlog.open(directory, sync=SYNC) as cluster, cluster.producer() as producer:
-        cluster.create_topic("t", partitions=4, retention_bytes=100_000_000)
+def produce_on_request(directory: str, pipe: Connection) -> None:
+    """Run in a child process. A number is the time to send for, and a boolean opens or closes three tabs."""
+    batch = values(100)
+    with (
+        streamlog.open(directory, sync=SYNC) as cluster,
+        cluster.producer() as producer,
+        ExitStack() as opened,
+    ):
+        cluster.create_topic("t", partitions=4, retention_bytes=5_000_000)
         create_topics(cluster, 10, 5)
-
-        def produce(seconds: float) -> tuple[float, float]:
-            """Return the records per second, and the share of a core that other threads used."""
-            started, others, count = time.perf_counter(), time.process_time() - time.thread_time(), 0
-            while (elapsed := time.perf_counter() - started) < seconds:
-                for value in batch:
-                    producer.send("t", value, key=value[:9])
-                producer.flush()
-                count += len(batch)
-            return count / elapsed, (time.process_time() - time.thread_time() - others) / elapsed
-
-        def produce_with_tabs(seconds: float) -> tuple[float, float]:
-            with cluster.ui() as console:
+        while (request := pipe.recv()) is not None:
+            started, count = time.perf_counter(), 0
+            if request is True:
+                console = opened.enter_context(cluster.ui())
                 command = [sys.executable, "-c", TABS, str(console.port), Browser(console).token]
-                with subprocess.Popen(command) as browser:
-                    produce(1.5)  # each tab loads once, which compiles its templates
-                    result = produce(seconds)
-                    assert browser.poll() is None
-                    browser.kill()
-            return result
+                browser = opened.enter_context(subprocess.Popen(command))
+                opened.callback(browser.kill)
+            elif request is False:
+                assert browser.poll() is None
+                opened.close()
+            else:
+                while time.perf_counter() - started < request:
+                    for value in batch:
+                        producer.send("t", value, key=value[:9])
+                    producer.flush()
+                    count += len(batch)
+            pipe.send((count, time.perf_counter() - started, time.process_time() - time.thread_time()))
 
-        produce(2)
-        # The machine's speed drifts by more than the target, so short periods with and without tabs alternate.
-        pairs = [(produce(1), produce_with_tabs(1)) for _ in range(repeats)]
-        share = statistics.median(shared[1] - alone[1] for alone, shared in pairs)
-        loss = statistics.median(1 - shared[0] / alone[0] for alone, shared in pairs)
-        yield "three tabs and the sampler, CPU", share * 100, "%", "<", 5
-        yield "loss of producer throughput with three tabs", loss * 100, "%", "<", 5
+
+def tabs(directory: str, is_quick: bool) -> Iterator[Result]:
+    """Measure the CPU time of the console, and what a producer that saturates the interpreter loses to it.
+
+    The machine's speed changes by more than the target from one second to the next. Two processes therefore
+    take short turns, one with the console and one without, and then exchange these roles.
+    """
+    context, pipes, children = multiprocessing.get_context("spawn"), [], []
+    for name in "ab":
+        pipe, childs_end = context.Pipe()
+        pipes.append(pipe)
+        children.append(
+            context.Process(target=produce_on_request, args=(directory + name, childs_end), daemon=True)
+        )
+        children[-1].start()
+        childs_end.close()
+
+    def call(pipe: Connection, request: float) -> tuple[int, float, float]:
+        pipe.send(request)
+        return pipe.recv()
+
+    def rate(slices: Sequence[tuple[int, float, float]]) -> float:
+        return sum(one[0] for one in slices) / sum(one[1] for one in slices)
+
+    ratios, shares = [], []
+    for watched, alone in [pipes, pipes[::-1]] * (1 if is_quick else 2):
+        call(watched, True)
+        for pipe in (watched, alone):
+            call(pipe, 1.5)  # each tab loads once, and the topic reaches its retention limit
+        started = time.perf_counter()
+        turns = [
+            (call(watched, TURN_SECONDS), call(alone, TURN_SECONDS)) for _ in range(50 if is_quick else 150)
+        ]
+        seconds = time.perf_counter() - started
+        call(watched, False)
+        with_tabs, without = zip(*turns, strict=True)
+        ratios.append(rate(with_tabs) / rate(without))
+        shares.append((with_tabs[-1][2] - with_tabs[0][2] - without[-1][2] + without[0][2]) / seconds)
+    for pipe, child in zip(pipes, children, strict=True):
+        pipe.send(None)
+        child.join()
+    yield "three tabs and the sampler, CPU", statistics.mean(shares) * 100, "%", "<", 5
+    yield (
+        "loss of producer throughput with three tabs",
+        (1 - statistics.geometric_mean(ratios)) * 100,
+        "%",
+        "<",
+        5,
+    )
 
 
 def failover(directory: str, is_quick: bool) -> Iterator[Result]:
