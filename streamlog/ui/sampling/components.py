@@ -72,6 +72,10 @@ class ComponentsProbe(Probe[ComponentsSample]):
                 problems[part] = str(error)
                 return default
 
+        # The flow is read second, so that it includes a connector that has just started.
+        connectors: list[ConnectorInfo] = attempt(
+            "connectors", lambda: cluster.connectors.status(timeout=TIMEOUT_SECONDS), []
+        )
         flow = cluster.flow()
         totals: dict[Hashable, float | None] = {
             (edge.source, edge.target): edge.records for edge in flow.edges if edge.records is not None
@@ -82,7 +86,7 @@ class ComponentsProbe(Probe[ComponentsSample]):
             {node.id: node for node in flow.nodes},
             flow.edges,
             {node.group: node for node in flow.nodes if node.group is not None},
-            attempt("connectors", lambda: cluster.connectors.status(timeout=TIMEOUT_SECONDS), []),
+            connectors,
             attempt("queries", self._queries, {}) if has_queries else {},
             attempt("subjects", cluster.schemas.subjects, []),
             problems,

@@ -92,9 +92,12 @@ def test_failing_connector_is_reported_and_controlled(console: Client) -> None:
         console.sample()
         return next(one["state"] for one in console.json("/connectors")["connectors"] if one["name"] == "db")
 
+    def is_in_flow() -> bool:
+        return "sink:db" in console.site.sampler.components.result.nodes
+
     with connectors.Worker(console.site.cluster) as worker:
         worker.sink("db", unavailable, "orders")
-        until(lambda: state() == "RETRYING" and console.json("/")["problems"])
+        until(lambda: state() == "RETRYING" and console.json("/")["problems"] and is_in_flow())
         for url in ("/", "/connectors", "/flow?node=sink:db"):
             assert "hunter2" not in console.page(url, "is down")
         console.post("/connectors/control", name="db", verb="pause")
