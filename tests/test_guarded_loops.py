@@ -36,6 +36,7 @@ EXEMPT = {
     "streams/": "an interrupted commit is aborted, and the application goes on from the last one",
     "sql/": "as streams/",
     "connectors/": "as streams/",
+    "ui/": "its pages, searches and samples run in background threads, which signals do not interrupt",
     "testing/fuzz/workload.py": "an interrupt ends the whole simulation",
 }
 _OUTSIDE_EXCEPTION = {"BaseException", "KeyboardInterrupt", "Interrupt", "CancelledError"}

@@ -378,10 +378,11 @@ class _Run:
                         skipped += 1
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
                 done += 1
-                if has_failed and self._policy.ends_poll(self._now_us() - started_us):
-                    for partition, offset in first_offsets(records[done:]).items():
-                        await consumer.seek(partition, offset)
-                    break
+                if not (has_failed and self._policy.ends_poll(self._now_us() - started_us)):
+                    continue
+                for partition, offset in first_offsets(records[done:]).items():
+                    await consumer.seek(partition, offset)
+                break
         finally:
             handled_us = self._now_us()
             is_committed = bool(finished) and await self._commit(consumer, finished)

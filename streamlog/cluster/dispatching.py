@@ -177,10 +177,7 @@ class Dispatcher:
         if not self._is_watched:
             self._service.wake()
         with self._lock:
-            items = [item for item in chain(*self.queues.values()) if item.delivery.pending in pendings]
-            results = [result for item in items for result in item.delivery.results if result is not None]
-            requests = {item.request for item in items}
-        return requests.pop() if len(requests) == 1 and not any(one.error for one in results) else None
+            return _only_request(chain(*self.queues.values()), pendings)
 
     def wait(self, pending: Pending, timeout_ms: int | None = None) -> None:
         """Block until `pending` is done, sending and replicating batches in this thread where possible.
@@ -532,6 +529,14 @@ def _cannot_wait() -> ReentrantCallError:
         "cannot wait for records to be written in a finalizer or signal handler that interrupted streamlog while it held "
         "a lock; send without waiting instead"
     )
+
+
+def _only_request(queued: Iterable[Item], pendings: tuple[Pending, ...]) -> Pending | None:
+    """Return the request that carries all queued batches of `pendings`, unless one of their batches failed."""
+    items = [item for item in queued if item.delivery.pending in pendings]
+    results = [result for item in items for result in item.delivery.results if result is not None]
+    requests = {item.request for item in items}
+    return requests.pop() if len(requests) == 1 and not any(one.error for one in results) else None
 
 
 def _waiting_of(producer: object, items: Iterable[Item]) -> list[Item]:

@@ -27,6 +27,7 @@ from streamlog.schemas.state import COUNTER_KEY, Change, State, with_counter
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
 
 T = TypeVar("T")
@@ -167,20 +168,23 @@ class SchemaLog:
 
     def _records(self, start: int) -> tuple[list[Columns], int]:
         """Return the committed records from an offset on, and the offset at which to continue."""
-        parts: list[Columns] = []
-        clock = self._backend.runtime.clock
         with self._cluster.consumer(
             isolation_level="read_committed", stop_at_end=True, client_id=CLIENT_ID
         ) as consumer:
             consumer.assign([_PARTITION])
             consumer.seek(_PARTITION, max(start, consumer.beginning_offsets([_PARTITION])[_PARTITION]))
-            deadline_ms = clock.monotonic_ms() + TIMEOUT_MS
-            while not consumer.at_end:
-                if found := consumer.poll_columns(fields=("key", "value")):
-                    parts += found
-                elif clock.monotonic_ms() >= deadline_ms:
-                    raise _unavailable("its records could not be read in time")
-            return parts, consumer.position(_PARTITION)
+            return self._read_to_end(consumer), consumer.position(_PARTITION)
+
+    def _read_to_end(self, consumer: Consumer) -> list[Columns]:
+        parts: list[Columns] = []
+        clock = self._backend.runtime.clock
+        deadline_ms = clock.monotonic_ms() + TIMEOUT_MS
+        while not consumer.at_end:
+            if found := consumer.poll_columns(fields=("key", "value")):
+                parts += found
+            elif clock.monotonic_ms() >= deadline_ms:
+                raise _unavailable("its records could not be read in time")
+        return parts
 
 
 def _may_lack_tombstones(parts: list[Columns], start: int) -> bool:

@@ -80,6 +80,10 @@ class JournaledStore:
         """Return the transaction ids that are pinned. The caller holds the journal's lock."""
         return [self.pins[count].id() for count in self.pins]
 
+    def keeps_pages(self) -> bool:
+        """Return whether a pin precedes the latest commit. The caller holds the journal's lock."""
+        return any(pin != self.engine.info()["last_txnid"] for pin in self.pinned_commits())
+
     def unpin(self, before: float) -> None:
         """Release the pins that precede a checkpoint."""
         for count in [count for count in self.pins if count < before]:
@@ -184,8 +188,9 @@ class Journal:
 
     def _release(self, store: JournaledStore) -> None:
         store.unpin(float("inf"))
+        others = [one for one in self._stores if one is not store]
         with self._checkpoint_lock:
-            self._stores = [one for one in self._stores if one is not store]
+            self._stores = others
             descriptor, store.descriptor = store.descriptor, -1
             if descriptor >= 0:
                 os.close(descriptor)
@@ -346,9 +351,7 @@ class Journal:
     def release_pages(self) -> bool:
         """Let the stores reuse the pages that the pins have kept, and return whether there were any."""
         with self.lock:
-            if all(
-                pin == one.engine.info()["last_txnid"] for one in self._stores for pin in one.pinned_commits()
-            ):
+            if not any(map(JournaledStore.keeps_pages, self._stores)):
                 return False
             self._checkpoint_now()
             return True

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
+from functools import partial
 from struct import error as struct_error
 from typing import TYPE_CHECKING, Final
 
@@ -82,7 +83,7 @@ def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
                     os.unlink(path)  # a full directory can be opened only if it has no journal or a whole one
                     raise
                 filesystem.sync_directory(location)
-            elif state.stores and all(_is_same_store(location, store) for store in state.stores):
+            elif state.stores and all(map(partial(_is_same_store, location), state.stores)):
                 if state.boot_id != filesystem.boot_id():
                     raise StorageError(f"{location} needs recovery; close it in all processes", path=location)
                 state = _mark_clean(location, descriptor, state)  # a takeover: the stores are intact

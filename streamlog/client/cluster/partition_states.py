@@ -44,13 +44,17 @@ class PartitionState(msgspec.Struct, frozen=True, gc=False):
 def partition_states(backend: Backend, topics: Iterable[str] | None) -> dict[str, tuple[PartitionState, ...]]:
     """Return the partitions of the named topics that exist, or of all topics that are not internal."""
     with backend.together():
-        images = dict(backend.topics)
-        names = sorted(name for name in images if not images[name].is_hidden) if topics is None else topics
-        return {
-            name: tuple([_state(backend, name, *one) for one in enumerate(images[name].partitions)])
-            for name in names
-            if name in images
-        }
+        return _states(backend, topics)
+
+
+def _states(backend: Backend, topics: Iterable[str] | None) -> dict[str, tuple[PartitionState, ...]]:
+    images = dict(backend.topics)
+    names = sorted(name for name in images if not images[name].is_hidden) if topics is None else topics
+    return {
+        name: tuple([_state(backend, name, *one) for one in enumerate(images[name].partitions)])
+        for name in names
+        if name in images
+    }
 
 
 def _state(backend: Backend, topic: str, number: int, image: PartitionImage) -> PartitionState:

@@ -293,9 +293,10 @@ class GroupRun:
                 finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
                 done += 1
                 consumer.note_alive()  # `max_poll_interval_ms` applies per record, not per poll
-                if has_failed and self.policy.ends_poll(self._now_us() - started_us):
-                    rewind(consumer, records[done:])
-                    break
+                if not (has_failed and self.policy.ends_poll(self._now_us() - started_us)):
+                    continue
+                rewind(consumer, records[done:])
+                break
         finally:
             handled_us = self._now_us()
             is_committed = bool(finished) and self._commit(consumer, finished)

@@ -9,6 +9,7 @@ bumped the producer's epoch. They are then looked up in the log, so that their f
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -70,7 +71,7 @@ class GuestTransactions:
         guest, event, end = self._guest, request.event, None
         try:
             produce: Any = guest.dispatcher.stage(after)
-            if produce is not None and not any(one.done and _has_failed(one) for one in after):
+            if produce is not None and not any(map(_has_failed, filter(attrgetter("done"), after))):
                 log_ids = self._remember(event, produce.request)
                 end = guest.link.attach(produce, request)
         except StreamlogError:
@@ -140,11 +141,19 @@ class GuestTransactions:
             return None
         wanted = batch.producer_id, batch.producer_epoch, batch.base_sequence
         with snapshot:
-            for header in intact_headers(snapshot, partition.log_id, log_ends[partition.log_id]):
-                if (header.producer_id, header.producer_epoch, header.base_sequence) == wanted:
-                    append_time = header.max_timestamp if header.attributes & LOG_APPEND_TIME else -1
-                    return api.Produced(header.base_offset, append_time, view.log_start_offset)
-        return None
+            headers = intact_headers(snapshot, partition.log_id, log_ends[partition.log_id])
+            header = next(
+                (
+                    one
+                    for one in headers
+                    if (one.producer_id, one.producer_epoch, one.base_sequence) == wanted
+                ),
+                None,
+            )
+        if header is None:
+            return None
+        append_time = header.max_timestamp if header.attributes & LOG_APPEND_TIME else -1
+        return api.Produced(header.base_offset, append_time, view.log_start_offset)
 
 
 def _has_failed(produce: Pending) -> bool:

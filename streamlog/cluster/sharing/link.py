@@ -444,7 +444,7 @@ class Link:
 
     def _drop_abandoned(self) -> None:
         with self._lock:
-            for number in [number for number, one in self._unsent.items() if _is_abandoned(one)]:
+            for number in sorted(number for number, one in self._unsent.items() if _is_abandoned(one)):
                 self._forget(number)
 
     def _disconnect(self, connection: Connection) -> None:
@@ -452,12 +452,17 @@ class Link:
         with self._receiving, self._lock:
             self._connection = None
             connection.close()
-            requests = self._requests.copy()
-            ends = [number for number, one in requests.items() if type(one.request) is AttachedEnd]
-            self._unsent = {number: one for number, one in requests.items() if number not in ends}
-            self._ends.clear()
+            ends = self._queue_again()
         for number in ends:
             self._complete(number, None, NetworkError("the connection to the directory's owner was lost"))
+
+    def _queue_again(self) -> list[int]:
+        """Mark the unanswered requests as unsent. Return the numbers of those that cannot be sent alone."""
+        requests = self._requests.copy()
+        ends = [number for number, one in requests.items() if type(one.request) is AttachedEnd]
+        self._unsent = {number: one for number, one in requests.items() if number not in ends}
+        self._ends.clear()
+        return ends
 
 
 def _finish(pending: Pending, value: object, error: StreamlogError | None) -> None:
