@@ -27,6 +27,7 @@ extern PyMethodDef sending_functions[]; /* sending.c */
 int prepare_sending(void);
 extern PyMethodDef writing_functions[]; /* writing.c */
 int prepare_writing(void);
+extern PyMethodDef syncing_functions[]; /* syncing.c */
 
 /* batch_header.py */
 enum { HEADER_BYTES = 61, CRC_START = 21, LENGTH_END = 12, MAGIC_COLUMNAR = 0x53, LOG_APPEND_TIME = 0x08, TRANSACTIONAL = 0x10 };

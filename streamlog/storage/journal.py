@@ -34,6 +34,7 @@ from streamlog.runtime import Runtime, Service, SystemRandom
 from streamlog.storage import filesystem
 from streamlog.storage import journal_format as layout
 from streamlog.storage.journal_format import RING_END, RING_START, SteadyState, SteadyStore
+from streamlog.storage.partial_sync import sync_snapshot
 
 if TYPE_CHECKING:
     from streamlog.storage.journal_format import Changes
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 ENTRY_BYTES_MAX: Final = {"full": 256 * 1024, "normal": 4 * 1024 * 1024}
 """Above this size, writing a commit twice costs more than the syncs of a checkpoint."""
 CHECKPOINT_COMMITS: Final = 1_000
-"""The commits between background checkpoints. Each keeps about four pages from being reused."""
+"""The commits between background checkpoints. Each keeps about seven pages from being reused."""
 CHECKPOINT_BYTES: Final = 4 * 1024 * 1024
 GROWTH_BYTES: Final = (32 * 1024, 1024 * 1024)
 """The range of steps in which the file is filled with zeros, so that a sync need not update its size."""
@@ -67,7 +68,7 @@ class JournaledStore:
         self.is_pinned = False
         """Whether the snapshot of the latest checkpoint has its pin."""
         self.synced: SteadyStore | None = None
-        """The store as of its last sync."""
+        """The latest snapshot whose pages are on disk. A pin keeps them until a later one is."""
 
     def snapshot(self) -> SteadyStore:
         """Describe the latest commit."""
@@ -107,6 +108,7 @@ class Journal:
         *(
             "_checkpoint",
             "_checkpoint_lock",
+            "_clock",
             "_count",
             "_due",
             "_filled",
@@ -149,6 +151,7 @@ class Journal:
         """The position of the first entry after the durable steady state."""
         self._filled = os.fstat(descriptor).st_size
         self._stores: list[JournaledStore] = []
+        self._clock = runtime.clock
         self._count = 0
         self._due = (0, 0)
         """The sequence number and the position at which the latest checkpoint began."""
@@ -169,7 +172,7 @@ class Journal:
         """Start journaling the store in `file`, which LMDB has opened without syncing."""
         name = os.path.basename(os.path.dirname(file))
         with self.lock:
-            store = JournaledStore(name, engine, os.open(file, os.O_RDONLY))
+            store = JournaledStore(name, engine, os.open(file, os.O_RDWR))
             self._stores.append(store)
             return store
 
@@ -398,9 +401,22 @@ class Journal:
         with self._checkpoint_lock:
             if self._checkpoint is not None and not self.sync_errno:
                 try:
+                    self._sync_partially(self._checkpoint)
                     self._complete(self._checkpoint)
                 except StorageError:
                     return  # the next commit that needs the checkpoint repeats it, or reports the failure
+
+    def _sync_partially(self, checkpoint: _Checkpoint) -> None:
+        """Sync those snapshots of a checkpoint that need only a small part of their store's unsynced pages."""
+        for store, steady in checkpoint.stores:
+            if store.synced is None or store.synced == steady:
+                continue
+            try:
+                if sync_snapshot(store.descriptor, store.synced, steady, self._clock):
+                    store.synced = steady
+            except OSError as error:
+                self._fail(error.errno or errno.EIO)
+                self._check_usable()
 
     def _await_checkpoint(self) -> None:
         with self._checkpoint_lock:

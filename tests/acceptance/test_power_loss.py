@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from streamlog._native import speedups
 from tests.acceptance.power_loss.workload import LAYOUTS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -61,4 +62,11 @@ def test_many_power_losses_lead_to_no_anomaly(sync, layout, more):
 )
 def test_missing_sync_or_pin_is_detected(sabotage):
     done = simulate("full", "one", 30, 1, sabotage)
+    assert done.returncode == 1 and done.stdout.endswith("led to anomalies\n"), done.stdout + done.stderr
+
+
+@pytest.mark.storm
+@pytest.mark.skipif(speedups is None, reason="only the C extension syncs ranges")
+def test_missing_partial_sync_is_detected():
+    done = simulate("full", "three", 30, 1, "--ignore-partial-syncs")
     assert done.returncode == 1 and done.stdout.endswith("led to anomalies\n"), done.stdout + done.stderr

@@ -53,6 +53,9 @@ def parse_arguments():
         metavar="FILE",
         help="model a disk that does not sync this file, such as JOURNAL or broker-0/data.mdb",
     )
+    parser.add_argument(
+        "--ignore-partial-syncs", action="store_true", help="model a disk that does not sync ranges of files"
+    )
     return parser.parse_args()
 
 
@@ -146,6 +149,8 @@ def run(folder, arguments):
     assert_journal_is_complete(root, entries, copy)
     if arguments.ignore_syncs_of:
         entries = without_syncs(entries, root / "data" / arguments.ignore_syncs_of)
+    if arguments.ignore_partial_syncs:
+        entries = [entry for entry in entries if entry.kind is not Kind.SYNC_END or not entry.data]
     count = -(-arguments.count // RECOVERY_LOSSES) if arguments.during_recovery else arguments.count
     cuts = [rng.choice(positions) for positions in rng.choices(cut_ranges(entries), [1, 4, 5], k=count)]
     found = losses(root, entries, cuts, rng)

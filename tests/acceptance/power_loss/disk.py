@@ -1,15 +1,16 @@
 """Model the disk of docs/durability.md, and rebuild a directory as a power loss could have left it.
 
-A sector is written completely or not at all. A sync covers what was written to its file before the sync began. A name
-is durable once its directory was synced. Everything else may or may not survive.
+A sector is written completely or not at all. A sync covers what was written to its file, or to its range of the
+file, before the sync began. A name is durable once its directory was synced. Everything else may or may not survive.
 """
 
 import os
 from enum import Enum
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple
 
-from tests.acceptance.power_loss.journal import Kind
+from tests.acceptance.power_loss.journal import RANGE, Kind
 
 SECTOR_BYTES = 512
 
@@ -36,6 +37,12 @@ class Write(NamedTuple):
     def apply(self, content):
         content.extend(bytes(max(0, self.offset - len(content))))
         content[self.offset : self.offset + len(self.data)] = self.data
+
+    def between(self, start, end):
+        """Return the part of the write that is within a range of the file, as a list of at most one write."""
+        start = max(start, self.offset)
+        end = min(end, self.offset + len(self.data))
+        return [Write(start, self.data[start - self.offset : end - self.offset])] if start < end else []
 
     def sectors(self):
         start, end = self.offset, self.offset + len(self.data)
@@ -69,6 +76,18 @@ class Node:
     def sync(self, began_at):
         while self.unsynced and self.unsynced[0][0] < began_at:
             self.unsynced.pop(0)[1].apply(self.durable)
+
+    def sync_range(self, began_at, start, end):
+        remaining = []
+        for position, change in self.unsynced:
+            if position < began_at and isinstance(change, Write) and (synced := change.between(start, end)):
+                synced[0].apply(self.durable)
+                remaining += [
+                    (position, part) for part in change.between(0, start) + change.between(end, inf)
+                ]
+            else:
+                remaining.append((position, change))
+        self.unsynced = remaining
 
     def rebuild(self, path, survival, rng):
         content = self._content_after_loss(survival, rng)
@@ -139,6 +158,9 @@ class Disk:
                 self._by_inode[entry.inode].unsynced.append((position, Truncation(entry.number)))
             case Kind.SYNC_BEGIN:
                 self._sync_positions[entry.number] = position
+            case Kind.SYNC_END if entry.data:
+                began_at = self._sync_positions.pop(entry.number)
+                self._by_inode[entry.inode].sync_range(began_at, *RANGE.unpack(entry.data))
             case Kind.SYNC_END:
                 self._by_inode[entry.inode].sync(self._sync_positions.pop(entry.number))
 

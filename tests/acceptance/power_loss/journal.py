@@ -11,6 +11,7 @@ from typing import NamedTuple
 from tests.acceptance.power_loss.workload import EVENTS_FILE, command
 
 HEADER = struct.Struct("4q")
+RANGE = struct.Struct("2q")
 
 
 class Kind(IntEnum):
@@ -35,7 +36,7 @@ class Entry(NamedTuple):
     number: int
     """The offset of a write, the new size of a truncated file, or the serial number of a sync."""
     data: bytes
-    """The bytes written, or the path. For a rename, the two paths separated by a newline."""
+    """The bytes written, the path, or the RANGE of a partial sync. For a rename, two paths on separate lines."""
 
 
 def compile_recorder(folder):

@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
@@ -109,8 +110,8 @@ int ftruncate(int fd, off_t size) {
 }
 int ftruncate64(int fd, off64_t size) { return ftruncate(fd, size); }
 
-int fsync(int fd) {
-    int64_t inode = inode_of(fd);
+/* `range` has the start and the end of the synced bytes, or is NULL for the whole file. */
+static int sync_file(int64_t inode, const int64_t *range) {
     if (!inode) return 0;
     pthread_mutex_lock(&lock);
     int64_t number = (int64_t)getpid() << 32 | ++syncs;
@@ -118,11 +119,28 @@ int fsync(int fd) {
     pthread_mutex_unlock(&lock);
     usleep(200);
     pthread_mutex_lock(&lock);
-    record(SYNC_END, inode, number, "", 0);
+    record(SYNC_END, inode, number, range, range ? 2 * sizeof *range : 0);
     pthread_mutex_unlock(&lock);
     return 0;
 }
+int fsync(int fd) { return sync_file(inode_of(fd), NULL); }
 int fdatasync(int fd) { return fsync(fd); }
+
+/* This thread's latest writable mapping of a recorded file. An msync of any other address makes nothing durable. */
+static __thread struct { void *address; int64_t inode, start; } mapped;
+
+void *mmap(void *hint, size_t size, int protection, int flags, int fd, off_t start) {
+    void *address = (void *)syscall(SYS_mmap, hint, size, protection, flags, fd, start);
+    if (inode_of(fd) && flags & MAP_SHARED && protection & PROT_WRITE)
+        mapped.address = address, mapped.inode = inodes[fd], mapped.start = start;
+    return address;
+}
+void *mmap64(void *hint, size_t size, int protection, int flags, int fd, off64_t start) { return mmap(hint, size, protection, flags, fd, start); }
+
+int msync(void *address, size_t size, int flags) {
+    if (address != mapped.address || !(flags & MS_SYNC)) return 0;
+    return sync_file(mapped.inode, (int64_t[]){mapped.start, mapped.start + (int64_t)size});
+}
 
 int mkdir(const char *path, mode_t mode) {
     pthread_mutex_lock(&lock);

@@ -15,7 +15,7 @@ import sys
 from contextlib import suppress
 
 import streamlog
-from streamlog.storage import journal
+from streamlog.storage import journal, partial_sync
 
 EVENTS_FILE = "EVENTS"
 LAYOUTS = {"one": (1, 0), "three": (3, 0), "grown": (1, 2)}
@@ -119,12 +119,17 @@ def command(root, options, *role):
 
 
 def configure_journal(options):
-    """Make the journal so small that this workload fills it, wraps around and bypasses it many times."""
+    """Make the journal so small that this workload fills it, wraps around and bypasses it many times.
+
+    Background checkpoints are allowed to sync partially, although they cover so few commits.
+    """
     if options["journal"] == "small":
         journal.CHECKPOINT_COMMITS = 16
         journal.CHECKPOINT_BYTES = 24 * 1024
         journal.RING_END = journal.RING_START + 40 * 1024
         journal.ENTRY_BYTES_MAX.update(full=16 * 1024, normal=16 * 1024)
+        partial_sync.EXTENTS_PER_COMMIT_MAX = 3
+        partial_sync.SAVED_US_PER_COMMIT = 10**6
     if options["without_pin"]:
         journal.Journal._pin = lambda self, store: None
 
