@@ -437,8 +437,12 @@ class RecordAccumulator:
         if self._loop is not None:
             self._loop.refuse_waiting((batch,))
         self._backend.check_usable()
-        if not batch.is_sent:
-            if self._group_commit is not None and not self._backend.is_replicated and _is_patient(timeout):
+        if not batch.is_sent and self._backend.is_replicated:
+            # Leave the leader's turn to the wait below. The followers then know that a caller will run their
+            # fetches, and no watchdog thread has to check on them.
+            self.send_open((batch,))
+        elif not batch.is_sent:
+            if self._group_commit is not None and _is_patient(timeout):
                 self._group_commit.write(batch, self._write)
             if not batch.is_sent:
                 self._write((batch,))

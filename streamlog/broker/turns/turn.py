@@ -488,8 +488,8 @@ class RequestHandler:
                 if self._has_released_pages(turn, error):
                     return self._run_turn()
                 turn = self.after_storage_error(turn, error)
-        journal = self.journal
-        if journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
+        journal, is_deferred = self.journal, turn.transaction is not None and turn.transaction.may_defer_sync
+        if not is_deferred and journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
             journal.settle()  # if this fails, the outcome of the turn is unknown, and the handler stops
         self.finish(turn)
 
@@ -547,13 +547,13 @@ class RequestHandler:
 
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
         """Commit a transaction, and record its duration or add the injected delay."""
-        begun_us = self.clock.monotonic_us()
+        begun_ns = self.monotonic_ns()
         transaction.may_defer_sync = self._may_defer_sync(turn)
         transaction.commit()
         if self.commit_delay_ms:
             self.runtime.waiter().wait(self.commit_delay_ms)
         elif self.commit_times is not None:
-            self.commit_times.update((self.clock.monotonic_us() - begun_us) / 1_000)
+            self.commit_times.update((self.monotonic_ns() - begun_ns) // 1_000 / 1_000)
 
     def after_storage_error(self, turn: Turn, error: StorageError) -> Turn:
         """Handle a storage error (disk full, map full, I/O) by failing the requests of the turn.

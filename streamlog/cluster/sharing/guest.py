@@ -40,6 +40,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
+from streamlog.runtime.address_space import raise_mmap_threshold
 from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
 from streamlog.version import VERSION
@@ -75,6 +76,7 @@ class Guest(GuestReader):
         handlers: list[Handler],
     ) -> None:
         """Create the guest. It is usable once `link.start` has been called and `link.admission` is done."""
+        raise_mmap_threshold()
         super().__init__(stores, config_of(terms), runtime)
         self.own_name = self.incarnation = presence.incarnation
         self.presence = presence
