@@ -1,43 +1,74 @@
-/* Sync part of a file, for storage/partial_sync.py. Python's `mmap.flush` would hold the GIL meanwhile. */
+/* Sync parts of a file, for storage/partial_sync.py. Python's `mmap.flush` would hold the GIL meanwhile. */
 #include "speedups.h"
 
 #include <errno.h>
 #include <sys/mman.h>
+#include <time.h>
 #include <unistd.h>
 
-PyDoc_STRVAR(sync_range_doc,
-             "sync_range(descriptor, start, size) -> bool\n\n"
-             "Like `os.fdatasync`, but only for a range of bytes. The file must be open for reading and writing.\n"
-             "Returns False if that is not possible, and raises OSError if the sync fails.");
+enum { SLACK_SYNCS = 16 }; /* how far the syncs may fall behind, so that one slow sync does not end the attempt */
 
-static PyObject *sync_range(PyObject *module, PyObject *args) {
+typedef struct {
+    int64_t start, end;
+} Range;
+
+#ifdef __linux__
+static double monotonic_us(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (double)now.tv_sec * 1e6 + (double)now.tv_nsec / 1e3;
+}
+
+/* Return the number of ranges that were synced, or a negative error number.
+
+   Linux implements msync as the file system's fdatasync of a range, so it also covers data from write(). It
+   silently skips the mapping of a read-only descriptor, which PROT_WRITE therefore rules out. */
+static Py_ssize_t sync_each(int descriptor, const Range *ranges, Py_ssize_t count, double pace_us) {
+    int64_t size = 0, page_bytes = sysconf(_SC_PAGESIZE);
+    for (Py_ssize_t index = 0; index < count; index++) size = Py_MAX(size, ranges[index].end);
+    if (size > PY_SSIZE_T_MAX) return 0;
+    char *mapping = mmap(NULL, (size_t)size, PROT_READ | PROT_WRITE, MAP_SHARED, descriptor, 0);
+    if (mapping == MAP_FAILED) return 0;
+    Py_ssize_t done = 0;
+    double begun_us = monotonic_us();
+    while (0 <= done && done < count && monotonic_us() - begun_us < (double)(done + SLACK_SYNCS) * pace_us) {
+        int64_t start = ranges[done].start - ranges[done].start % page_bytes;
+        done = msync(mapping + start, (size_t)(ranges[done].end - start), MS_SYNC) < 0 ? -errno : done + 1;
+    }
+    munmap(mapping, (size_t)size);
+    return done;
+}
+#else
+/* On macOS, msync does not flush the disk's cache. */
+static Py_ssize_t sync_each(int descriptor, const Range *ranges, Py_ssize_t count, double pace_us) {
+    (void)descriptor, (void)ranges, (void)count, (void)pace_us;
+    return 0;
+}
+#endif
+
+PyDoc_STRVAR(sync_ranges_doc,
+             "sync_ranges(descriptor, ranges, pace_us) -> bool\n\n"
+             "Like `os.fdatasync`, but only for some bytes of a file that is open for reading and writing. `ranges` is\n"
+             "a buffer of 64-bit starts and ends, in pairs. Returns False if this system cannot sync them, or if the\n"
+             "syncs take longer than `pace_us` each. Raises OSError if one fails.");
+
+static PyObject *sync_ranges(PyObject *module, PyObject *args) {
     (void)module;
     int descriptor;
-    long long start, size;
-    if (!PyArg_ParseTuple(args, "iLL", &descriptor, &start, &size)) return NULL;
-#ifdef __linux__
-    /* Linux implements msync as the file system's fdatasync of a range, so it also covers data from write().
-       It silently skips the mapping of a read-only descriptor, which PROT_WRITE therefore rules out. */
-    long long padding = start % sysconf(_SC_PAGESIZE);
-    size_t length = (size_t)(size + padding);
-    int is_mapped, failure = 0;
+    Py_buffer ranges;
+    double pace_us;
+    if (!PyArg_ParseTuple(args, "iy*d", &descriptor, &ranges, &pace_us)) return NULL;
+    Py_ssize_t count = ranges.len / (Py_ssize_t)sizeof(Range), done;
     Py_BEGIN_ALLOW_THREADS
-    void *mapping = mmap(NULL, length, PROT_READ | PROT_WRITE, MAP_SHARED, descriptor, (off_t)(start - padding));
-    is_mapped = mapping != MAP_FAILED;
-    if (is_mapped) {
-        if (msync(mapping, length, MS_SYNC) < 0) failure = errno;
-        munmap(mapping, length);
-    }
+    done = sync_each(descriptor, ranges.buf, count, pace_us);
     Py_END_ALLOW_THREADS
-    if (!failure) return PyBool_FromLong(is_mapped);
-    errno = failure;
+    PyBuffer_Release(&ranges);
+    if (done >= 0) return PyBool_FromLong(done == count);
+    errno = (int)-done;
     return PyErr_SetFromErrno(PyExc_OSError);
-#else
-    Py_RETURN_FALSE; /* on macOS, msync does not flush the disk's cache */
-#endif
 }
 
 PyMethodDef syncing_functions[] = {
-    {"sync_range", sync_range, METH_VARARGS, sync_range_doc},
+    {"sync_ranges", sync_ranges, METH_VARARGS, sync_ranges_doc},
     {NULL, NULL, 0, NULL},
 };

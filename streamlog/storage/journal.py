@@ -108,7 +108,6 @@ class Journal:
         *(
             "_checkpoint",
             "_checkpoint_lock",
-            "_clock",
             "_count",
             "_due",
             "_filled",
@@ -151,7 +150,6 @@ class Journal:
         """The position of the first entry after the durable steady state."""
         self._filled = os.fstat(descriptor).st_size
         self._stores: list[JournaledStore] = []
-        self._clock = runtime.clock
         self._count = 0
         self._due = (0, 0)
         """The sequence number and the position at which the latest checkpoint began."""
@@ -412,7 +410,7 @@ class Journal:
             if store.synced is None or store.synced == steady:
                 continue
             try:
-                if sync_snapshot(store.descriptor, store.synced, steady, self._clock):
+                if sync_snapshot(store.descriptor, store.synced, steady):
                     store.synced = steady
             except OSError as error:
                 self._fail(error.errno or errno.EIO)

@@ -7,24 +7,21 @@ journal's syncs wait for the disk. The snapshot itself needs only about a hundre
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from struct import Struct
+from typing import Final
 
 from streamlog._native import speedups
 from streamlog.storage.changed_pages import changed_pages
 from streamlog.storage.journal_format import SteadyStore, page_bytes_of, transaction_id_of
 
-if TYPE_CHECKING:
-    from streamlog.runtime.clock import Clock
-
 EXTENTS_PER_COMMIT_MAX: Final = 0.5
 """Each extent needs a sync of its own, so with more of them it is faster to sync the whole file."""
 SAVED_US_PER_COMMIT: Final = 50
-"""The time that a disk needs for the pages that one commit leaves behind."""
-SLACK_SYNCS: Final = 16
-"""How far the syncs may fall behind that pace, so that one slow sync does not end the attempt."""
+"""The time that a disk needs for the pages that one commit leaves behind. Slower syncs are given up."""
+_RANGE: Final = Struct("qq")
 
 
-def sync_snapshot(descriptor: int, old: SteadyStore, new: SteadyStore, clock: Clock) -> bool:
+def sync_snapshot(descriptor: int, old: SteadyStore, new: SteadyStore) -> bool:
     """Make the snapshot `new` durable, given that `old` is. Both must be pinned.
 
     Returns:
@@ -40,12 +37,8 @@ def sync_snapshot(descriptor: int, old: SteadyStore, new: SteadyStore, clock: Cl
     if not extents:
         return False
     page_bytes = page_bytes_of(new.meta)
-    ranges = [(first * page_bytes, count * page_bytes) for first, count in sorted(extents.items())]
+    ranges = [(first * page_bytes, (first + count) * page_bytes) for first, count in sorted(extents.items())]
     # Recovery also checks the file's size and its two meta pages.
-    ranges += [(new.file_bytes - 1, 1), (0, 2 * page_bytes)]
-    begun_us, pace_us = clock.monotonic_us(), commits * SAVED_US_PER_COMMIT / len(ranges)
-    for done, (start, size) in enumerate(ranges):
-        is_too_slow = clock.monotonic_us() - begun_us > (done + SLACK_SYNCS) * pace_us
-        if is_too_slow or not speedups.sync_range(descriptor, start, size):
-            return False
-    return True
+    ranges += [(new.file_bytes - 1, new.file_bytes), (0, 2 * page_bytes)]
+    packed = b"".join([_RANGE.pack(start, end) for start, end in ranges])
+    return bool(speedups.sync_ranges(descriptor, packed, commits * SAVED_US_PER_COMMIT / len(ranges)))

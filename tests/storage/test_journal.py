@@ -257,6 +257,17 @@ def test_syncs_per_commit(path, syncs, sync, brokers, expected):
     assert min(counts) == expected  # background work can only add syncs
 
 
+def test_flush_metric_counts_the_one_sync_that_replicas_share(path):
+    counts = []
+    with opened(path, brokers=3) as cluster, cluster.producer(acks="all") as producer:
+        timer = backend_of(cluster).broker.commit_times  # all brokers have the same one
+        for _ in range(30):
+            before = timer.count
+            producer.send("t", b"x").result()
+            counts.append(timer.count - before)
+    assert min(counts) == 1
+
+
 def stored_end(broker):
     with broker.environment.snapshot() as snapshot:
         return log.load_checkpoint(snapshot, broker.topics["t"].partitions[0].log_id).log_end_offset

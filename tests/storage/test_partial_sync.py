@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import struct
 import sys
 from itertools import count
 from types import SimpleNamespace
@@ -125,36 +126,38 @@ def test_meta_page_that_disagrees_with_the_trees_is_not_trusted(store, appended,
     assert changed_pages(store.descriptor, old.meta, journal_format.META.pack(*fields), 200) is None
 
 
-def replace_sync_range(monkeypatch, function):
-    monkeypatch.setattr(partial_sync, "speedups", SimpleNamespace(sync_range=function))
-
-
-def clock_with_steps_of(step_us):
-    return SimpleNamespace(monotonic_us=count(0, step_us).__next__)
+def replace_sync_ranges(monkeypatch, function):
+    monkeypatch.setattr(partial_sync, "speedups", SimpleNamespace(sync_ranges=function))
 
 
 def test_snapshot_is_synced_with_its_meta_pages_and_size(store, appended, monkeypatch):
     (old, new), synced = appended, set()
-    replace_sync_range(monkeypatch, lambda _, start, size: not synced.update([start, start + size - 1]))
-    assert partial_sync.sync_snapshot(store.descriptor, old, new, clock_with_steps_of(100))
-    assert {0, 2 * store.page_bytes - 1, new.file_bytes - 1} <= synced
-    assert {
-        first * store.page_bytes for first in changed_pages(store.descriptor, old.meta, new.meta, 200)
-    } <= synced
+
+    def note_pages(descriptor, ranges, pace_us):
+        for start, end in struct.iter_unpack("qq", ranges):
+            synced.update(range(start // store.page_bytes, -(-end // store.page_bytes)))
+        return True
+
+    replace_sync_ranges(monkeypatch, note_pages)
+    assert partial_sync.sync_snapshot(store.descriptor, old, new)
+    extents = changed_pages(store.descriptor, old.meta, new.meta, 200)
+    changed = {first + index for first, pages in extents.items() for index in range(pages)}
+    assert synced == {0, 1, new.file_bytes // store.page_bytes - 1} | changed
 
 
-def test_disk_with_slow_syncs_gets_one_whole_sync(store, appended, monkeypatch):
-    calls = []
-    replace_sync_range(monkeypatch, lambda *call: not calls.append(call))
-    assert not partial_sync.sync_snapshot(store.descriptor, *appended, clock_with_steps_of(10_000))
-    assert len(calls) <= 4
+@needs_range_sync
+@pytest.mark.parametrize(("saved_us", "expected"), [(0, False), (10**9, True)])
+def test_syncs_that_are_too_slow_are_given_up(store, appended, monkeypatch, saved_us, expected):
+    monkeypatch.setattr(partial_sync, "SAVED_US_PER_COMMIT", saved_us)
+    assert partial_sync.sync_snapshot(store.descriptor, *appended) is expected
 
 
 @needs_range_sync
 def test_read_only_descriptor_cannot_sync_a_range(store):
+    ranges = struct.pack("qq", 5, 100)
     with open(store.file, "rb") as file:
-        assert speedups.sync_range(file.fileno(), 5, 100) is False
-    assert speedups.sync_range(store.descriptor, 5, 100) is True
+        assert speedups.sync_ranges(file.fileno(), ranges, 1e9) is False
+    assert speedups.sync_ranges(store.descriptor, ranges, 1e9) is True
 
 
 @pytest.fixture
@@ -191,7 +194,7 @@ def test_failed_sync_of_a_range_is_not_retried(cluster, monkeypatch):
         calls.append(call)
         raise OSError(errno.EIO, "Input/output error")
 
-    replace_sync_range(monkeypatch, fail)
+    replace_sync_ranges(monkeypatch, fail)
     with pytest.raises(StreamlogError, match="Input/output error"):
         send(cluster, 1_000)
     with pytest.raises(StreamlogError, match="Input/output error"):

@@ -489,8 +489,8 @@ class RequestHandler:
                     return self._run_turn()
                 turn = self.after_storage_error(turn, error)
         journal, is_deferred = self.journal, turn.transaction is not None and turn.transaction.may_defer_sync
-        if not is_deferred and journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
-            journal.settle()  # if this fails, the outcome of the turn is unknown, and the handler stops
+        if not is_deferred and journal and journal.is_unsettled and not self._may_defer_sync(turn):
+            self._time_sync(journal.settle)  # if this fails, the outcome is unknown, and the handler stops
         self.finish(turn)
 
     def _has_released_pages(self, turn: Turn, error: StorageError) -> bool:
@@ -546,13 +546,20 @@ class RequestHandler:
                 raise
 
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
-        """Commit a transaction, and record its duration or add the injected delay."""
-        begun_ns = self.monotonic_ns()
-        transaction.may_defer_sync = self._may_defer_sync(turn)
-        transaction.commit()
+        """Commit a transaction, and add the injected delay or record the duration of its sync."""
+        transaction.may_defer_sync = self.journal is not None and self._may_defer_sync(turn)
         if self.commit_delay_ms:
+            transaction.commit()
             self.runtime.waiter().wait(self.commit_delay_ms)
-        elif self.commit_times is not None:
+        elif transaction.may_defer_sync:
+            transaction.commit()
+        else:
+            self._time_sync(transaction.commit)
+
+    def _time_sync(self, sync: Callable[[], None]) -> None:
+        begun_ns = self.monotonic_ns()
+        sync()
+        if self.commit_times is not None:
             self.commit_times.update((self.monotonic_ns() - begun_ns) // 1_000 / 1_000)
 
     def after_storage_error(self, turn: Turn, error: StorageError) -> Turn:

@@ -35,7 +35,13 @@ from streamlog.errors import StreamlogTimeoutError
 from streamlog.errors.kept_errors import drop_frames
 from streamlog.errors.wording import plural
 from streamlog.format.batch import Batch, seal_columnar, seal_one
-from streamlog.format.batch_header import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, SEQUENCE_MASK
+from streamlog.format.batch_header import (
+    NO_PRODUCER_EPOCH,
+    NO_PRODUCER_ID,
+    NO_SEQUENCE,
+    SEQUENCE_MASK,
+    TRANSACTIONAL,
+)
 from streamlog.format.compression import Codec
 from streamlog.record import Headers, Record, RecordMetadata
 
@@ -162,13 +168,14 @@ class ProducerBatch(msgspec.Struct, eq=False):
         batch fails.
         """
         values = self.values
-        if identity is None and codec is Codec.NONE and len(values) == 1:  # a single record cannot be split
-            headers = None if self.headers is None else self.header_column()
-            return [seal_one(self.keys[0], values[0], headers, self.timestamps[0])]
         stamp = (NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE, False)
         if identity is not None:
             first = identity.guess((self.topic, self.partition), len(values))
             stamp = (identity.producer_id, identity.producer_epoch, first, identity.is_transactional)
+        if codec is Codec.NONE and len(values) == 1:  # a single record cannot be split
+            headers = None if self.headers is None else self.header_column()
+            attributes = TRANSACTIONAL if stamp[3] else 0
+            return [seal_one(self.keys[0], values[0], headers, self.timestamps[0], attributes, *stamp[:3])]
         parts = self._encoded(codec, level, 0, len(values), stamp)
         counts = [part.record_count for part in parts[:-1]]
         self.starts = [0, *accumulate(counts)] if counts else None

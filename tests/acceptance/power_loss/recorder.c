@@ -127,19 +127,20 @@ int fsync(int fd) { return sync_file(inode_of(fd), NULL); }
 int fdatasync(int fd) { return fsync(fd); }
 
 /* This thread's latest writable mapping of a recorded file. An msync of any other address makes nothing durable. */
-static __thread struct { void *address; int64_t inode, start; } mapped;
+static __thread struct { char *address; int64_t inode, start, size; } mapped;
 
 void *mmap(void *hint, size_t size, int protection, int flags, int fd, off_t start) {
     void *address = (void *)syscall(SYS_mmap, hint, size, protection, flags, fd, start);
     if (inode_of(fd) && flags & MAP_SHARED && protection & PROT_WRITE)
-        mapped.address = address, mapped.inode = inodes[fd], mapped.start = start;
+        mapped.address = address, mapped.inode = inodes[fd], mapped.start = start, mapped.size = (int64_t)size;
     return address;
 }
 void *mmap64(void *hint, size_t size, int protection, int flags, int fd, off64_t start) { return mmap(hint, size, protection, flags, fd, start); }
 
 int msync(void *address, size_t size, int flags) {
-    if (address != mapped.address || !(flags & MS_SYNC)) return 0;
-    return sync_file(mapped.inode, (int64_t[]){mapped.start, mapped.start + (int64_t)size});
+    int64_t at = (char *)address - mapped.address;
+    if (at < 0 || at + (int64_t)size > mapped.size || !(flags & MS_SYNC)) return 0;
+    return sync_file(mapped.inode, (int64_t[]){mapped.start + at, mapped.start + at + (int64_t)size});
 }
 
 int mkdir(const char *path, mode_t mode) {
