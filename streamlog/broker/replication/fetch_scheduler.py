@@ -139,7 +139,9 @@ class FetchScheduler:
         """Run the watchdog: wake the fetchers that have marks but have not fetched since the last check."""
         self._is_watching = True
         self._wake_unattended()
-        self._idle_checks = 0 if self._has_traffic or self._waiting else self._idle_checks + 1
+        # While there is a caller, marks do not keep the watchdog awake. The caller reports any that it leaves.
+        is_needed = self._has_traffic or (self._waiting and not self._callers)
+        self._idle_checks = 0 if is_needed else self._idle_checks + 1
         self._has_traffic = False
         if self._idle_checks <= IDLE_CHECKS_MAX:
             return now_ms + WATCH_MS
@@ -147,7 +149,7 @@ class FetchScheduler:
         self._idle_checks = 0
         while self._with_later:
             self._with_later.popitem()[0].wake()
-        if self._with_marks():  # marked by a thread that saw `_is_watching` still set
+        if self._with_marks() and not self._callers:  # marked by a thread that saw `_is_watching` still set
             return now_ms
         return None
 

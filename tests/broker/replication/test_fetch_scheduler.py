@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
+from streamlog.broker.replication.fetch_scheduler import IDLE_CHECKS_MAX, FetchScheduler
 from streamlog.broker.replication.fetcher import ReplicaFetcher
+from streamlog.runtime import ThreadedRuntime
 from streamlog.testing import Simulation
 from tests.waiting import until
 
@@ -122,3 +125,28 @@ def test_pending_fetches_end_with_the_leadership(seed: int) -> None:
         ends = {broker.partitions["t", 0].state.log_end_offset for broker in brokers_of(cluster).brokers}
         epochs = {broker.partitions["t", 0].epochs for broker in brokers_of(cluster).brokers}
         assert ends == {16} and len(epochs) == 1
+
+
+class BusyFetcher:
+    """A fetcher that has a mark at every check, but keeps making requests."""
+
+    is_left_to_callers = True
+
+    def __init__(self):
+        self.marks, self.counts = {}, SimpleNamespace(requests=0)
+
+
+def test_watchdog_sleeps_while_a_caller_runs_all_fetches() -> None:
+    scheduler, fetcher, wakes, deadlines = FetchScheduler(ThreadedRuntime()), BusyFetcher(), [], []
+    scheduler._watch = SimpleNamespace(wake=lambda: wakes.append(None))
+
+    def check_repeatedly():
+        for _ in range(IDLE_CHECKS_MAX + 1):
+            scheduler.mark(fetcher, ("t", 0))
+            fetcher.counts.requests += 1
+            deadlines.append(scheduler._run_watchdog(0))
+        assert not wakes
+
+    scheduler.fetch_until(check_repeatedly, lambda: True)
+    assert deadlines[-1] is None
+    assert wakes  # the caller has left a mark behind
