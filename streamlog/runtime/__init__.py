@@ -424,6 +424,8 @@ class Service:
         self._task: Task | None = None
         self._stopping = False
         self._process = os.getpid()
+        self.was_woken = True
+        """Whether the current step follows a `wake`, and not only its deadline."""
 
     def __repr__(self) -> str:
         state = "stopped" if self._stopping else "idle" if self._task is None else "running"
@@ -476,4 +478,4 @@ class Service:
                 )
                 deadline_ms = clock.monotonic_ms() + FAILED_STEP_PAUSE_MS
             timeout_ms = None if deadline_ms is None else max(0, deadline_ms - clock.monotonic_ms())
-            self._waiter.wait(timeout_ms)  # returns immediately if `stop` has set the latch
+            self.was_woken = self._waiter.wait(timeout_ms)  # returns immediately if `stop` has set the latch

@@ -501,6 +501,8 @@ class RecordAccumulator:
         """Send batches whose `linger_ms` has expired and run callbacks. Return the next time to run."""
         if self.is_closed:
             return None
+        if (later_ms := self._postponed_until(now_ms)) is not None:
+            return later_ms
         try:
             self.send_open([batch for batch in self._open_batches() if batch.linger_until_ms <= now_ms])
         except ClosedError:
@@ -519,6 +521,21 @@ class RecordAccumulator:
             self._batches_opened_before = self._batches_opened
             self._service_planned = bool(deadlines)
         return min(deadlines) if deadlines else None
+
+    def _postponed_until(self, now_ms: int) -> int | None:
+        """Return the time of the next check if callers are sending all batches themselves.
+
+        This check takes no lock, since that would make a caller leave its fast path. Once no more batches are
+        opened, `_serve` does all of its work again.
+        """
+        opened = self._batches_opened
+        if self.sender.service.was_woken or self.callbacks.waiting or opened == self._batches_opened_before:
+            return None
+        due_ms = min([now_ms + self.config.linger_ms, *[one.linger_until_ms for one in self._open_batches()]])
+        if due_ms <= now_ms:
+            return None
+        self._batches_opened_before = opened
+        return due_ms
 
     # -- closing -------------------------------------------------------------------------------------------
 

@@ -194,3 +194,25 @@ def test_leaderless_partition_does_not_delay_the_results_of_others() -> None:
             simulation.sleep(1)
             assert (stuck.done(), other.done()) == (False, True)
             assert isinstance(stuck.exception(), StreamlogTimeoutError)
+
+
+def test_timer_takes_no_lock_while_callers_send_all_batches(monkeypatch):
+    with streamlog.open(":memory:") as cluster, cluster.producer(linger_ms=10**6) as producer:
+        cluster.create_topic("t")
+        accumulator, steps = producer._backend, []
+        accumulator.sender.service.stop()  # the test runs the steps of the producer's thread
+        accumulator.sender.service.was_woken = False
+        now_ms = accumulator._runtime.clock.monotonic_ms()
+
+        producer.send("t", b"awaited").result()
+        with monkeypatch.context() as patch:
+            patch.setattr(accumulator, "send_open", steps.append)
+            assert accumulator._serve(now_ms) == now_ms + 10**6 and not steps
+            assert accumulator._serve(now_ms) is None and steps  # no batch was opened since the last check
+
+        lingering = producer.send("t", b"lingering")
+        assert accumulator._serve(now_ms) is not None and not lingering.done()
+        producer.send("t", b"awaited").result()
+        lingering = producer.send("t", b"overdue")
+        accumulator._serve(now_ms + 2 * 10**6)
+        assert lingering.done()
