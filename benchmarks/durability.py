@@ -163,6 +163,7 @@ BENCHES = [
             Goal("records_per_s", "streamlog, 1 thread", at_least=0.8, of="SQLite FULL, 1 thread"),
             Goal("records_per_s", "streamlog, 8 threads", at_least=2.0, of="SQLite FULL, 8 threads"),
         ],
+        repeats_min=9,
         sync="full",
     ),
 ]

@@ -144,6 +144,8 @@ class Bench:
     params: Mapping[str, Any] = field(default_factory=dict)
     repeats_max: int = 1_000
     """The limit on repeats, for benchmarks that take minutes and check a condition rather than a speed."""
+    repeats_min: int = 1
+    """The fewest repeats except with `--quick`, for short benchmarks that vary with the disk's speed."""
     note: str = ""
     sync: Sync = "off"
     """The durability of all contestants. With "off", the code is measured and not the disk."""
@@ -223,7 +225,7 @@ def run_bench(
     run_cell = run_cell or run_cell_in_subprocess
     result = BenchResult(bench)
     rng = random.Random(options.seed)
-    repeats = min(options.repeats, bench.repeats_max)
+    repeats = max(min(options.repeats, bench.repeats_max), 1 if options.quick else bench.repeats_min)
     for number in range(1, repeats + 1):
         order = [one for one in bench.contestants if not options.only or one.name in options.only]
         rng.shuffle(order)

@@ -40,6 +40,7 @@ class Row:
     sync: stores.Sync = "full"
     metric: str = "records_per_s"
     repeats_max: int = 3
+    repeats_min: int = 1
 
     @property
     def bench(self) -> Bench:
@@ -51,12 +52,22 @@ class Row:
             self.baseline,
         ]
         name = f"{GROUP}: {self.title.replace('`', '')}, sync={self.sync}"
-        return Bench(name, GROUP, contestants, params=PARAMS, repeats_max=self.repeats_max, sync=self.sync)
+        return Bench(
+            name,
+            GROUP,
+            contestants,
+            params=PARAMS,
+            repeats_max=self.repeats_max,
+            repeats_min=self.repeats_min,
+            sync=self.sync,
+        )
 
 
 def _single_sends(sync: stores.Sync) -> Row:
     baseline = Contestant("SQLite, one commit per row", throughput.sqlite_autocommit, stores.SQLITE)
-    return Row("`send().result()`, one record at a time", throughput.send_result, baseline, sync)
+    return Row(
+        "`send().result()`, one record at a time", throughput.send_result, baseline, sync, repeats_min=9
+    )
 
 
 ROWS = [

@@ -6,6 +6,7 @@ Run with `pytest benchmarks/test_harness.py`.
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -103,6 +104,15 @@ def test_only_and_repeats_max(tmp_path: Path) -> None:
     options = Options(repeats=5, only=["b"])
     result = run_bench(bench_of("a", "b", repeats_max=2), options, tmp_path, run_cell_in_process)
     assert [list(repeat) for repeat in result.repeats] == [["b"], ["b"]]
+
+
+def test_repeats_min_does_not_apply_to_a_quick_run(tmp_path: Path) -> None:
+    bench = replace(bench_of("a"), repeats_min=4)
+    results = [
+        run_bench(bench, Options(repeats=2, quick=quick), tmp_path, run_cell_in_process)
+        for quick in (False, True)
+    ]
+    assert [len(result.repeats) for result in results] == [4, 2]
 
 
 def test_cell_runs_in_a_subprocess(tmp_path: Path) -> None:
