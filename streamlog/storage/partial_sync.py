@@ -18,6 +18,8 @@ EXTENTS_PER_COMMIT_MAX: Final = 0.5
 """Each extent needs a sync of its own, so with more of them it is faster to sync the whole file."""
 SAVED_US_PER_COMMIT: Final = 50
 """The time that a disk needs for the pages that one commit leaves behind. Slower syncs are given up."""
+GAP_BYTES_MAX: Final = 32 * 1024
+"""Writing this much between two ranges is faster than syncing them separately."""
 _RANGE: Final = Struct("qq")
 
 
@@ -37,8 +39,19 @@ def sync_snapshot(descriptor: int, old: SteadyStore, new: SteadyStore) -> bool:
     if not extents:
         return False
     page_bytes = page_bytes_of(new.meta)
-    ranges = [(first * page_bytes, (first + count) * page_bytes) for first, count in sorted(extents.items())]
+    ranges = [(first * page_bytes, (first + count) * page_bytes) for first, count in extents.items()]
     # Recovery also checks the file's size and its two meta pages.
-    ranges += [(new.file_bytes - 1, new.file_bytes), (0, 2 * page_bytes)]
+    ranges = _merged([*ranges, (new.file_bytes - 1, new.file_bytes), (0, 2 * page_bytes)])
     packed = b"".join([_RANGE.pack(start, end) for start, end in ranges])
     return bool(speedups.sync_ranges(descriptor, packed, commits * SAVED_US_PER_COMMIT / len(ranges)))
+
+
+def _merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Sort ranges, and join those that are close together."""
+    merged: list[tuple[int, int]] = []
+    for start, end in sorted(ranges):
+        if merged and start - merged[-1][1] <= GAP_BYTES_MAX:
+            merged[-1] = merged[-1][0], max(merged[-1][1], end)
+        else:
+            merged.append((start, end))
+    return merged

@@ -130,7 +130,9 @@ def replace_sync_ranges(monkeypatch, function):
     monkeypatch.setattr(partial_sync, "speedups", SimpleNamespace(sync_ranges=function))
 
 
-def test_snapshot_is_synced_with_its_meta_pages_and_size(store, appended, monkeypatch):
+@pytest.mark.parametrize("gap_bytes", [0, 2**15, 2**30])
+def test_snapshot_is_synced_with_its_meta_pages_and_size(store, appended, monkeypatch, gap_bytes):
+    monkeypatch.setattr(partial_sync, "GAP_BYTES_MAX", gap_bytes)
     (old, new), synced = appended, set()
 
     def note_pages(descriptor, ranges, pace_us):
@@ -142,7 +144,8 @@ def test_snapshot_is_synced_with_its_meta_pages_and_size(store, appended, monkey
     assert partial_sync.sync_snapshot(store.descriptor, old, new)
     extents = changed_pages(store.descriptor, old.meta, new.meta, 200)
     changed = {first + index for first, pages in extents.items() for index in range(pages)}
-    assert synced == {0, 1, new.file_bytes // store.page_bytes - 1} | changed
+    needed = {0, 1, new.file_bytes // store.page_bytes - 1} | changed
+    assert synced >= needed if gap_bytes else synced == needed
 
 
 @needs_range_sync

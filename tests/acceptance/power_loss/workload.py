@@ -129,6 +129,7 @@ def configure_journal(options):
         journal.RING_END = journal.RING_START + 40 * 1024
         journal.ENTRY_BYTES_MAX.update(full=16 * 1024, normal=16 * 1024)
         partial_sync.EXTENTS_PER_COMMIT_MAX = 3
+        partial_sync.GAP_BYTES_MAX = 0  # otherwise one range would cover most of these small stores
         partial_sync.SAVED_US_PER_COMMIT = 10**6
     if options["without_pin"]:
         journal.Journal._pin = lambda self, store: None
