@@ -61,12 +61,12 @@ def test_many_power_losses_lead_to_no_anomaly(sync, layout, more):
     "sabotage", ["--ignore-syncs-of=broker-0/data.mdb", "--ignore-syncs-of=JOURNAL", "--without-pin"]
 )
 def test_missing_sync_or_pin_is_detected(sabotage):
-    done = simulate("full", "one", 30, 1, sabotage)
+    done = simulate("full", "one", 30, 1, sabotage, "--fail-fast")
     assert done.returncode == 1 and done.stdout.endswith("led to anomalies\n"), done.stdout + done.stderr
 
 
 @pytest.mark.storm
 @pytest.mark.skipif(speedups is None, reason="only the C extension syncs ranges")
 def test_missing_partial_sync_is_detected():
-    done = simulate("full", "three", 30, 1, "--ignore-partial-syncs")
+    done = simulate("full", "three", 30, 1, "--ignore-partial-syncs", "--fail-fast")
     assert done.returncode == 1 and done.stdout.endswith("led to anomalies\n"), done.stdout + done.stderr

@@ -12,6 +12,7 @@ import filecmp
 import gc
 import multiprocessing
 import random
+import resource
 import shutil
 import signal
 import sys
@@ -29,6 +30,8 @@ from tests.acceptance.power_loss.workload import LAYOUTS
 
 SURVIVALS = [Survival.NONE, Survival.FILES, Survival.FILES, Survival.WRITES, Survival.SECTORS]
 HANG_SECONDS = 300
+CPU_SECONDS_MAX = 30
+"""A check takes less than a second, but a torn store can make it loop forever."""
 RECOVERY_LOSSES = 8
 """The number of second power losses during each recorded recovery."""
 
@@ -47,6 +50,7 @@ def parse_arguments():
     parser.add_argument(
         "--without-pin", action="store_true", help="let LMDB reuse the steady snapshot's pages"
     )
+    parser.add_argument("--fail-fast", action="store_true", help="stop at the first anomaly")
     parser.add_argument("--keep", type=Path, help="a folder in which to save directories with anomalies")
     parser.add_argument(
         "--ignore-syncs-of",
@@ -93,6 +97,7 @@ def check_in_child(path, events, sync, reads_first):
 
     def check():
         signal.alarm(HANG_SECONDS)
+        resource.setrlimit(resource.RLIMIT_CPU, (CPU_SECONDS_MAX, CPU_SECONDS_MAX))
         anomalies = {}
         try:
             anomalies.update(find_anomalies(path, events, sync, reads_first))
@@ -169,6 +174,8 @@ def run(folder, arguments):
             arguments.keep.mkdir(parents=True, exist_ok=True)
             rebuild(arguments.keep / str(number))
         failures += bool(anomalies)
+        if failures and arguments.fail_fast:
+            break
     return failures
 
 
