@@ -1,8 +1,7 @@
 """Sync a store's snapshot without writing the pages that were replaced before it.
 
-A small commit writes about seven pages, and the next commit replaces nearly all of them. The journal's pin
-keeps LMDB from reusing those, so syncing the whole file would write 28 MB for 1,000 commits, while the
-journal's syncs wait for the disk. The snapshot itself needs only about a hundred of these pages.
+The journal's pin keeps LMDB from reusing replaced pages, so after many small commits most unsynced pages are
+no longer needed. Writing them would delay the journal's syncs. See docs/internals/journal.md.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from streamlog.storage.journal_format import SteadyStore, page_bytes_of, transac
 EXTENTS_PER_COMMIT_MAX: Final = 0.5
 """Each extent needs a sync of its own, so with more of them it is faster to sync the whole file."""
 SAVED_US_PER_COMMIT: Final = 50
-"""The time that a disk needs for the pages that one commit leaves behind. Slower syncs are given up."""
+"""The time needed to write one commit's replaced pages. A partial sync that costs more is abandoned."""
 GAP_BYTES_MAX: Final = 32 * 1024
 """Writing this much between two ranges is faster than syncing them separately."""
 _RANGE: Final = Struct("qq")
