@@ -467,7 +467,7 @@ PyMODINIT_FUNC PyInit__speedups(void) {
     if (no_headers == NULL || prepare_client() < 0 || prepare_lists() < 0 || prepare_reading() < 0 || prepare_consuming() < 0
         || prepare_sending() < 0 || prepare_writing() < 0) return NULL;
     PyObject *module = PyModule_Create(&definition);
-    PyMethodDef *const others[] = {group_functions, stateful_functions, syncing_functions,
+    PyMethodDef *const others[] = {group_functions, stateful_functions, journal_functions, syncing_functions,
                                    column_functions, client_functions,    list_functions,    record_functions,  reading_functions,
                                    consuming_functions, sending_functions, writing_functions, json_functions,    vector_functions};
     for (size_t index = 0; module != NULL && index < sizeof others / sizeof *others; index++)

@@ -27,6 +27,7 @@ extern PyMethodDef sending_functions[]; /* sending.c */
 int prepare_sending(void);
 extern PyMethodDef writing_functions[]; /* writing.c */
 int prepare_writing(void);
+extern PyMethodDef journal_functions[]; /* journal.c */
 extern PyMethodDef syncing_functions[]; /* syncing.c */
 
 /* batch_header.py */

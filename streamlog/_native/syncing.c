@@ -1,12 +1,15 @@
-/* Sync parts of a file, for storage/partial_sync.py. Python's `mmap.flush` would hold the GIL meanwhile. */
+/* Sync parts of a file, and start a sync early. Python's `mmap.flush` would hold the GIL meanwhile, and `os`
+   has no `sync_file_range`. */
 #include "speedups.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <sys/mman.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { SLACK_SYNCS = 16 }; /* how far the syncs may fall behind, so that one slow sync does not end the attempt */
+enum { WRITE_AHEAD_RANGES = 8 }; /* more would delay single commits by milliseconds */
 
 typedef struct {
     int64_t start, end;
@@ -17,6 +20,13 @@ static double monotonic_us(void) {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
     return (double)now.tv_sec * 1e6 + (double)now.tv_nsec / 1e3;
+}
+
+/* Queue the ranges' writes together, which keeps the disk busy for less time than one write per sync. This is
+   only a hint. The flags that wait must not be used: they would consume an error that the sync has to report. */
+static void start_writing(int descriptor, const Range *ranges, Py_ssize_t count) {
+    for (Py_ssize_t index = 0; index < count; index++)
+        sync_file_range(descriptor, ranges[index].start, ranges[index].end - ranges[index].start, SYNC_FILE_RANGE_WRITE);
 }
 
 /* Return the number of ranges that were synced, or a negative error number.
@@ -32,6 +42,7 @@ static Py_ssize_t sync_each(int descriptor, const Range *ranges, Py_ssize_t coun
     Py_ssize_t done = 0;
     double begun_us = monotonic_us();
     while (0 <= done && done < count && monotonic_us() - begun_us < (double)(done + SLACK_SYNCS) * pace_us) {
+        if (done % WRITE_AHEAD_RANGES == 0) start_writing(descriptor, ranges + done, Py_MIN(WRITE_AHEAD_RANGES, count - done));
         int64_t start = ranges[done].start - ranges[done].start % page_bytes;
         done = msync(mapping + start, (size_t)(ranges[done].end - start), MS_SYNC) < 0 ? -errno : done + 1;
     }
@@ -68,7 +79,26 @@ static PyObject *sync_ranges(PyObject *module, PyObject *args) {
     return PyErr_SetFromErrno(PyExc_OSError);
 }
 
+PyDoc_STRVAR(start_writeback_doc,
+             "start_writeback(descriptor)\n\n"
+             "Ask the system to start writing a file's changed pages, without waiting. This makes nothing durable, but\n"
+             "shortens the next sync, which also reports any error. Does nothing on systems other than Linux.");
+
+static PyObject *start_writeback(PyObject *module, PyObject *descriptor) {
+    (void)module;
+    long number = PyLong_AsLong(descriptor);
+    if (number == -1 && PyErr_Occurred()) return NULL;
+#ifdef __linux__
+    const Range whole_file = {0, 0};
+    Py_BEGIN_ALLOW_THREADS
+    start_writing((int)number, &whole_file, 1);
+    Py_END_ALLOW_THREADS
+#endif
+    Py_RETURN_NONE;
+}
+
 PyMethodDef syncing_functions[] = {
+    {"start_writeback", start_writeback, METH_O, start_writeback_doc},
     {"sync_ranges", sync_ranges, METH_VARARGS, sync_ranges_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -18,7 +18,8 @@ Invariants:
  5. Everything changes under `lock`, except that a background thread completes `_checkpoint` under
     `_checkpoint_lock`. That thread never takes `lock` and never calls LMDB.
 
-Sources: libmdbx's MDBX_SAFE_NOSYNC; SQLite's write-ahead log. `_native/journal.c` repeats `_append`.
+Sources: libmdbx's MDBX_SAFE_NOSYNC; SQLite's write-ahead log.
+`_native/journal.c` appends the entries that need no preparation.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.errors import StorageError
 from streamlog.runtime import Runtime, Service, SystemRandom
 from streamlog.storage import filesystem
@@ -109,6 +111,8 @@ class Journal:
             "_checkpoint",
             "_checkpoint_lock",
             "_count",
+            "_deferred",
+            "_deferred_before",
             "_due",
             "_filled",
             "_number",
@@ -151,6 +155,8 @@ class Journal:
         self._filled = os.fstat(descriptor).st_size
         self._stores: list[JournaledStore] = []
         self._count = 0
+        self._deferred = self._deferred_before = 0
+        """The number of commits that wait for the next sync, and the number that waited for the last one."""
         self._due = (0, 0)
         """The sequence number and the position at which the latest checkpoint began."""
         self._checkpoint: _Checkpoint | None = None
@@ -216,16 +222,16 @@ class Journal:
         Raises StorageError or an LMDB error. Call `settle` before reporting the outcome of a failed commit.
         """
         with self.lock:
-            if self.sync_errno or not (self.is_regular and store.is_listed):
-                self._checkpoint_now()
-            is_small = sum(map(len, filter(None, changes))) <= self.entry_bytes_max
             # Recovery recognizes a store by its root page, so the first commit goes into the steady state.
-            entry = self._entry(store, changes) if is_small and transaction.id() > 1 else None
-            if not store.is_pinned:
-                self._pin(store)
-            self.is_regular = False
-            if entry is not None and self._append(entry):
-                if self.syncs_commits and not may_defer:
+            is_first = transaction.id() == 1
+            is_appended = (
+                speedups is not None and not is_first and speedups.append_entry(self, store, changes)
+            )
+            if is_appended or self._prepare_and_append(store, changes, is_first):
+                if self.syncs_commits and may_defer:
+                    self._defer_sync()
+                elif self.syncs_commits:
+                    self._deferred = 0  # this group of commits does not end with a deferred one
                     self._sync()
                 transaction.commit()
                 self.is_regular = True
@@ -254,6 +260,17 @@ class Journal:
                 self._checkpoint_now()
             elif not self.is_synced:
                 self._sync()
+
+    def _prepare_and_append(self, store: JournaledStore, changes: Changes, is_first: bool) -> bool:
+        """Pin the store and append a commit's entry. Return False if the commit must bypass the journal."""
+        if self.sync_errno or not (self.is_regular and store.is_listed):
+            self._checkpoint_now()
+        is_small = sum(map(len, filter(None, changes))) <= self.entry_bytes_max
+        entry = self._entry(store, changes) if is_small and not is_first else None
+        if not store.is_pinned:
+            self._pin(store)
+        self.is_regular = False
+        return entry is not None and self._append(entry)
 
     def _pin(self, store: JournaledStore) -> None:
         if self._count not in store.pins:
@@ -461,6 +478,16 @@ class Journal:
         self._check_usable()
         self._sync_file(self.descriptor)
         self.is_synced = True
+        self._deferred_before, self._deferred = self._deferred, 0
+
+    def _defer_sync(self) -> None:
+        """Count a deferred commit. If it is probably the last before the sync, let the disk start writing.
+
+        The number usually repeats, with one commit for each replica. A wrong guess only costs an extra write.
+        """
+        self._deferred += 1
+        if self._deferred == self._deferred_before and speedups is not None:
+            speedups.start_writeback(self.descriptor)
 
     def _sync_file(self, descriptor: int) -> None:
         try:

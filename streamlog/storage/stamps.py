@@ -57,12 +57,17 @@ def read_stamp(snapshot: Snapshot, kind: int = OWN_KIND) -> Stamp | None:
 
 
 def write_stamp(environment: Environment, stamp: Stamp) -> None:
-    """Write a store's own stamp and sync it. No other thread may be writing to the store."""
+    """Write a store's own stamp. No other thread may be writing to the store.
+
+    The stamp is durable before any later commit of the metadata store or of this store. The journal
+    guarantees that order, so only a store without one is synced here.
+    """
     transaction = environment.write(reclaiming=True)
     try:
+        transaction.may_defer_sync = True
         put_extra(transaction, ENVIRONMENT_LOG_ID, OWN_KIND, encode_stamp(stamp))
         transaction.commit()
     finally:
         transaction.abort()
-    if environment.sync_mode != "full":
+    if environment.sync_mode != "full" and environment.journaled is None:
         environment.sync()

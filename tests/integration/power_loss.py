@@ -128,6 +128,8 @@ class Recording:
             return None
         if name in ("fdatasync", "fsync"):
             self.events.append(Sync(path, began))
+        elif name == "sync_file_range":
+            pass  # it makes nothing durable
         elif name == "lseek":
             self._positions[number] = result
         elif name in ("pwrite64", "pwritev", "pwritev2", "write", "writev"):

@@ -5,6 +5,7 @@ import fcntl
 import os
 import random
 import shutil
+import statistics
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from streamlog._native import speedups
 from streamlog.client.cluster.internals import backend_of
 from streamlog.errors import (
     CorruptStoreError,
@@ -20,13 +22,15 @@ from streamlog.errors import (
     ReentrantCallError,
     StreamlogError,
 )
+from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import durable_snapshots, filesystem, journal, journal_format, log, recovery
-from streamlog.storage.env import Environment
+from streamlog.storage.env import Environment, WriteTransaction
 from streamlog.storage.journal import Journal
 from tests.waiting import until
 
 MODES = ("full", "normal")
 DATA = "broker-0/data.mdb"
+needs_extension = pytest.mark.skipif(speedups is None, reason="tests the C extension")
 
 
 @pytest.fixture
@@ -255,6 +259,109 @@ def test_syncs_per_commit(path, syncs, sync, brokers, expected):
             producer.send("t", b"x").result()
             counts.append(len(syncs) - before)
     assert min(counts) == expected  # background work can only add syncs
+
+
+@needs_extension
+@pytest.mark.parametrize(("sync", "brokers", "expected"), [("full", 1, 0), ("full", 3, 1), ("normal", 3, 0)])
+def test_writeback_starts_once_before_a_shared_sync(path, monkeypatch, sync, brokers, expected):
+    started, counts = [], []
+    monkeypatch.setattr(speedups, "start_writeback", started.append)
+    with opened(path, sync=sync, brokers=brokers) as cluster, cluster.producer(acks="all") as producer:
+        for _ in range(60):
+            before = len(started)
+            producer.send("t", b"x").result()
+            counts.append(len(started) - before)
+    assert statistics.mode(counts) == expected  # background work can change the number of commits
+
+
+@pytest.mark.parametrize("sync", MODES)
+def test_stamps_are_durable_before_the_metadata_store_records_them(path, monkeypatch, sync):
+    opened(path, sync=sync, brokers=3).close()
+    commit, was_synced = WriteTransaction.commit, []
+
+    def check(transaction):
+        commit(transaction)
+        if transaction.environment.journaled is None:
+            was_synced.append(transaction.environment.journal.is_synced)
+
+    monkeypatch.setattr(WriteTransaction, "commit", check)
+    with streamlog.open(path, sync=sync):
+        assert was_synced[0]
+
+
+@pytest.fixture
+def lone_store(tmp_path):
+    """A journaled store without a broker, whose next entries need no preparation."""
+    own_journal = recovery.open_journal(str(tmp_path), "normal", ThreadedRuntime())
+    environment = Environment.open(tmp_path / "store", sync="normal", journal=own_journal, is_journaled=True)
+    for value in (b"first", bytes(300_000)):  # the second makes the file grow
+        put(environment, b"key", value)
+    yield environment
+    environment.close()
+    own_journal.close()
+
+
+def put(environment, key, value):
+    transaction = environment.write()
+    transaction.put(key, value)
+    transaction.commit()
+
+
+@needs_extension
+@pytest.mark.parametrize(
+    "changes",
+    [
+        *([b"key", bytes(size)] for size in (0, 255, 256)),
+        *([b"key", None, b"other", b"\xff" * size] for size in (1, 300)),
+        *([b"key", b"value"] * pairs for pairs in (7, 8, 200)),
+        *([b"key", bytes(size)] for size in (65_535, 65_536)),
+    ],
+    ids=lambda changes: f"{len(changes)}x{len(changes[-1])}",
+)
+def test_c_extension_writes_the_same_entries_as_python(lone_store, changes):
+    own_journal = lone_store.journal
+    with own_journal.lock:
+        assert own_journal._prepare(100_000)
+        position, expected = (
+            own_journal.position,
+            journal_format.framed((own_journal.sequence, "store", changes)),
+        )
+        assert speedups.append_entry(own_journal, lone_store.journaled, changes)
+        assert os.pread(own_journal.descriptor, own_journal.position - position, position) == expected
+        assert not own_journal.is_regular  # until LMDB has committed
+
+
+@needs_extension
+@pytest.mark.parametrize(
+    "changes", [[b"key", bytearray(b"value")], [b"key", bytes(5_000_000)]], ids=["type", "size"]
+)
+def test_c_extension_leaves_other_entries_to_python(lone_store, changes):
+    own_journal = lone_store.journal
+    with own_journal.lock:
+        assert own_journal._prepare(100_000)
+        position = own_journal.position
+        assert not speedups.append_entry(own_journal, lone_store.journaled, changes)
+        assert own_journal.is_regular and own_journal.position == position
+
+
+def test_commit_whose_entry_cannot_be_written_is_not_lost(lone_store, monkeypatch):
+    own_journal = lone_store.journal
+    put(lone_store, b"key", b"second")
+    writable, read_only = own_journal.descriptor, os.open(own_journal.path, os.O_RDONLY)
+    write_all = journal_format.write_all
+
+    def write_only_steady_states(descriptor, data, position):
+        write_all(writable if position < journal_format.RING_START else descriptor, data, position)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(own_journal, "descriptor", read_only)
+        patch.setattr(journal_format, "write_all", write_only_steady_states)
+        put(lone_store, b"key", b"third")
+    os.close(read_only)
+    (steady,) = journal_format.read_steady_state(writable).stores
+    assert journal_format.transaction_id_of(steady.meta) == lone_store.last_transaction_id()
+    with lone_store.snapshot() as snapshot:
+        assert snapshot.get(b"key") == b"third"
 
 
 def test_flush_metric_counts_the_one_sync_that_replicas_share(path):
