@@ -81,8 +81,7 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
     """Return the file system type of `path` ("ext4", "nfs4", "fuse.sshfs"), or None if it is unknown."""
     if mountinfo is None:
         try:
-            with open(MOUNTINFO, encoding="utf-8", errors="surrogateescape") as file:
-                mountinfo = file.read()
+            mountinfo = _read_text(MOUNTINFO)
         except OSError:
             return None
     location = os.path.realpath(path)
@@ -98,6 +97,11 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
         if separator and inside and len(mount_point) >= best_length:  # a later mount hides an earlier one
             best_length, best_type = len(mount_point), after.split(" ", 1)[0]
     return best_type
+
+
+def _read_text(path: str) -> str:
+    with open(path, "rb", buffering=0) as file:  # text mode would take twice as long
+        return file.read().decode("utf-8", "surrogateescape")
 
 
 def _unescape(mount_point: str) -> str:
@@ -180,8 +184,7 @@ def sync_data(descriptor: int) -> None:
 def boot_id() -> str:
     """Return an id that changes when the machine restarts, or "" if the system has none."""
     try:
-        with open(BOOT_ID, encoding="utf-8") as file:
-            return file.read().strip()
+        return _read_text(BOOT_ID).strip()
     except OSError:
         return ""
 

@@ -56,6 +56,8 @@ _KAFKA_NAMES: Final = {
     "RenewLease": "BrokerHeartbeat",
     "RegisterBroker": "BrokerRegistration",
 }
+REQUEST_NAMES: Final = tuple(dict.fromkeys((*_KAFKA_NAMES.values(), "FetchConsumer")))
+"""The names under which `RequestTimes` reports requests."""
 
 
 class RequestMeters:
@@ -63,11 +65,13 @@ class RequestMeters:
 
     __slots__ = ("clock_ns", "errors", "requests", "times")
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, start_ms: int | None = None) -> None:
+        """Create the meters. Their mean rates count from `start_ms`, which defaults to the current time."""
+        start_ms = clock.monotonic_ms() if start_ms is None else start_ms
         self.clock_ns: Callable[[], int] = clock.monotonic_ns
-        self.requests = Meter(clock.monotonic_ms())
+        self.requests = Meter(start_ms)
         self.times = Histogram()
-        self.errors: dict[str, Meter] = {"NONE": Meter(clock.monotonic_ms())}
+        self.errors: dict[str, Meter] = {"NONE": Meter(start_ms)}
 
     def took(self, us: int) -> None:
         self.times.update(us / 1_000)
@@ -85,15 +89,22 @@ class RequestTimes:
     """The request metrics of one cluster, shared by all of its request handlers."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock_ns = clock.monotonic_ns
+        self._clock, self._clock_ns, self._start_ms = clock, clock.monotonic_ns, clock.monotonic_ms()
         self._by_type: dict[type, RequestMeters] = {}
-        self.by_name = {name: RequestMeters(clock) for name in (*_KAFKA_NAMES.values(), "FetchConsumer")}
-        self.fetches = self.by_name["FetchConsumer"]
+        self._by_name: dict[str, RequestMeters] = {}
+        self.fetches = self._named("FetchConsumer")
+        self.follower_fetches = self._named("FetchFollower")
         # Kafka reports fetch times separately for consumers and followers, but fetch errors together.
-        self.by_name["FetchFollower"].errors = self.fetches.errors
+        self.follower_fetches.errors = self.fetches.errors
         self.remote = Histogram()
-        self.produced = self.by_name["Produce"]
+        self.produced = self._named("Produce")
         self.written = self.produced.errors["NONE"]
+
+    def _named(self, name: str) -> RequestMeters:
+        """Return the meters for a Kafka request name. They are created on first use, to keep opening fast."""
+        return self._by_name.get(name) or self._by_name.setdefault(
+            name, RequestMeters(self._clock, self._start_ms)
+        )
 
     def count(self, pending: Pending) -> None:
         """Count a request that has just been answered."""
@@ -127,10 +138,8 @@ class RequestTimes:
 
     def _meters_of(self, kind: type) -> RequestMeters | None:
         """Return the meters for a request type, or None if it has no Kafka equivalent."""
-        meters = self.by_name.get(_KAFKA_NAMES.get(kind.__name__, ""))
-        if meters is not None:
-            self._by_type[kind] = meters
-        return meters
+        name = _KAFKA_NAMES.get(kind.__name__)
+        return None if name is None else self._by_type.setdefault(kind, self._named(name))
 
     def replicated(self, parked_ns: int) -> None:
         """Record the time that a Produce has waited for followers since `parked_ns`."""
@@ -138,7 +147,8 @@ class RequestTimes:
 
     def read(self, now_ms: int) -> Iterator[Reading]:
         yield f"{REQUEST}RemoteTimeMs,request=Produce", self.remote.read(now_ms)
-        for name, meters in self.by_name.items():
+        for name in REQUEST_NAMES:
+            meters = self._named(name)
             meters.requests.count = meters.times.count  # every request is timed
             yield f"{REQUEST}RequestsPerSec,request={name}", meters.requests.read(now_ms)
             yield f"{REQUEST}TotalTimeMs,request={name}", meters.times.read(now_ms)

@@ -22,7 +22,6 @@ Not implemented: fetch sessions (a fetch already lists only changed partitions),
 from __future__ import annotations
 
 import sys
-from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -79,7 +78,7 @@ class ReplicaFetcher:
         self._follower = follower
         self.source_id = source_id
         self._clock = follower.runtime.clock
-        self.marks: OrderedDict[Key, None] = OrderedDict()
+        self.marks: dict[Key, None] = {}
         """The partitions for which the leader may have new data."""
         self.delayed: dict[Key, int] = {}
         """When to fetch each partition again, for example because its high watermark trails its log end.
@@ -474,7 +473,9 @@ def run_together(fetchers: list[ReplicaFetcher], wait_ms: int = CALLER_WAIT_MS) 
     try:
         try:
             for fetcher in fetchers:
-                if fetcher._stopped or not fetcher.marks or _is_reentered(fetcher):
+                if fetcher._stopped or not fetcher.marks:
+                    continue
+                if fetcher._lock._is_owned() and _is_reentered(fetcher):
                     continue
                 mine.append(fetcher)  # before locking, so that it is released after any interrupt
                 if not fetcher._lock.acquire(False):
@@ -496,13 +497,10 @@ def run_together(fetchers: list[ReplicaFetcher], wait_ms: int = CALLER_WAIT_MS) 
 
 
 def _is_reentered(fetcher: ReplicaFetcher) -> bool:
-    """Return whether this thread is already fetching, and has re-entered from a signal handler.
+    """Return whether this thread, which owns the fetcher's lock, has re-entered from a signal handler.
 
-    If the thread owns the lock but is not fetching, two consecutive interrupts prevented its release, so
-    release it now.
+    If the thread is not fetching, two consecutive interrupts prevented the lock's release, so release it now.
     """
-    if not fetcher._lock._is_owned():
-        return False
     frame = sys._getframe(1).f_back
     while frame is not None:
         if frame.f_code is run_together.__code__:
@@ -515,7 +513,10 @@ def _is_reentered(fetcher: ReplicaFetcher) -> bool:
 def _ask(source: Broker, together: list[_Fetch], wait_ms: int, reads: Reads) -> bool:
     """Send one request to a leader and apply the responses. Return whether any fetcher succeeded."""
     is_caller, worked, end = wait_ms == CALLER_WAIT_MS, False, 0
-    request = Pending(FollowerFetch([position for fetch in together for position in fetch.positions]))
+    positions: list[FetchPosition] = []
+    for fetch in together:
+        positions += fetch.positions
+    request = Pending(FollowerFetch(positions))
     source.put(request)
     for fetch in together:
         fetcher, begin, end = fetch.fetcher, end, end + len(fetch.positions)
@@ -523,7 +524,7 @@ def _ask(source: Broker, together: list[_Fetch], wait_ms: int, reads: Reads) -> 
             answers = fetcher._await_answers(source, request, wait_ms)
             # The leader recorded the request time only for the first follower.
             if begin and source.request_times is not None:
-                source.request_times.by_name["FetchFollower"].took(request.took_us)
+                source.request_times.follower_fetches.took(request.took_us)
             fetcher._finish(fetch, answers[begin:end], wait_ms, reads)
             worked = True
             if is_caller:

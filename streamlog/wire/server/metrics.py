@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.metrics.counters import REQUEST, RequestMeters
+from streamlog.broker.metrics.counters import REQUEST, REQUEST_NAMES, RequestMeters
 from streamlog.errors import error_class
 from streamlog.metrics import Histogram, Reading, WindowedRate
 from streamlog.wire.protocol.codec import APIS, Message
@@ -29,7 +29,7 @@ class Traffic:
 
     def __init__(self, cluster: BrokerCluster) -> None:
         self._clock = cluster.runtime.clock
-        self._counted_elsewhere = {*cluster.request_times.by_name, "Fetch"}
+        self._counted_elsewhere = {*REQUEST_NAMES, "Fetch"}
         self.clock_us = cluster.runtime.clock.monotonic_us
         self.bytes_received = self.bytes_sent = self.requests = 0
         self.connections_created = self.connections = 0
