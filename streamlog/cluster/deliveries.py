@@ -82,6 +82,11 @@ class Delivery(msgspec.Struct, eq=False):
             for index, (topic, number, batch) in enumerate(entries)
         ]
 
+    def attempt_timeout_ms(self, sent_ms: int) -> int:
+        """Return how long to wait for the response to an attempt, which must end by the deadline."""
+        timeout_ms, left_ms = self.retrying.request_timeout_ms, self.deadline_ms - sent_ms
+        return timeout_ms if timeout_ms <= left_ms else min(timeout_ms, max(1, left_ms))
+
 
 class Item(msgspec.Struct, eq=False):
     """A batch that is waiting for, or in flight to, its leader."""
@@ -102,9 +107,7 @@ class Item(msgspec.Struct, eq=False):
     @property
     def response_deadline_ms(self) -> int:
         """The time at which the attempt in flight times out."""
-        delivery = self.delivery
-        timeout_ms = min(delivery.retrying.request_timeout_ms, max(1, delivery.deadline_ms - self.sent_ms))
-        return self.sent_ms + timeout_ms
+        return self.sent_ms + self.delivery.attempt_timeout_ms(self.sent_ms)
 
     @property
     def result(self) -> Produced | None:

@@ -270,7 +270,7 @@ class Dispatcher:
                     if not items:
                         continue
                 try:
-                    leader = self._cluster.leader(*key)
+                    leader = self._cluster.leader(key[0], key[1])
                 except StreamlogError as error:
                     failed += [(item, error) for item in items]
                     for item in items:
@@ -360,12 +360,12 @@ class Dispatcher:
         entries: list[tuple[str, int, Batch]] = []
         cost_bytes, timeout_ms = 0, items[0].delivery.retrying.request_timeout_ms
         for item in items:
-            delivery, batch = item.delivery, item.batch
-            timeout_ms = min(
-                timeout_ms, delivery.retrying.request_timeout_ms, max(1, delivery.deadline_ms - now_ms)
-            )
-            entries.append((*item.key, batch))
-            cost_bytes += batch.size_bytes
+            item_timeout_ms = item.delivery.attempt_timeout_ms(now_ms)
+            if item_timeout_ms < timeout_ms:
+                timeout_ms = item_timeout_ms
+            topic, number = item.key
+            entries.append((topic, number, item.batch))
+            cost_bytes += item.batch.size_bytes
         request = Pending(Produce(entries, acks, timeout_ms), cost_bytes, self._on_answer)
         request.sent_items = items
         for item in items:  # only once the request is complete, since `_resume_interrupted` may send it

@@ -176,7 +176,8 @@ class Sender:
             self.service.wake()
             return
         batches = list(self.ready)
-        if self.writes_directly and len(batches) == 1 and self._write_directly(batches[0]):
+        may_write_directly = self.writes_directly and self.backend.writer is not None
+        if may_write_directly and len(batches) == 1 and self._write_directly(batches[0]):
             return
         if len(batches) > 1 and self.backend.is_replicated:
             # Use one request per batch so that a leaderless partition does not delay the other results; see
@@ -190,8 +191,6 @@ class Sender:
 
     def _write_directly(self, batch: ProducerBatch) -> bool:
         """Write the only ready batch directly if the broker is idle. Return whether it was written."""
-        if self.backend.writer is None:
-            return False
         wall_ms = self._runtime.clock.wall_ns() // 1_000_000
         took_us = speedups.write_ready(self, batch, wall_ms)  # type: ignore[union-attr]
         if took_us is None:
@@ -303,7 +302,7 @@ class Sender:
                 continue
             left_ms = deadline_ms - self._runtime.clock.monotonic_ms()
             try:
-                self.backend.wait(batch.pending, max(left_ms, 0))
+                self.backend.wait(batch.pending, left_ms if left_ms > 0 else 0)
             except StreamlogTimeoutError as error:
                 raise batch.not_written_within(timeout_ms, self.backend.timeout_hint) from error
             batch.settle()

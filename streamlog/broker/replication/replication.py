@@ -71,6 +71,7 @@ Larger batches are read from the store: the read is cheap compared with replicat
 hold on to them indefinitely.
 """
 ROLE_WAIT_MS: Final = 1_000
+_FOLLOWER_REQUESTS: Final = (AppendAsFollower, FollowerFetch)
 _REQUESTS: Final = (Reconcile, IsrRefused, MoveHighWatermarks, ForgetReplica, SaveHighWatermarks)
 
 
@@ -123,7 +124,7 @@ class Replication:
     def only_replicates(self, turn: Turn) -> bool:
         """Return whether a turn only writes or copies records that no client can see or rely on yet."""
         for pending, _, error in turn.replies:
-            if error is not None or type(pending.request) not in (FollowerFetch, AppendAsFollower):
+            if error is not None or type(pending.request) not in _FOLLOWER_REQUESTS:
                 return False
         for draft in turn.partition_drafts.values():
             state, before = draft.state, draft.before

@@ -76,6 +76,14 @@ FULL_INBOX_POLL_MS: Final = 1  # polling interval for a caller that finds the in
 class RequestHandler:
     """An inbox, and state that only turns change. Subclasses define how to decide and apply requests."""
 
+    # With these in its `__dict__` too, a broker would exceed the 30 attributes that CPython accesses quickly.
+    __slots__ = (
+        "_broken", "_lock", "busy", "clock", "closed", "commit_delay_ms", "commit_times", "deciders",
+        "disk_is_full", "environment", "inbox", "journal", "monotonic_ns", "name", "on_checkpoint_due",
+        "outbox", "paused", "request_times", "requests_max", "runtime", "stopped", "turn_lock",
+        "turns_total", "unfinished", "wall_ns",
+    )  # fmt: skip
+
     def __init__(self, name: str, environment: Environment, runtime: Runtime, requests_max: int) -> None:
         self.name = name
         self.environment = environment
@@ -379,7 +387,8 @@ class RequestHandler:
     def check_may_wait(self, pending: Pending) -> None:
         """Raise ReentrantCallError if this thread is inside a turn, where waiting would deadlock."""
         journal = self.environment.journal
-        if self._own_turn(sys._getframe(1)) is not None or (journal is not None and journal.is_held()):
+        is_in_turn = self.busy and self._own_turn(sys._getframe(1)) is not None
+        if is_in_turn or (journal is not None and journal.is_held()):
             raise ReentrantCallError(
                 f"cannot wait for the response to {type(pending.request).__name__} while this thread is "
                 "processing broker requests, for example in a logging handler, __del__ or a signal "
@@ -488,9 +497,10 @@ class RequestHandler:
                 if self._has_released_pages(turn, error):
                     return self._run_turn()
                 turn = self.after_storage_error(turn, error)
-        journal, is_deferred = self.journal, turn.transaction is not None and turn.transaction.may_defer_sync
-        if not is_deferred and journal and journal.is_unsettled and not self._may_defer_sync(turn):
-            self._time_sync(journal.settle)  # if this fails, the outcome is unknown, and the handler stops
+        if turn.transaction is None or not turn.transaction.may_defer_sync:
+            journal = self.journal
+            if journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
+                self._time_sync(journal.settle)  # if this fails, the outcome is unknown, so the handler stops
         self.finish(turn)
 
     def _has_released_pages(self, turn: Turn, error: StorageError) -> bool:

@@ -127,7 +127,7 @@ def high_watermark(
             and is_caught_up(progress, state.log_end_offset, now_ms, limits)
         ):
             mark = progress.log_end_offset
-    return max(mark, state.high_watermark)
+    return mark if mark > state.high_watermark else state.high_watermark
 
 
 def lagging(leadership: Leadership, state: ReplicaState, now_ms: int, limits: LagLimits) -> tuple[int, ...]:
@@ -221,20 +221,17 @@ def fetched(
     fetch, it was caught up at the time of that fetch.
     """
     before = leadership.followers[follower]
-    caught_up_ms = before.last_caught_up_ms
+    caught_up_ms, target_offset = before.last_caught_up_ms, before.last_fetch_leader_end_offset
     if fetch_offset >= leader_end_offset:
-        caught_up_ms = max(caught_up_ms, now_ms)
-    elif fetch_offset >= before.last_fetch_leader_end_offset:
+        caught_up_ms = now_ms if now_ms > caught_up_ms else caught_up_ms
+    elif fetch_offset >= target_offset:
         caught_up_ms = max(caught_up_ms, before.last_fetch_ms)
+    # The follower must reach this offset to count as caught up. As in Kafka, it never decreases, even if a
+    # repeated fetch arrives late.
+    if target_offset < leader_end_offset:
+        target_offset = leader_end_offset
     progress = FollowerProgress(
-        fetch_offset,
-        follower_start_offset,
-        now_ms,
-        # The follower must reach this offset to count as caught up. As in Kafka, it never decreases, even if
-        # a repeated fetch arrives late.
-        max(leader_end_offset, before.last_fetch_leader_end_offset),
-        caught_up_ms,
-        broker_epoch,
+        fetch_offset, follower_start_offset, now_ms, target_offset, caught_up_ms, broker_epoch
     )
     return msgspec.structs.replace(leadership, followers={**leadership.followers, follower: progress})
 
