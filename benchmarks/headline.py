@@ -39,7 +39,6 @@ class Row:
     baseline: Contestant
     sync: stores.Sync = "full"
     metric: str = "records_per_s"
-    repeats_max: int = 3
     repeats_min: int = 1
 
     @property
@@ -57,7 +56,7 @@ class Row:
             GROUP,
             contestants,
             params=PARAMS,
-            repeats_max=self.repeats_max,
+            repeats_max=3,
             repeats_min=self.repeats_min,
             sync=self.sync,
         )
@@ -103,7 +102,6 @@ ROWS = [
         partial(replication.acked, factor=3),
         Contestant("Apache Kafka, three brokers", replication.kafka_acked, stores.KAFKA),
         metric="p50_us",
-        repeats_max=1,  # Starting and warming up three Kafka brokers takes about a minute.
     ),
     _single_sends("normal"),
     _single_sends("off"),
