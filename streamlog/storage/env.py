@@ -44,7 +44,7 @@ from streamlog.errors import (
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.storage import filesystem
 from streamlog.storage.durable_snapshots import DurableSnapshots
-from streamlog.storage.lmdb_errors import forked, inherited, named
+from streamlog.storage.lmdb_errors import are_spare_pages, forked, inherited, named
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -737,7 +737,8 @@ def verify_file(path: str | os.PathLike[str]) -> list[str]:
 
     try:
         problems: list[object] = verify(os.path.join(path, DATA_FILE), subdir=False)  # type: ignore[no-untyped-call]
-        return [str(problem) for problem in problems]
+        messages = [str(problem) for problem in problems]
+        return [] if are_spare_pages(messages) else messages
     except (VerifyError, OSError) as error:
         return [str(error)]
 

@@ -155,6 +155,17 @@ def transaction_id_of(meta: bytes) -> int:
     return number
 
 
+def meta_pages_of(meta: bytes) -> list[bytes]:
+    """Return contents for both meta pages, in file order, that make `meta` the latest commit.
+
+    Commits alternate between the pages, so the other one gets the same snapshot with the previous id.
+    """
+    fields, number = list(META.unpack(meta)), transaction_id_of(meta)
+    fields[_TRANSACTION_ID] = max(number - 1, 0)
+    previous = META.pack(*fields)
+    return [previous, meta] if number % 2 else [meta, previous]
+
+
 def root_crc(descriptor: int, meta: bytes) -> int:
     """Return the checksum of a snapshot's root page, or 0 if the store is empty."""
     page_bytes, root = page_bytes_of(meta), META.unpack(meta)[_MAIN_ROOT]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import Counter
 from struct import calcsize, pack
 from struct import error as struct_error
 from typing import Any, Final
@@ -152,3 +153,28 @@ def _full(path: str, engine: Any) -> StoreFullError:
         f"stored; shorten retention, delete records or topics, or raise disk_bytes_max{address_space_hint()}",
         path=path,
     )
+
+
+def are_spare_pages(problems: list[str]) -> bool:
+    """Return whether all problems from `lmdb.verify` are explained by large values that have spare pages.
+
+    If a transaction writes a large value and replaces it with a smaller one, LMDB keeps all of its pages. That
+    is valid, but `lmdb.verify` reports the value, its tree's page count and a leak. All three must agree.
+    """
+    import re
+
+    in_values: Counter[str] = Counter()
+    in_trees: Counter[str] = Counter()
+    leaked = 0
+    for problem in problems:
+        if found := re.fullmatch(r"(.+): overflow page \d+ header mp_pages (\d+) != .*=(\d+)", problem):
+            if int(found[2]) < int(found[3]):
+                return False
+            in_values[found[1]] += int(found[2]) - int(found[3])
+        elif found := re.fullmatch(r"(.+): walked (\d+) overflow pages, record says (\d+)", problem):
+            in_trees[found[1]] = int(found[3]) - int(found[2])
+        elif found := re.match(r"(\d+) page\(s\) are neither reachable nor in the freeDB", problem):
+            leaked = int(found[1])
+        else:
+            return False
+    return in_values == in_trees and leaked == in_values.total()

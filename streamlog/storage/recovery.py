@@ -31,6 +31,8 @@ from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, SteadySta
 if TYPE_CHECKING:
     from streamlog.runtime import Runtime
 
+_LastValues = dict[bytes | None, bytes | None]
+"""The last value of each changed key, or None if the key was deleted."""
 _CLEAN: Final = SteadyState(0, RING_START, 0, [])
 
 
@@ -133,11 +135,11 @@ def _recover_if_needed(location: str, has_lock: bool) -> bool:
 
 def _recover(location: str, descriptor: int, state: SteadyState) -> None:
     filesystem.sync_data(descriptor)  # a killed owner may have written this steady state without syncing it
-    changes: dict[str, layout.Changes] = {store.name: [] for store in state.stores}
+    changes: dict[str, _LastValues] = {store.name: {} for store in state.stores}
     commits = dict.fromkeys(changes, 0)
     for entry in layout.read_entries(descriptor, state):
         commits[entry.store] += 1
-        changes[entry.store] += entry.changes
+        changes[entry.store].update(zip(entry.changes[::2], entry.changes[1::2], strict=True))
     found = [store for store in state.stores if _is_same_store(location, store)]
     for store in found:
         _restore(os.path.join(location, store.name), store, changes[store.name], commits[store.name])
@@ -167,7 +169,7 @@ def _is_same_store(location: str, store: SteadyStore) -> bool:
         )
 
 
-def _restore(path: str, store: SteadyStore, changes: layout.Changes, commits: int) -> None:
+def _restore(path: str, store: SteadyStore, changes: _LastValues, commits: int) -> None:
     """Return a store to its steady snapshot, and apply the changes of the later commits."""
     with ExitStack() as stack:
         descriptor = _open(stack, os.path.join(path, DATA_FILE), os.O_RDWR)
@@ -178,13 +180,13 @@ def _restore(path: str, store: SteadyStore, changes: layout.Changes, commits: in
         if lost > 1:  # one may be a large commit that was in progress
             message = "%s: rolling back the last %d commits, which are missing from the journal, as after a power failure"
             Logger().log(WARNING, message, path, lost)
-        for page in (0, 1):
+        for page, meta in enumerate(layout.meta_pages_of(store.meta)):
             position = page * layout.page_bytes_of(store.meta) + layout.PAGE_HEADER_BYTES
-            layout.write_all(descriptor, store.meta, position)
+            layout.write_all(descriptor, meta, position)
     environment = Environment.open(path, sync="off", allow_network_fs=True)
     try:
         transaction = environment.write()
-        for key, value in zip(changes[::2], changes[1::2], strict=True):
+        for key, value in changes.items():
             assert key is not None
             if value is None:
                 transaction.delete(key)

@@ -885,3 +885,30 @@ def test_a_reader_adopts_the_map_that_another_process_grew(tmp_path: Path) -> No
         assert snapshot.get(b"3") == bytes(1 << 20)
     assert reader.stats().map_bytes > 4 << 20
     assert reader.close()
+
+
+@pytest.mark.parametrize("sizes", [[10_000], [10], [3_000, 12_000, 16_000]])
+def test_large_value_that_shrinks_within_a_transaction_is_not_corruption(tmp_path, sizes):
+    environment = Environment.open(tmp_path, sync="off")
+    transaction = environment.write()
+    for number, size in enumerate(sizes):
+        transaction.put(b"key %d" % number, bytes(16_000))
+        transaction.put(b"key %d" % number, bytes(size))
+    transaction.commit()
+    environment.close()
+    assert verify_file(tmp_path) == []
+
+
+@pytest.mark.parametrize("claimed_pages", [3, 5])
+def test_wrong_page_count_of_a_large_value_is_corruption(tmp_path, claimed_pages):
+    environment = Environment.open(tmp_path, sync="off")
+    page_bytes = environment._engine.stat()["psize"]
+    transaction = environment.write()
+    transaction.put(b"key", b"x" * (4 * page_bytes - 100))
+    transaction.commit()
+    environment.close()
+    data = bytearray((tmp_path / "data.mdb").read_bytes())
+    start = data.index(b"x" * 100)  # the count is the last field of the page's header
+    data[start - 4 : start] = claimed_pages.to_bytes(4, sys.byteorder)
+    (tmp_path / "data.mdb").write_bytes(data)
+    assert any(f"mp_pages {claimed_pages}" in problem for problem in verify_file(tmp_path))

@@ -8,8 +8,10 @@ import shutil
 import statistics
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
+import lmdb.verify
 import pytest
 
 import streamlog
@@ -24,7 +26,7 @@ from streamlog.errors import (
 )
 from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import durable_snapshots, filesystem, journal, journal_format, log, recovery
-from streamlog.storage.env import Environment, WriteTransaction
+from streamlog.storage.env import Environment, WriteTransaction, verify_file
 from streamlog.storage.journal import Journal
 from tests.waiting import until
 
@@ -305,6 +307,38 @@ def put(environment, key, value):
     transaction = environment.write()
     transaction.put(key, value)
     transaction.commit()
+
+
+def recovered_copy(environment):
+    """Copy an open store and its journal, recover the copy, and return the store's new folder."""
+    original = Path(environment.location).parent
+    copy = shutil.copytree(original, original / "copy")
+    recovery._recover_if_needed(str(copy), has_lock=True)
+    return copy / "store"
+
+
+def test_replay_of_a_shrinking_value_leaves_no_spare_pages(lone_store):
+    for size in (16_000, 10_000, 3_000):
+        put(lone_store, b"key", b"x" * size)
+    copy = recovered_copy(lone_store)
+    assert lmdb.verify.verify(str(copy)) == []
+    with closing(Environment.open(copy)) as recovered, recovered.snapshot() as snapshot:
+        assert snapshot.get(b"key") == b"x" * 3_000
+
+
+@pytest.mark.parametrize("extra_commits", [0, 1])
+def test_recovery_that_only_rolls_back_leaves_valid_meta_pages(lone_store, extra_commits):
+    for _ in range(extra_commits):  # the steady snapshot's meta page alternates between the two
+        put(lone_store, b"other", b"value")
+    lone_store.journal.release_pages()
+    unjournaled = lone_store.write()
+    unjournaled.put(b"key", b"lost")
+    lone_store.journal._pin(lone_store.journaled)
+    unjournaled.transaction.commit()
+    copy = recovered_copy(lone_store)
+    assert verify_file(copy) == []
+    with closing(Environment.open(copy)) as recovered, recovered.snapshot() as snapshot:
+        assert snapshot.get(b"key") == bytes(300_000)
 
 
 @needs_extension

@@ -61,7 +61,10 @@ def _check_as_reader(path, reported):
     """Without an owner, a reader shows only the records that all in-sync replicas have."""
     with streamlog.open(path, mode="r") as reader:
         logs = {partition: _values(reader, partition, "read_uncommitted") for partition in PARTITIONS}
+        problems = reader.verify().problems
     yield from _check_records(logs, Counter(), reported)
+    for problem in problems:
+        yield "verify before a writer has opened it", str(problem)
 
 
 def _check_topics(topics, reported):
