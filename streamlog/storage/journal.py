@@ -483,7 +483,7 @@ class Journal:
     def _defer_sync(self) -> None:
         """Count a deferred commit. If it is probably the last before the sync, let the disk start writing.
 
-        The number usually repeats, with one commit for each replica. A wrong guess only costs an extra write.
+        A sync usually covers as many commits as the previous one. A wrong guess only costs an extra write.
         """
         self._deferred += 1
         if self._deferred == self._deferred_before and speedups is not None:
